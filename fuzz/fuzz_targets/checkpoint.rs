@@ -19,7 +19,8 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let (mut journal, _) = Journal::open(files.clone(), DIRECTORY, config, None).expect("fresh");
     let position = journal.position_for(INDEX, 0);
     let mut state_machine = StateMachine::genesis([]);
-    let (meta, mut cursor) = state_machine.begin_walk();
+    let meta = StateMachine::meta(state_machine.format(), state_machine.time());
+    let mut cursor = state_machine.store().begin_walk();
     let mut writer = CheckpointWriter::begin(files.clone(), DIRECTORY, INDEX, 1, &position, &meta)
         .expect("memory");
     let mut rows = Vec::new();

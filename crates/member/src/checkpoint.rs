@@ -8,34 +8,41 @@ use quorate_log::{CheckpointWriter, DirectoryId, Disk, LogError, Position};
 use quorate_planted::planted;
 use quorate_store::Cursor;
 
+use crate::hold::{Hold, HoldPurpose, Revoker};
 use crate::state_machine::StateMachine;
 
-/// The state at one index, to be read some keys at a time. Nothing is purged until
-/// [`StateMachine::end_walk`].
+/// The state at one index, to be read some keys at a time. It has a [`Hold`] on that state.
 #[derive(Clone, Debug)]
 pub struct Walk {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) meta: Vec<u8>,
     pub(crate) cursor: Cursor,
+    pub(crate) hold: Hold,
 }
 
 impl Walk {
-    /// Starts with the current state.
-    pub fn begin(state_machine: &mut StateMachine) -> Self {
+    /// Starts with the current state. `purpose` must be one that reads all stores.
+    pub fn begin(state_machine: &mut StateMachine, purpose: HoldPurpose) -> Self {
+        assert!(purpose.blocks_purge(), "a walk reads old versions");
         let (index, term) = state_machine.applied();
-        let (meta, cursor) = state_machine.begin_walk();
         Self {
             index,
             term,
-            meta,
-            cursor,
+            meta: StateMachine::meta(state_machine.format(), state_machine.time()),
+            cursor: state_machine.store().begin_walk(),
+            hold: state_machine.hold(purpose),
         }
     }
 
     /// Index of the last entry in the state.
     pub fn index(&self) -> u64 {
         self.index
+    }
+
+    /// A handle that can end the walk's hold, and so make the walk fail.
+    pub fn revoker(&self) -> Revoker {
+        self.hold.revoker()
     }
 }
 
@@ -45,6 +52,8 @@ pub struct CheckpointJob<D: Disk> {
     index: u64,
     position: Position,
     cursor: Cursor,
+    /// `None` once all keys are read, so that a slow disk no longer blocks the purge.
+    hold: Option<Hold>,
     rows: Vec<Vec<u8>>,
     writer: CheckpointWriter<D>,
 }
@@ -89,16 +98,20 @@ impl<D: Disk> CheckpointJob<D> {
             index,
             position,
             cursor: walk.cursor,
+            hold: Some(walk.hold),
             rows: Vec::new(),
             writer,
         })
     }
 
-    /// Reads the next `keys` keys. Returns whether more are left.
-    pub fn gather(&mut self, state_machine: &StateMachine, keys: usize) -> bool {
+    /// Reads the next `keys` keys. Returns whether more are left; `None` if the hold was revoked.
+    pub fn gather(&mut self, state_machine: &StateMachine, keys: usize) -> Option<bool> {
+        let hold = self.hold.take().filter(|hold| !hold.is_revoked())?;
         let mut take = |row: &[u8]| self.rows.push(row.to_vec());
         let store = state_machine.store();
-        store.walk(&mut self.cursor, keys, &mut take)
+        let has_more = store.walk(&mut self.cursor, keys, &mut take);
+        self.hold = has_more.then_some(hold);
+        Some(has_more)
     }
 
     /// Writes the gathered keys.

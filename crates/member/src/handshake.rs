@@ -469,6 +469,7 @@ impl Handshake {
             format: FORMAT,
             lineage: Lineage::of(members.values()),
             is_duplex: self.is_duplex,
+            has_keepalives: true,
         }
     }
 

@@ -9,14 +9,14 @@
 //! is [`Member`]. The owner tells it what has happened, as an [`Input`]: a tick, a frame from a
 //! peer, a client's command, a finished write. It gets back [`Effect`]s: write this, send that,
 //! apply these entries. It performs them in order, and reports their results as further inputs.
-//! The server is one owner and the simulator is the other, so the simulator runs the same decisions
-//! under crashes and partitions, and a seed repeats a run exactly.
+//! That owner is the crate `driver`. The server and the simulator both run it, so the simulator
+//! makes the same decisions under crashes and partitions, and a seed repeats a run exactly.
 //!
 //! # Layers
 //!
 //! From the outside in, each layer calls only the next:
 //!
-//! 1. `Node`, in the crate `node`, is the server's owner. It has the threads, files and sockets.
+//! 1. `Driver`, in the crate `driver`, is the owner. Its host has the threads, files and sockets.
 //! 2. [`Member`] decides about background work: when to write a checkpoint, purge history, reclaim
 //!    segments, install a received state, or stop.
 //! 3. [`Consensus`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
@@ -166,6 +166,7 @@ mod consensus;
 mod effect;
 mod frame;
 pub mod handshake;
+mod hold;
 mod input;
 pub mod join;
 mod lease_call;
@@ -193,6 +194,7 @@ pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
 pub use consensus::Consensus;
 pub use effect::{Committed, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task};
+pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};

@@ -6,6 +6,7 @@
 
 use std::sync::mpsc::Sender;
 
+use bytes::Bytes;
 use quorate_log::{
     Batches, CopiedValue, Disk, DiskError, Entry, EntryAt, HardState, Journal, LogError, Position,
     Reserve,
@@ -42,6 +43,13 @@ pub enum LogRequest {
     Persist(Persist),
     /// Copy values to the end of the log. The answer is the location of each copy.
     Copy(Vec<CopiedValue>, Sender<Vec<EntryAt>>),
+    /// Append values of a state that is being received. The answer is the location of each one, or
+    /// why they do not fit; see [`Journal::append_received`].
+    Receive(Vec<Bytes>, Sender<Result<Vec<EntryAt>, LogError>>),
+    /// The received state has replaced this member's: keep its values.
+    KeepReceived,
+    /// The received state will not be installed: see [`Journal::discard_received`].
+    DiscardReceived,
     /// Where replay must start for a checkpoint; see [`Journal::position_for`].
     PositionFor {
         /// The index of the checkpoint.
@@ -76,6 +84,8 @@ pub trait SegmentFiles {
     fn wait(&mut self) -> Option<u32>;
     /// Data in this segment has become durable and will be read.
     fn written(&mut self, segment: u32);
+    /// The file of a segment was replaced, and later ones were removed.
+    fn rewound(&mut self);
 }
 
 /// A piece of work for the thread that prepares segment files.
@@ -147,14 +157,28 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         first: LogRequest,
         mut next: impl FnMut() -> Option<LogRequest>,
     ) -> Result<Vec<Persisted>, LogError> {
-        let (mut persisted, mut copied) = (Vec::new(), Vec::new());
+        let (mut persisted, mut copied, mut received) = (Vec::new(), Vec::new(), Vec::new());
         // Requests that arrived during the previous sync are all waiting now, so batches grow with
         // the load and nothing waits for a timer.
-        let mut request = Some(first);
+        let (mut request, mut has_received) = (Some(first), false);
         while let Some(taken) = request {
+            has_received |= matches!(taken, LogRequest::Receive(..));
             match taken {
                 LogRequest::Persist(persist) => persisted.push(self.append(persist)?),
                 LogRequest::Copy(moved, sender) => copied.push((sender, self.copy(&moved)?)),
+                LogRequest::Receive(values, sender) => match self.receive(values) {
+                    Ok(locations) => received.push((sender, locations)),
+                    // The transfer fails, but the member continues.
+                    Err(error @ (LogError::Full(_) | LogError::TooLarge { .. })) => {
+                        let _ = sender.send(Err(error));
+                    }
+                    Err(error) => return Err(error),
+                },
+                LogRequest::DiscardReceived => {
+                    // Their job has ended, and their locations are about to become invalid.
+                    received.clear();
+                    self.discard_received()?;
+                }
                 other => self.manage(other)?,
             }
             let is_full = self.journal.buffered_bytes() >= self.batch_bytes;
@@ -165,10 +189,12 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             assert_eq!(self.journal.buffered_bytes(), 0, "LOGWRITER-1");
         }
         // New records follow the idle mark, if there was one.
-        self.is_marked &= persisted.is_empty() && copied.is_empty();
+        self.is_marked &= persisted.is_empty() && copied.is_empty() && !has_received;
         // Announce the segments before any response reveals a location in them.
         let entries = persisted.iter().flat_map(|done| &done.at).map(|(_, at)| at);
-        for at in entries.chain(copied.iter().flat_map(|(_, locations)| locations)) {
+        let copies = copied.iter().flat_map(|(_, locations)| locations);
+        let values = received.iter().flat_map(|(_, locations)| locations);
+        for at in entries.chain(copies).chain(values) {
             self.files.written(at.segment);
             // The journal has prepared this segment itself, perhaps from the reserve. Only a job
             // notices that, and until then more writes would be admitted (ADMISSION-1).
@@ -179,6 +205,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         }
         for (sender, locations) in copied {
             let _ = sender.send(locations);
+        }
+        for (sender, locations) in received {
+            let _ = sender.send(Ok(locations));
         }
         self.prepare_ahead();
         Ok(persisted)
@@ -191,7 +220,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     /// As [`Self::run`].
     pub fn mark_idle(&mut self) -> Result<(), LogError> {
         if !self.is_marked {
-            if self.journal.may_roll(&[], &[]) {
+            if self.journal.may_roll(0, 0) {
                 self.await_prepared();
             }
             self.journal.idle_mark()?;
@@ -219,7 +248,11 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     /// Handles requests without records.
     fn manage(&mut self, request: LogRequest) -> Result<(), LogError> {
         match request {
-            LogRequest::Persist(_) | LogRequest::Copy(..) => unreachable!("they append"),
+            LogRequest::Persist(_)
+            | LogRequest::Copy(..)
+            | LogRequest::Receive(..)
+            | LogRequest::DiscardReceived => unreachable!("they write records"),
+            LogRequest::KeepReceived => self.journal.keep_received(u32::MAX),
             LogRequest::PositionFor {
                 applied,
                 recent_bytes,
@@ -248,7 +281,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
 
     fn append(&mut self, persist: Persist) -> Result<Persisted, LogError> {
         let (ready, hard, entries) = (persist.ready, persist.hard, &persist.entries);
-        if self.journal.may_roll(entries, &[]) {
+        let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+        if self.journal.may_roll(entries.len(), bytes) {
             self.await_prepared();
         }
         let mut at = Vec::with_capacity(entries.len());
@@ -258,13 +292,33 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     }
 
     fn copy(&mut self, moved: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {
-        if self.journal.may_roll(&[], moved) {
+        let bytes = moved.iter().map(|copy| copy.key.len() + copy.data.len());
+        if self.journal.may_roll(moved.len(), bytes.sum()) {
             self.await_prepared();
         }
         let mut locations = Vec::with_capacity(moved.len());
         self.journal.append_copies(moved, &mut locations)?;
         assert!(locations.len() == moved.len(), "each copy has a location");
         Ok(locations)
+    }
+
+    fn receive(&mut self, values: Vec<Bytes>) -> Result<Vec<EntryAt>, LogError> {
+        let bytes = values.iter().map(Bytes::len).sum();
+        if self.journal.may_roll(values.len(), bytes) {
+            self.await_prepared();
+        }
+        self.journal.append_received(values)
+    }
+
+    fn discard_received(&mut self) -> Result<(), LogError> {
+        self.await_prepared();
+        if let Some(segment) = self.journal.discard_received()? {
+            self.requested = segment;
+            self.files.rewound();
+            // The values may have used the reserve.
+            self.files.send(FileJob::Reserve(0));
+        }
+        Ok(())
     }
 
     /// The journal must not prepare a segment that is being prepared.

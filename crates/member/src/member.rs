@@ -3,8 +3,7 @@
 //!
 //! Synchronous, without clocks, files or threads. Its owner passes inputs to [`Member::step`] and
 //! results of tasks to [`Member::done`], calls [`Member::schedule`] at the end of each turn, and
-//! performs the [`Effect`]s in the order in which they were given. The server and `sim` are its
-//! only owners.
+//! performs the [`Effect`]s in the order in which they were given.
 //!
 //! MEMBER-1: once the log continues after a received state, only terms and votes are appended until
 //!     that state is installed.
@@ -39,6 +38,11 @@ use crate::state_machine::StateMachine;
 /// How long a removed member keeps running, so that the others learn of its removal, in
 /// milliseconds.
 const REMOVED_STOPS_AFTER_MS: u64 = 1000;
+
+/// Pause before a failed checkpoint is retried, in milliseconds. It doubles up to
+/// [`MAX_RETRY_MS`].
+const FIRST_RETRY_MS: u64 = 1_000;
+const MAX_RETRY_MS: u64 = 60_000;
 
 /// Sizes that decide how often work is done.
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +117,10 @@ pub struct Member {
     is_incomplete: bool,
     /// Number of checkpoints to take although they are not due.
     forced_checkpoints: u32,
+    /// The pause after the last checkpoint, in milliseconds; 0 if it has succeeded.
+    retry_pause_ms: u64,
+    /// What is left of that pause, in ticks.
+    retry_ticks: u64,
     is_reclaiming: bool,
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
@@ -153,6 +161,8 @@ impl Member {
             is_checkpointing: false,
             is_incomplete: false,
             forced_checkpoints: 0,
+            retry_pause_ms: 0,
+            retry_ticks: 0,
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
             is_purged: false,
@@ -248,7 +258,13 @@ impl Member {
     fn note(&mut self, now: Now, input: &Input) -> bool {
         let mut is_removed = false;
         match input {
-            Input::Tick => self.has_ticked = true,
+            Input::Tick => {
+                self.has_ticked = true;
+                if self.retry_ticks == 1 {
+                    self.forced_checkpoints = self.forced_checkpoints.max(1);
+                }
+                self.retry_ticks = self.retry_ticks.saturating_sub(1);
+            }
             Input::Persisted(_) => {
                 assert!(self.persisting > 0, "a batch becomes durable once");
                 self.persisting -= 1;
@@ -292,6 +308,7 @@ impl Member {
                             taken.index <= self.applied,
                             "a checkpoint has only applied entries"
                         );
+                        (self.retry_pause_ms, self.retry_ticks) = (0, 0);
                         let checkpoints = self.schedule.taken(taken.position, taken.bytes);
                         // While other members need the log, its segments are kept until a later
                         // checkpoint.
@@ -302,7 +319,13 @@ impl Member {
                     }
                     // The log is still complete. A partial checkpoint may have used the space
                     // reserved for it.
-                    Err(_) => 0,
+                    Err(_) => {
+                        let pause_ms =
+                            (2 * self.retry_pause_ms).clamp(FIRST_RETRY_MS, MAX_RETRY_MS);
+                        self.retry_pause_ms = pause_ms;
+                        self.retry_ticks = pause_ms.div_ceil(self.settings.tick_ms);
+                        0
+                    }
                 };
                 out.push(Effect::Reserve(bytes));
             }
@@ -361,8 +384,7 @@ impl Member {
         } else {
             std::mem::take(&mut self.changes)
         };
-        // Nothing is purged while a checkpoint reads the state.
-        if !self.is_purged && !self.is_checkpointing && !awaits_tick {
+        if !self.is_purged && !awaits_tick {
             // Purge faster than changes are added, or history would grow under a steady load.
             let max_changes = self.sizes.purge_changes.max(2 * changes);
             if std::mem::take(&mut self.has_compacted) && self.last_purge == Purged::Garbage {
@@ -404,9 +426,9 @@ impl Member {
             // MEMBER-3.
             Some(Quarantine::Lost { .. }) => planted!(CheckpointsLostLog),
             // Write a checkpoint of a wrong state only if the log would otherwise grow without
-            // limit.
+            // limit, or fill the disk.
             Some(Quarantine::Differs { .. } | Quarantine::Rebuilt { .. }) => {
-                self.schedule.is_overdue()
+                self.schedule.is_overdue() || self.is_low_on_space
             }
         };
         if self.is_checkpointing || !is_needed || !is_useful {
@@ -490,7 +512,11 @@ impl Member {
             Install::Saved(saved) => {
                 self.schedule
                     .installed(saved.index, saved.position, saved.bytes);
-                self.forced_checkpoints = 0;
+                (
+                    self.forced_checkpoints,
+                    self.retry_pause_ms,
+                    self.retry_ticks,
+                ) = (0, 0, 0);
             }
             // The older checkpoints may contain the wrong state.
             _ => self.free_early(),

@@ -179,6 +179,7 @@ impl<D: Disk> Opened<D> {
         // Without a checkpoint there is no state yet: the others will send the first one.
         let mut state_machine = newest.reader.map_or(Ok(StateMachine::default()), load)?;
         let checkpoint = state_machine.applied().0;
+        let last_value_segment = state_machine.store().bytes_by_segment().into_keys().max();
         let mut storage = RaftStorage::after(state_machine.applied(), recent_bytes);
         let mut replayed_bytes = 0;
         // The callback cannot fail the replay. It keeps its first error here, and then applies
@@ -228,7 +229,7 @@ impl<D: Disk> Opened<D> {
         let mut quarantine = None;
         // Corruption need not be fatal: the member can start in quarantine, and get another's
         // state.
-        let (journal, recovered) = match corruption(&replayed, &applied) {
+        let (mut journal, recovered) = match corruption(&replayed, &applied) {
             None => {
                 let replayed = replayed?;
                 applied?;
@@ -247,6 +248,9 @@ impl<D: Disk> Opened<D> {
             }
         };
         check_no_gap(&state_machine, &recovered.entries, &rejected)?;
+        // The last run may have ended while it received a state.
+        journal.keep_received(last_value_segment.unwrap_or(0));
+        journal.discard_received()?;
         // A value is copied after its entry was applied.
         state_machine.replay_moved(&recovered.moved);
         // Nothing is served yet, so the purge need not be spread over turns.

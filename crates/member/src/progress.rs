@@ -7,6 +7,8 @@ pub struct PeerProgress {
     pub member: u64,
     /// Last index that it is known to have.
     pub matched: u64,
+    /// Index of the next entry that it will be sent. Always above `matched`.
+    pub next: u64,
     /// It was heard from within about one election timeout.
     pub is_active: bool,
     /// It is being sent the state.

@@ -550,6 +550,7 @@ impl RawRaft {
         let others = others.map(|(id, progress)| PeerProgress {
             member: *id,
             matched: progress.matched,
+            next: progress.next_idx,
             is_active: progress.recent_active,
             gets_state: progress.state == ProgressState::Snapshot,
         });

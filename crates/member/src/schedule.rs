@@ -49,6 +49,11 @@ impl CheckpointSchedule {
         self.grown += entries.iter().map(log_bytes).sum::<u64>();
     }
 
+    /// Counts other bytes in the log that only checkpoints can free.
+    pub(crate) fn grew_by(&mut self, bytes: u64) {
+        self.grown += bytes;
+    }
+
     /// Whether a checkpoint is due.
     pub fn is_due(&self) -> bool {
         self.grown >= self.threshold
@@ -67,8 +72,7 @@ impl CheckpointSchedule {
     pub fn begin(&mut self, index: u64) -> bool {
         let is_new = index > self.newest;
         if is_new {
-            // Reset now, not when it is durable: a failed checkpoint is not retried before the log
-            // has grown again.
+            // Reset now, not when it is durable: a failed checkpoint is retried after a pause.
             self.grown = 0;
             self.newest = index;
         }

@@ -13,12 +13,13 @@ use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId, TENANT_FORMAT};
 use quorate_store::mirror::Change;
 use quorate_store::{
-    ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused,
-    Purged, Revision, Sliced, Store, StoreId, ValueAt, Values,
+    ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused, Purged,
+    Revision, Sliced, Store, StoreId, ValueAt, Values,
 };
 
 use crate::Halt;
 use crate::effect::Committed;
+use crate::hold::{Hold, HoldPurpose, Holds};
 use crate::reclaim::LiveValue;
 
 /// The format of a new or restored state. Version 0.1.0 can read it.
@@ -35,10 +36,7 @@ pub struct StateMachine {
     /// Newest command format applied. Versions of the program that do not know it cannot read the
     /// state.
     format: u8,
-    /// Number of walks in progress; see [`Self::begin_walk`]. Meanwhile nothing is purged.
-    walks: usize,
-    /// The stores of the walks that read only one; see [`Self::begin_store_walk`].
-    walked_stores: Vec<StoreId>,
+    holds: Holds,
     /// Why no more entries can be applied.
     failed: Option<Halt>,
     /// The paused command, if there is one.
@@ -471,18 +469,30 @@ impl StateMachine {
         mut is_read: impl FnMut(StoreId, &Store) -> bool,
     ) -> Purged {
         // A walk reads old versions, which a purge would remove.
-        let is_read = |id, store: &Store| self.walked_stores.contains(&id) || is_read(id, store);
-        match self.walks {
-            0 => self.store.purge_unless(max, is_read),
-            _ => Purged::Blocked,
+        if self.holds().any(HoldPurpose::blocks_purge) {
+            return Purged::Blocked;
         }
+        self.store.purge_unless(max, |id, store| {
+            let mut holds = self.holds.purposes();
+            holds.any(|hold| hold == HoldPurpose::Snapshot(id)) || is_read(id, store)
+        })
     }
 
-    /// Starts a walk of the current state; see [`Store::walk`]. Several may be in progress. Nothing
-    /// is purged until [`Self::end_walk`] was called for each.
-    pub fn begin_walk(&mut self) -> (Vec<u8>, Cursor) {
-        self.walks += 1;
-        (Self::meta(self.format, self.time), self.store.begin_walk())
+    /// Takes a hold on this state. There may be several at once.
+    pub fn hold(&mut self, purpose: HoldPurpose) -> Hold {
+        self.holds.add(purpose)
+    }
+
+    /// The purposes of the open holds.
+    pub fn holds(&self) -> impl Iterator<Item = HoldPurpose> {
+        self.holds.purposes()
+    }
+
+    /// Swaps in another state, and returns this one. Its holds are revoked, so that no walk
+    /// continues in the new state.
+    pub fn replace(&mut self, new: Self) -> Self {
+        self.holds.revoke_all();
+        std::mem::replace(self, new)
     }
 
     /// The metadata of a checkpoint whose state has this format and time.
@@ -491,23 +501,6 @@ impl StateMachine {
         meta.u8(format);
         meta.u64(time.0);
         meta
-    }
-
-    /// Ends a walk.
-    pub fn end_walk(&mut self) {
-        assert!(self.walks > 0, "a walk that ends has begun");
-        self.walks -= 1;
-    }
-
-    /// Keeps one store from being purged or freed until [`Self::end_store_walk`].
-    pub fn begin_store_walk(&mut self, store: StoreId) {
-        self.walked_stores.push(store);
-    }
-
-    /// Ends such a walk.
-    pub fn end_store_walk(&mut self, store: StoreId) {
-        let position = self.walked_stores.iter().position(|it| *it == store);
-        (self.walked_stores).swap_remove(position.expect("a walk that ends has begun"));
     }
 
     /// Rebuilds the state from the rows of a walk.

@@ -22,6 +22,7 @@ use quorate_store::{
 
 use crate::Halt;
 use crate::checkpoint::Walk;
+use crate::hold::{HoldPurpose, Revoker};
 use crate::state_machine::{StateMachine, decode_meta};
 
 const FORMAT: u8 = 1;
@@ -41,10 +42,10 @@ pub struct Sending {
 }
 
 impl Sending {
-    /// Starts with the current state. Nothing is purged until [`StateMachine::end_walk`].
-    pub fn begin(state_machine: &mut StateMachine) -> Self {
+    /// Starts with the current state. Nothing is purged until this ends or is dropped.
+    pub fn begin(state_machine: &mut StateMachine, purpose: HoldPurpose) -> Self {
         Self {
-            walk: Walk::begin(state_machine),
+            walk: Walk::begin(state_machine, purpose),
             rows: 0,
             versions: usize::MAX,
         }
@@ -65,8 +66,14 @@ impl Sending {
         self.walk.index
     }
 
+    /// See [`Walk::revoker`].
+    pub fn revoker(&self) -> Revoker {
+        self.walk.revoker()
+    }
+
     /// Appends the next frame to `out`. It has at most `max_versions` versions, and fewer if their
-    /// values exceed `max_bytes`, but at least one. Returns whether more are left.
+    /// values exceed `max_bytes`, but at least one. Returns whether more are left. None are once
+    /// the hold is revoked, and [`Self::end`] then fails.
     ///
     /// # Errors
     /// [`ValueError`] if a value cannot be read. The next call tries this frame again.
@@ -77,6 +84,9 @@ impl Sending {
         (max_versions, max_bytes): (usize, usize),
         out: &mut Vec<u8>,
     ) -> Result<bool, ValueError> {
+        if self.walk.hold.is_revoked() {
+            return Ok(false);
+        }
         let mut max_versions = max_versions.min(self.versions);
         let id = self.walk.cursor.store();
         let store = state_machine.store().get_walked(id);
@@ -108,11 +118,11 @@ impl Sending {
         }
     }
 
-    /// The end of the stream.
-    pub fn end(&self) -> Vec<u8> {
+    /// The end of the stream; `None` if the hold was revoked, so that rows may be missing.
+    pub fn end(self) -> Option<Vec<u8>> {
         let mut out = vec![END];
         out.u64(self.rows);
-        out
+        (!self.walk.hold.is_revoked()).then_some(out)
     }
 }
 

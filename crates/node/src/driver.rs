@@ -1,14 +1,14 @@
-//! Runs the `Member`: passes inputs to it, and performs its effects in order.
+//! The event loop: runs the [`Driver`] with this process as its host.
 //!
 //! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one
-//! batch. The `Member` makes all decisions. A panic of the `Member` or the state machine stops the
-//! member.
+//! batch. The driver makes all decisions. A panic in a turn stops the member.
 
 mod apply;
+mod host;
+mod jobs;
 mod publish;
 mod reads;
 mod report;
-mod tasks;
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,12 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use quorate_member::{
-    Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Member, StateMachine, Upkeep,
-};
+use quorate_driver::{Chunks, Driver, NetworkInput, Turn};
+use quorate_member::{Committed, Halt, Input, Member};
 use quorate_store::command::RequestId;
-use quorate_store::{Command, Operation, Outcome, Reply, Role, ValueAt, Values as _, auth};
+use quorate_store::{Command, Outcome, Reply, Role, auth};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -30,21 +28,31 @@ use crate::backup::Backups;
 use crate::cluster::Cluster;
 use crate::data_dir::WipeAdvice;
 use crate::disk::LogThread;
-use crate::inbox::{Inbox, Installed, PeerInput};
-use crate::links::REPLICA;
-use crate::peer::{self, Peers};
+use crate::inbox::{Inbox, PeerInput};
+use crate::inspect::Background;
+use crate::peer::{Peers, Sockets};
 use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 use crate::space::Space;
 use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
-use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
+use crate::unlocked::{Unlocked, unlocked};
+pub(crate) use jobs::Jobs;
 use reads::Reads;
-pub(crate) use tasks::{TaskContext, Tasks};
 
-/// Passes input to the `Member`, and its effects to the parts. No part refers to it.
-pub(crate) struct Driver {
+/// How much a job does in one step.
+pub(crate) const CHUNKS: Chunks = Chunks {
+    checkpoint_keys: 512,
+    reclaim_versions: 2_000,
+    reclaim_bytes: 128 << 10,
+    frame_versions: 512,
+    frame_bytes: 512 << 10,
+    unsynced_bytes: 8 << 20,
+};
+
+/// Passes input to the driver, and its effects to the parts. No part refers to it.
+pub(crate) struct EventLoop {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
     pub(crate) cluster: Arc<Cluster>,
@@ -55,25 +63,25 @@ pub(crate) struct Driver {
     pub(crate) peers: Arc<Peers>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: LogThread,
-    pub(crate) tasks: Tasks,
-    pub(crate) upkeep: Upkeep,
+    pub(crate) jobs: Jobs,
+    pub(crate) sockets: Sockets,
     pub(crate) turns: TurnState,
 }
 
-/// What the driver keeps from one turn to the next.
+/// What the event loop keeps from one turn to the next.
 #[derive(Default)]
 pub(crate) struct TurnState {
     reads: Reads,
-    /// A state that another member sent, and the channel for the result.
-    received: Option<(Arc<StateMachine>, Installed)>,
+    /// Input for the driver about connections.
+    network: Vec<NetworkInput>,
     /// Only kept if requests are traced.
     sync_times: SyncTimes,
     last_tick: Option<Instant>,
 }
 
-impl Driver {
+impl EventLoop {
     /// Runs until the member stops, then syncs the log and ends its thread.
-    pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
+    pub(super) async fn run(mut self, mut driver: Driver, mut stop: oneshot::Receiver<()>) {
         let quarantine = self
             .cluster
             .with_member(|member, _| member.consensus().quarantine());
@@ -92,14 +100,14 @@ impl Driver {
                 flush.as_mut().reset(due.into());
                 awaits_flush = true;
             }
-            let ticked = tokio::select! {
+            let is_tick = tokio::select! {
                 biased;
                 _ = &mut stop => break,
                 // Before other work, so that a busy member still ticks.
                 _ = tick.tick() => true,
                 () = &mut flush, if awaits_flush => {
                     awaits_flush = false;
-                    self.inbox.lock().arrived.peers.push(PeerInput::Step(Input::Flush));
+                    self.inbox.lock().arrived.inputs.push(Input::Flush);
                     false
                 }
                 () = inbox.woken() => false,
@@ -108,98 +116,123 @@ impl Driver {
                 // Another task has stopped the member.
                 break;
             }
-            let turned =
-                unlocked(|unlocked| catch_unwind(AssertUnwindSafe(|| self.turn(unlocked, ticked))));
-            let reason = match turned.await {
-                Ok(Ok(())) => {
-                    let is_paused = self.cluster.member.with(|member| member.is_paused());
-                    if is_paused {
-                        inbox.wake();
-                    }
-                    if is_paused || !*self.state.is_purged.borrow() {
-                        // Otherwise connections would wait until everything is applied and purged.
-                        tokio::task::yield_now().await;
-                    }
+            let turn = |unlocked: &mut Unlocked| {
+                catch_unwind(AssertUnwindSafe(|| {
+                    self.turn(&mut driver, unlocked, is_tick)
+                }))
+            };
+            match unlocked(turn).await {
+                Ok(Ok(false)) => continue,
+                Ok(Ok(true)) => {
+                    inbox.wake();
+                    // Otherwise connections would wait until everything is applied and purged.
+                    tokio::task::yield_now().await;
                     continue;
                 }
-                Ok(Err(halt @ (Halt::Removed | Halt::LostEntries { .. }))) => {
-                    self.peers.admission.expel(halt.to_string());
-                    break;
-                }
-                Ok(Err(halt @ Halt::Contradiction { .. })) => format!(
-                    "{halt}. {}",
-                    WipeAdvice::new(&self.process.config().data_dir)
-                ),
-                Ok(Err(halt)) => halt.to_string(),
-                Err(_) => "internal error: see the panic in the log".into(),
-            };
-            self.inbox.halt(reason);
+                Ok(Err(halt)) => self.halt(&halt),
+                Err(_) => inbox.halt("internal error: see the panic in the log".into()),
+            }
             break;
         }
         inbox.close();
-        self.peers.links.close();
+        drop((driver, self.sockets));
         for scope in self.state.scopes.all() {
             scope.hubs.tree.close();
         }
         // Blocking is harmless here: the member has already stopped.
-        self.tasks.finish();
+        self.jobs.join();
         if let Err(error) = self.log.stop() {
             tracing::error!(%error, "could not write the last batch of the log");
         }
     }
 
-    fn turn(&mut self, unlocked: &mut Unlocked, ticked: bool) -> Result<(), Halt> {
-        let (arrived, expired) = {
-            let mut inbox = self.inbox.lock();
-            let arrived = mem::take(&mut inbox.arrived);
-            let expired = ticked.then(|| inbox.waiters.expire(Instant::now()));
-            (arrived, expired.flatten())
-        };
-        self.inbox.room.notify_waiters();
-        for persisted in arrived.persisted {
-            for persisted in persisted? {
-                if let (Some(_), Some((last, _))) = (self.process.tracer(), persisted.at.last()) {
-                    self.turns.sync_times.synced(*last);
-                }
-                self.step(unlocked, Input::Persisted(persisted))?;
+    fn halt(&self, halt: &Halt) {
+        match halt {
+            Halt::Removed | Halt::LostEntries { .. } => {
+                self.peers.admission.expel(halt.to_string())
             }
+            Halt::Contradiction { .. } => {
+                let advice = WipeAdvice::new(&self.process.config().data_dir);
+                self.inbox.halt(format!("{halt}. {advice}"));
+            }
+            _ => self.inbox.halt(halt.to_string()),
         }
-        for peer in arrived.peers {
-            self.process_input(unlocked, peer)?;
-        }
-        if let Some(counter) = expired {
-            self.step(unlocked, Input::Forget { counter })?;
-        }
-        if !arrived.proposals.is_empty() {
-            self.step(unlocked, Input::Propose(arrived.proposals))?;
-        }
-        if !arrived.reads.is_empty() {
-            let id = self.turns.reads.add(arrived.reads, self.process.deadline());
-            self.step(unlocked, Input::Read(id))?;
-        }
-        if ticked {
-            self.tick(unlocked)?;
-        }
-        if ticked || self.space.has_refused() {
-            self.propose_upkeep(unlocked);
-        }
-        self.schedule(unlocked, arrived.done)?;
-        self.proposer.release_lanes();
-        Ok(())
     }
 
-    fn tick(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
+    /// Returns whether the next turn is due at once.
+    fn turn(
+        &mut self,
+        driver: &mut Driver,
+        unlocked: &mut Unlocked,
+        is_tick: bool,
+    ) -> Result<bool, Halt> {
+        if is_tick {
+            self.before_tick(unlocked);
+        }
+        let turn = self.collect(unlocked, is_tick)?;
+        let is_due = self.drive(driver, unlocked, turn)?;
+        let is_purged = self.cluster.member.with(|member| member.is_purged());
+        self.state.publish_purge(is_purged);
+        self.proposer.release_lanes();
+        if is_tick {
+            self.cluster.note_leader();
+            *self.peers.inspector.background.lock() = Background {
+                running: driver.running().collect(),
+                problems: driver.problems().to_vec(),
+            };
+        }
+        Ok(is_due || !self.turns.network.is_empty())
+    }
+
+    fn before_tick(&mut self, unlocked: &mut Unlocked) {
         if let Some(last) = self.turns.last_tick.replace(Instant::now()) {
             report::late_tick(&self.cluster, &self.peers.links, last.elapsed());
         }
         self.turns.reads.expire(Instant::now());
-        self.step(unlocked, Input::Tick)?;
-        self.cluster.note_leader();
         let has_unknown_peers = self.peers.admission.handshake().has_unknown_peers();
         if has_unknown_peers {
             self.link(unlocked);
         }
-        Ok(())
+    }
+
+    /// Empties the inbox.
+    fn collect(&mut self, unlocked: &mut Unlocked, is_tick: bool) -> Result<Turn, Halt> {
+        let (mut arrived, expired) = {
+            let mut inbox = self.inbox.lock();
+            let arrived = mem::take(&mut inbox.arrived);
+            let expired = is_tick.then(|| inbox.waiters.expire(Instant::now()));
+            (arrived, expired.flatten())
+        };
+        self.inbox.room.notify_waiters();
+        let mut persisted = Vec::new();
+        for batch in arrived.persisted {
+            persisted.extend(batch?);
+        }
+        if self.process.tracer().is_some() {
+            for (last, _) in persisted.iter().filter_map(|write| write.at.last()) {
+                self.turns.sync_times.synced(*last);
+            }
+        }
+        for input in arrived.peers {
+            match input {
+                PeerInput::Network(input) => self.turns.network.push(input),
+                PeerInput::Accepted(connected, purpose, peer) => {
+                    (self.turns.network).push(self.sockets.accept(connected, purpose, peer));
+                }
+                PeerInput::Relink => self.link(unlocked),
+            }
+        }
+        (arrived.inputs).extend(expired.map(|counter| Input::Forget { counter }));
+        let has_reads = !arrived.reads.is_empty();
+        Ok(Turn {
+            persisted,
+            inputs: arrived.inputs,
+            network: mem::take(&mut self.turns.network),
+            proposals: arrived.proposals,
+            read: has_reads.then(|| self.turns.reads.add(arrived.reads, self.process.deadline())),
+            is_tick,
+            finished: arrived.finished,
+        })
     }
 
     /// Updates the links, and what else depends on the members.
@@ -216,120 +249,10 @@ impl Driver {
             .role
             .store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
         self.inbox.lock().others = others;
-        self.peers.link(&peers);
-    }
-
-    /// Proposes changes of this member's alarm, and compactions.
-    fn propose_upkeep(&mut self, unlocked: &mut Unlocked) {
-        // The disk's reserve is unknown until the log thread has checked it.
-        let Some(space) = self.space.take() else {
-            return;
-        };
-        let (state_machine, upkeep) = (self.state.read(unlocked), &mut self.upkeep);
-        let store = state_machine.store();
-        let refusals = mem::take(&mut *self.space.tenant_refusals.lock());
-        let (commands, for_tenants) = self.cluster.with_member(|member, now| {
-            let mut for_tenants = upkeep.decide_for_tenants(now, store, member, &refusals);
-            for_tenants.extend(self.space.shortages.check(upkeep, now, store, member));
-            (upkeep.decide(now, store, member, space), for_tenants)
-        });
-        drop(state_machine);
-        for command in commands {
-            self.proposer.propose_own(command);
-        }
-        for (id, command) in for_tenants {
-            let scope = self.state.scopes.get(id).expect("SCOPE-1");
-            let identities = scope.identities.clone();
-            self.proposer
-                .for_scope(scope, identities, false)
-                .propose_own(command);
-        }
-    }
-
-    /// Passes the results of tasks to the `Member`, and starts tasks that are due.
-    fn schedule(&mut self, unlocked: &mut Unlocked, done: Vec<Done>) -> Result<(), Halt> {
-        let mut effects = Vec::new();
-        for done in done {
-            if let Done::Checkpoint(_) = done {
-                self.state.write(unlocked).end_walk();
-            }
-            report::done(&self.process, &done);
-            self.cluster
-                .member
-                .with(|member| member.done(done, &mut effects))?;
-        }
-        let around = Conditions {
-            reserve: self.space.reserve().unwrap_or_default(),
-            is_receiving: self.peers.is_receiving(),
-        };
-        let (scheduled, is_purged) = self.cluster.with_member(|member, now| {
-            let scheduled = member.schedule(now, around, &mut effects);
-            (scheduled, member.is_purged())
-        });
-        scheduled?;
-        self.state.publish_purge(is_purged);
-        self.perform(unlocked, effects)
-    }
-
-    fn step(&mut self, unlocked: &mut Unlocked, input: Input) -> Result<(), Halt> {
-        let mut effects = Vec::new();
-        self.cluster
-            .with_member(|member, now| member.step(now, input, &mut effects))?;
-        self.perform(unlocked, effects)
-    }
-
-    fn perform(&mut self, unlocked: &mut Unlocked, mut effects: Vec<Effect>) -> Result<(), Halt> {
-        while !effects.is_empty() {
-            for effect in mem::take(&mut effects) {
-                self.perform_one(unlocked, effect, &mut effects)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Appends the effects that this one causes to `out`.
-    fn perform_one(
-        &mut self,
-        unlocked: &mut Unlocked,
-        effect: Effect,
-        out: &mut Vec<Effect>,
-    ) -> Result<(), Halt> {
-        match effect {
-            Effect::Persist(persist) => self.state.log.request(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => self.apply(unlocked, batch, out)?,
-            Effect::Send { member, frame } => {
-                self.peers.links.send(member, REPLICA, frame);
-            }
-            Effect::Fetch { first, locations } => self.fetch(first, locations),
-            Effect::SendState { member } => peer::send_state(&self.peers, member),
-            Effect::Diverged { members, index } => {
-                report::diverged(&self.proposer, &members, index)
-            }
-            Effect::DiskStalled { to } => report::disk_stalled(&self.process, to),
-            Effect::NotDone {
-                first,
-                last,
-                reason,
-            } => {
-                self.inbox.lock().waiters.not_done(first..=last, reason);
-            }
-            Effect::ReadReady { last } => self.turns.reads.complete(last),
-            Effect::Quarantine(reason) => self.set_quarantine(reason),
-            Effect::Start(task) => {
-                let received = self.turns.received.as_mut().map(|(state, _)| state);
-                self.tasks.start(unlocked, &self.reader, task, received);
-            }
-            Effect::CancelTasks => self.tasks.cancel(),
-            Effect::Free(live_segments) => self.state.log.request(LogRequest::Free(live_segments)),
-            Effect::Reserve(bytes) => self.state.log.request(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => self.proposer.propose_own(Operation::Tick),
-            Effect::ReplaceState => self.replace_state(unlocked)?,
-            Effect::DropState => {
-                let received = self.turns.received.take();
-                received.map(|(_, sender)| sender.send(Ok(())));
-            }
-        }
-        Ok(())
+        let ids = peers.iter().map(|(member, _)| *member);
+        self.process.metrics().peers.set_members(ids.clone());
+        self.peers.links.set(ids);
+        self.turns.network.push(NetworkInput::Peers(peers));
     }
 
     /// Counts the commands of an applied batch, and passes their outcomes to waiting requests.
@@ -374,57 +297,5 @@ impl Driver {
             apply_began,
             applied: apply_began + took,
         }))
-    }
-
-    fn process_input(&mut self, unlocked: &mut Unlocked, input: PeerInput) -> Result<(), Halt> {
-        match input {
-            PeerInput::Step(input) => self.step(unlocked, input)?,
-            PeerInput::Relink => self.link(unlocked),
-            PeerInput::Install(state_machine, sender) => {
-                self.cluster
-                    .member
-                    .with(|member| member.received_state(state_machine.applied()));
-                self.turns.received = Some(((*state_machine).into(), sender));
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads log entries for a lagging member on a blocking thread, and passes them to the driver.
-    fn fetch(&self, first: u64, positions: Vec<ValueAt>) {
-        let (segments, inbox) = (self.state.segments.clone(), self.inbox.clone());
-        spawn_blocking(move |thread| {
-            let reader = segments.reader(thread);
-            let read = |at| Some(Bytes::copy_from_slice(&reader.read(at).ok()?));
-            let entries = positions.iter().map(read).collect();
-            drop(reader);
-            inbox.step(Input::Fetched { first, entries });
-        });
-    }
-
-    /// Replaces this member's state with the received one.
-    fn replace_state(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
-        let (state_machine, sender) = self.turns.received.take().expect("a state was received");
-        let state_machine =
-            Arc::into_inner(state_machine).expect("the task that saved it has ended");
-        let (index, _) = state_machine.applied();
-        self.cluster
-            .with_member(|member, now| member.replace_state(now, &state_machine))?;
-        let old = {
-            let mut current = self.state.write(unlocked);
-            let old = mem::replace(&mut *current, state_machine);
-            self.state.installs.fetch_add(1, Ordering::Relaxed);
-            self.publish_replacement(current.store());
-            old
-        };
-        // Dropping an index of millions of keys takes a while.
-        std::thread::spawn(move || drop(old));
-        // The received state may include the effects of waiting proposals.
-        self.inbox.lock().waiters.give_up();
-        self.link(unlocked);
-        tracing::info!(index, "installed the state received from another member");
-        // The task that received the state may have ended.
-        let _ = sender.send(Ok(()));
-        Ok(())
     }
 }

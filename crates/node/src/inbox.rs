@@ -8,8 +8,11 @@ use std::thread::ThreadId;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use quorate_driver::{Finished, NetworkInput, Peer, Purpose};
 use quorate_log::LogError;
-use quorate_member::{Done, Input, Persisted, StateMachine};
+use quorate_member::{Input, Persisted};
 use quorate_store::command::Proposal;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Sender;
@@ -24,18 +27,17 @@ pub const MAX_WAITING: usize = 100_000;
 /// Limit on frames that wait for the driver, in bytes; beyond it, connections block.
 const MAX_FRAME_BYTES: usize = 64 << 20;
 
-/// Sends the result once a received state is installed or discarded.
-pub(crate) type Installed = oneshot::Sender<Result<(), String>>;
-
-/// Input for the driver from or about other members.
+/// Input for the driver about connections.
 pub(crate) enum PeerInput {
-    /// For the `Member`.
-    Step(Input),
+    Network(NetworkInput),
+    /// A peer has dialled this member, and was admitted.
+    Accepted(Connected, Purpose, Peer),
     /// The handshake has learned of a peer that the state does not contain, or of a new address.
     Relink,
-    /// Replace this member's state with the received one, and report the result.
-    Install(Box<StateMachine>, Installed),
 }
+
+/// A connection to a peer, after the exchange of hellos.
+pub(crate) type Connected = TokioIo<Upgraded>;
 
 /// Input for the driver, from all threads.
 pub(crate) struct Inbox {
@@ -56,11 +58,11 @@ pub(crate) struct Arrived {
     pub(crate) proposals: Vec<Proposal>,
     pub(crate) reads: Vec<oneshot::Sender<()>>,
     pub(crate) peers: Vec<PeerInput>,
-    /// Size of the frames in `peers`.
+    pub(crate) inputs: Vec<Input>,
+    /// Size of the frames in `inputs`.
     pub(crate) frame_bytes: usize,
     pub(crate) persisted: Vec<Result<Vec<Persisted>, LogError>>,
-    /// Results of tasks that have ended.
-    pub(crate) done: Vec<Done>,
+    pub(crate) finished: Vec<Finished>,
 }
 
 impl Arrived {
@@ -129,12 +131,18 @@ impl Inbox {
 
     /// Passes an input to the `Member`.
     pub(crate) fn step(&self, input: Input) {
-        self.peer_input(PeerInput::Step(input));
+        self.lock().arrived.inputs.push(input);
+        self.wake();
     }
 
-    /// Queues the result of a task, without waking the driver.
-    pub(crate) fn done(&self, done: Done) {
-        self.lock().arrived.done.push(done);
+    /// Passes the result of a job to the driver.
+    pub(crate) fn finished(&self, finished: Finished) {
+        self.lock().arrived.finished.push(finished);
+        self.wake();
+    }
+
+    pub(crate) fn network(&self, input: NetworkInput) {
+        self.peer_input(PeerInput::Network(input));
     }
 
     pub(crate) fn peer_input(&self, input: PeerInput) {
@@ -153,8 +161,7 @@ impl Inbox {
                 }
                 if queue.arrived.frame_bytes < queue.max_frame_bytes.unwrap_or(MAX_FRAME_BYTES) {
                     queue.arrived.frame_bytes += frame.len();
-                    let input = Input::Peer { from, frame };
-                    queue.arrived.peers.push(PeerInput::Step(input));
+                    queue.arrived.inputs.push(Input::Peer { from, frame });
                     break;
                 }
             }

@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_net::tls::Tls;
-use quorate_proto::inspect::{Certificate, MemberStatus};
+use quorate_proto::inspect::{Certificate, MemberStatus, WorkProblem};
 
 use crate::backup::Backups;
 use crate::cluster::Cluster;
 use crate::links::{Links, RequestKind};
+use crate::mutex::Mutex;
 use crate::process::{Process, wall_clock};
 use crate::quarantine::describe;
 use crate::shortage::Shortages;
@@ -48,9 +50,24 @@ pub struct Inspector {
     pub(crate) links: Arc<Links>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) backups: Arc<Backups>,
+    pub(crate) background: Mutex<Background>,
+}
+
+/// The driver's background work, as of its last tick.
+#[derive(Clone, Debug, Default)]
+pub struct Background {
+    /// One item for each job or transfer in progress.
+    pub running: Vec<Work>,
+    /// The work that is stuck or keeps failing.
+    pub problems: Vec<Problem>,
 }
 
 impl Inspector {
+    /// This member's background work.
+    pub fn background(&self) -> Background {
+        self.background.lock().clone()
+    }
+
     /// Total size of the files in the data directory, in bytes.
     pub fn directory_bytes(&self) -> Option<u64> {
         self.space.directory_bytes()
@@ -127,6 +144,9 @@ impl Inspector {
             longest_command: self.space.longest_entry as u64,
             backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
+            work_problems: (self.background().problems.into_iter())
+                .map(work_problem)
+                .collect(),
         }
     }
 
@@ -140,6 +160,16 @@ impl Inspector {
             days_left: (own.expires_at_s - now_s).div_euclid(DAY_S),
         });
         certificates.collect()
+    }
+}
+
+fn work_problem(problem: Problem) -> WorkProblem {
+    WorkProblem {
+        work: problem.work.name().to_owned(),
+        peer_id: problem.peer,
+        stuck_ms: problem.stuck_ms,
+        failures: problem.failures,
+        cause: problem.cause,
     }
 }
 

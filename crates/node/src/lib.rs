@@ -1,11 +1,11 @@
 //! Runs a member with threads, files and sockets, for the handlers of both API versions.
 //!
-//! `quorate_member` makes the decisions. This crate performs them, and owns the locks around them.
+//! `quorate_driver` makes the decisions. This crate is its host, and owns the locks around it.
 //! It knows nothing of the APIs' wire formats. It has parts with one job each; a part refers only
 //! to parts in lower rows:
 //!
 //! ```text
-//! driver                              passes input to the `Member`, and performs its effects
+//! driver                              the event loop; runs the driver's turns and jobs
 //! Peers    Members                    connections of other members; changes of the members
 //! Inspector  Activity                 this member's status; its recent events and load
 //! Logins   Leases   Backups  Clients
@@ -74,7 +74,7 @@ pub use cluster::Cluster;
 pub use config::Config;
 pub use error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TimeoutCause, Unavailable};
 pub use inbox::MAX_WAITING;
-pub use inspect::{Inspector, PeerStatus, VERSION};
+pub use inspect::{Background, Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
@@ -83,6 +83,7 @@ pub use open::{ForceError, MemberDir, OpenError, Plan, Running, common_command_b
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};
 pub use quarantine::describe;
+pub use quorate_driver::Work;
 pub use quorate_member::handshake::{cluster_id, member_id};
 pub use random::random;
 pub use reader::{

@@ -1,8 +1,8 @@
-//! Connections to the other members: one each, for outgoing frames.
+//! The queues of frames for the other members.
 //!
-//! A link writes to one connection at a time (`peer::connection`). A link that is down drops
-//! frames, and the consensus layer is informed. A link that is up delivers them in order. Its queue
-//! is limited, so a peer that does not read uses bounded memory.
+//! The driver chooses the connection that a link writes to. A link that is down drops frames. A
+//! link that is up delivers them in order. Its queue is limited, so a peer that does not read uses
+//! bounded memory.
 
 mod requests;
 
@@ -14,8 +14,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use quorate_store::codec::Write as _;
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::Notify;
 
 use crate::wire;
 use requests::PeerRequests;
@@ -42,13 +41,8 @@ pub(crate) const WRITE_BYTES: usize = 1 << 20;
 /// The connections of this member to the others.
 #[derive(Default)]
 pub struct Links {
-    links: Mutex<BTreeMap<u64, Link>>,
+    links: Mutex<BTreeMap<u64, Arc<Outbox>>>,
     requests: PeerRequests,
-}
-
-struct Link {
-    outbox: Arc<Outbox>,
-    task: JoinHandle<()>,
 }
 
 /// The state of a connection.
@@ -60,18 +54,11 @@ pub struct LinkState {
     pub lost: u64,
 }
 
-/// The frames for one member, and its addresses.
+/// The frames for one member.
 #[derive(Default)]
 pub(crate) struct Outbox {
     pub(crate) member: u64,
     lost: AtomicU64,
-    pub(crate) urls: watch::Sender<Vec<String>>,
-    /// The URL of the open connection that this member has dialled.
-    pub(crate) dialled_url: watch::Sender<Option<String>>,
-    /// The newest process of the member that has had a connection.
-    pub(crate) incarnation: watch::Sender<u64>,
-    /// Locked by the connection that writes the frames.
-    pub(crate) writer: tokio::sync::Mutex<()>,
     queue: Mutex<Queue>,
     pub(crate) wake: Notify,
 }
@@ -84,35 +71,16 @@ struct Queue {
 }
 
 impl Links {
-    /// Keeps links to these members only, with their peer URLs. `dial` starts the task of a new
-    /// one.
-    pub(crate) fn set(
-        &self,
-        members: &[(u64, Vec<String>)],
-        dial: impl Fn(Arc<Outbox>) -> JoinHandle<()>,
-    ) {
+    /// Keeps links to these members only.
+    pub(crate) fn set(&self, members: impl Iterator<Item = u64>) {
         let mut links = self.links();
-        links.retain(|id, link| {
-            let stays = members.iter().any(|(member, _)| member == id);
-            if !stays {
-                link.task.abort();
-            }
-            stays
-        });
-        for (member, urls) in members {
-            if let Some(link) = links.get(member) {
-                if *link.outbox.urls.borrow() != *urls {
-                    link.outbox.urls.send_replace(urls.clone());
-                }
-                continue;
-            }
-            let outbox = Arc::new(Outbox {
-                member: *member,
-                urls: watch::Sender::new(urls.clone()),
+        let mut old = std::mem::take(&mut *links);
+        for member in members {
+            let new = || Outbox {
+                member,
                 ..Outbox::default()
-            });
-            let task = dial(outbox.clone());
-            links.insert(*member, Link { outbox, task });
+            };
+            links.insert(member, old.remove(&member).unwrap_or_else(|| new().into()));
         }
     }
 
@@ -122,16 +90,16 @@ impl Links {
         let Some(link) = links.get(&member) else {
             return;
         };
-        let mut queue = link.outbox.queue();
+        let mut queue = link.queue();
         // A full queue breaks the link, but only after the current write has ended.
         if queue.up_since.is_none() || queue.bytes > MAX_QUEUED {
-            link.outbox.lost.fetch_add(1, Relaxed);
+            link.lost.fetch_add(1, Relaxed);
             return;
         }
         queue.bytes += frame.len();
         queue.frames.push_back((channel, frame));
         drop(queue);
-        link.outbox.wake.notify_one();
+        link.wake.notify_one();
     }
 
     /// Sends a request to a member; `None` if there is no response before `deadline`.
@@ -163,15 +131,13 @@ impl Links {
         let links = self.links();
         links
             .get(&member)
-            .is_some_and(|link| link.outbox.queue().up_since.is_some())
+            .is_some_and(|link| link.queue().up_since.is_some())
     }
 
     /// Whether the link has been up since `at`.
     pub(crate) fn is_up_since(&self, member: u64, at: Instant) -> bool {
         let links = self.links();
-        let up_since = links
-            .get(&member)
-            .and_then(|link| link.outbox.queue().up_since);
+        let up_since = links.get(&member).and_then(|link| link.queue().up_since);
         up_since.is_some_and(|up| up <= at)
     }
 
@@ -180,8 +146,8 @@ impl Links {
         let links = self.links();
         let states = links.iter().map(|(member, link)| LinkState {
             member: *member,
-            is_up: link.outbox.queue().up_since.is_some(),
-            lost: link.outbox.lost.load(Relaxed),
+            is_up: link.queue().up_since.is_some(),
+            lost: link.lost.load(Relaxed),
         });
         states.collect()
     }
@@ -191,16 +157,10 @@ impl Links {
     }
 
     pub(crate) fn outbox(&self, member: u64) -> Option<Arc<Outbox>> {
-        self.links().get(&member).map(|link| link.outbox.clone())
+        self.links().get(&member).cloned()
     }
 
-    pub fn close(&self) {
-        for link in std::mem::take(&mut *self.links()).into_values() {
-            link.task.abort();
-        }
-    }
-
-    fn links(&self) -> MutexGuard<'_, BTreeMap<u64, Link>> {
+    fn links(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Outbox>>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -249,19 +209,15 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn queue_is_written_in_pieces_and_breaks_the_link_when_it_is_full() {
+    #[test]
+    fn queue_is_written_in_pieces_and_breaks_the_link_when_it_is_full() {
         let (links, member) = (Links::default(), 1);
         let outbox = Arc::new(Outbox {
             member,
             ..Outbox::default()
         });
         outbox.queue().up_since = Some(Instant::now());
-        let link = Link {
-            outbox: outbox.clone(),
-            task: tokio::spawn(async {}),
-        };
-        links.links().insert(member, link);
+        links.links().insert(member, outbox.clone());
         let frame = Bytes::from(vec![0; WRITE_BYTES / 2]);
         let send = |count| (0..count).for_each(|_| links.send(member, PING, frame.clone()));
         let capacity = MAX_QUEUED / frame.len();

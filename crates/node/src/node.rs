@@ -160,6 +160,7 @@ impl Node {
             links: links.clone(),
             tls: tls.clone(),
             backups: backups.clone(),
+            background: Default::default(),
         });
         let activity = Arc::new(Activity {
             process: process.clone(),
@@ -207,7 +208,6 @@ impl Node {
             leases: leases.clone(),
             inspector: inspector.clone(),
             activity: activity.clone(),
-            incoming: Mutex::default(),
         });
         Self(Arc::new(Parts {
             inbox,

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_backup::Backlog;
+use quorate_driver::Driver;
 use quorate_log::{Disk as _, Identity, LogError};
 use quorate_member::handshake::{
     Force, ForceFlag, Handshake, OUTDATED_MARKER, Startup, is_outdated, mark_outdated,
@@ -26,11 +27,12 @@ use crate::budget::MemoryBudget;
 use crate::config::Config;
 use crate::data_dir::WipeAdvice;
 use crate::disk::{DirLock, FsDisk, LogQueue, LogThread, ReserveOptions, Segments};
-use crate::driver::{Driver, TaskContext, Tasks};
+use crate::driver::{CHUNKS, EventLoop, Jobs};
 use crate::error::Unavailable;
 use crate::inbox::Inbox;
 use crate::metrics::DiskTimes;
 use crate::node::{Base, Node};
+use crate::peer::Sockets;
 use crate::process::Process;
 use crate::random;
 use crate::shortage::Shortages;
@@ -124,6 +126,7 @@ impl Running {
             }
             other => OpenError::Read(other),
         })?;
+        segments.unmap_removed();
         for corrupt in &opened.rejected {
             tracing::warn!(%corrupt, "ignored corrupt data that this member can start without");
         }
@@ -229,7 +232,6 @@ impl Running {
             identities,
             queue.clone(),
             segments.clone(),
-            inbox.clone(),
         ));
         let node = Node::new(Base {
             process: process.clone(),
@@ -246,18 +248,20 @@ impl Running {
             reports.lock().arrived.persisted.push(done);
             reports.wake();
         });
-        let context = TaskContext {
-            process: process.clone(),
-            state: state.clone(),
-            inbox: inbox.clone(),
-            repairer: node.reader().repairer.clone(),
-        };
         // A single voter has elected itself already; its first effects are waiting.
         inbox.wake();
-        let driver = Driver {
+        let settings = quorate_driver::Settings {
+            directory,
+            segment_bytes,
+            tick_ms: settings.tick_ms,
+            election_ms: settings.tick_ms * settings.election_ticks as u64,
+            chunks: CHUNKS,
+        };
+        let upkeep = Upkeep::new(process.member_id(), limits, process.now().monotonic);
+        let event_loop = EventLoop {
             log,
-            tasks: Tasks::new(context, disk, checkpoint_disk, directory, segment_bytes),
-            upkeep: Upkeep::new(process.member_id(), limits, process.now().monotonic),
+            jobs: Jobs::new(node.reader().clone(), disk, checkpoint_disk),
+            sockets: Sockets::new(node.peers().clone()),
             turns: Default::default(),
             process,
             state,
@@ -270,7 +274,7 @@ impl Running {
             backups: node.backups().clone(),
         };
         let (stop, stopping) = oneshot::channel();
-        let driver = tokio::spawn(driver.run(stopping));
+        let driver = tokio::spawn(event_loop.run(Driver::new(settings, upkeep), stopping));
         tokio::spawn(node.activity().clone().record(node.closed()));
         Ok(Self {
             backup: BackupThread::start(node.backups()),

@@ -1,8 +1,8 @@
 //! Connections between members.
 //!
-//! Each member connects to every other one ([`dial`]) and sends its frames on that connection. The
-//! consensus layer interprets them, except for requests outside the log. A state is sent on
-//! a separate connection ([`state`]). [`quorate_member::handshake`] decides who may connect.
+//! The driver decides which connections exist, and [`quorate_member::handshake`] who may connect.
+//! This module has their sockets ([`sockets`]), and a task for each ([`connection`]). The consensus
+//! layer interprets the frames, except for requests outside the log.
 //!
 //! Source: docs/spec/v3-api.md §3.4.
 
@@ -12,7 +12,7 @@ mod connection;
 mod dial;
 mod hello;
 mod peers;
-mod state;
+mod sockets;
 
 use std::sync::Arc;
 
@@ -20,7 +20,10 @@ use axum_core::body::Body;
 use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
+use quorate_driver::Purpose;
 use quorate_member::handshake::PROTOCOL;
+
+use crate::inbox::PeerInput;
 
 pub(crate) use admission::Admission;
 pub(crate) use connect::has_leader;
@@ -28,7 +31,7 @@ pub use connect::{EtcdMember, confirm_leader, is_etcd};
 pub use hello::{LEADER, LINK, PULL_STATE, STATE};
 pub use peers::Peers;
 pub use quorate_member::handshake::PeerRefusal;
-pub(crate) use state::send as send_state;
+pub(crate) use sockets::{Pipe, Sockets};
 
 /// Whether a request asks to upgrade to the protocol between members. Scripts on web pages cannot
 /// set this header.
@@ -60,23 +63,16 @@ pub async fn accept(
         .accept(theirs.as_ref(), hello::read_urls(headers))
         .await?;
     let theirs = theirs.expect("an invalid hello is refused");
-    let path = request.uri().path().to_owned();
-    let upgraded = hyper::upgrade::on(&mut request);
-    let serving = peers.clone();
+    let purpose = match request.uri().path() {
+        STATE => Purpose::ReceiveState,
+        PULL_STATE => Purpose::SendState,
+        _ => Purpose::Link,
+    };
+    let (upgraded, inbox) = (hyper::upgrade::on(&mut request), peers.inbox.clone());
     tokio::spawn(async move {
-        let Ok(upgraded) = upgraded.await else {
-            return;
-        };
-        let connected = TokioIo::new(upgraded);
-        match &path[..] {
-            STATE => state::receive(&serving, theirs.member, connected).await,
-            PULL_STATE => serving.complete_pull(theirs.member, connected),
-            _ => tokio::select! {
-                biased;
-                // Only the newest connection of a member is read.
-                _ = serving.begin_connection(theirs.member) => {}
-                () = connection::serve(&serving, &theirs, connected, (true, theirs.is_duplex)) => {}
-            },
+        if let Ok(upgraded) = upgraded.await {
+            let connected = TokioIo::new(upgraded);
+            inbox.peer_input(PeerInput::Accepted(connected, purpose, (&theirs).into()));
         }
     });
     let mut response = Response::new(Body::empty());

@@ -116,7 +116,6 @@ impl Repairer {
             revision,
             at,
         };
-        let moved = live.with(data);
-        self.state.relocate(thread, vec![live], vec![moved])
+        self.state.relocate(thread, live, data)
     }
 }

@@ -3,11 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_member::{
-    DiskSize, EarlyCompaction, Member, MemoryUse, Now, Resources, Shortage, Upkeep,
-};
+use quorate_member::{DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage};
 use quorate_metrics::Counter;
-use quorate_store::{Operation, Store, StoreId};
 use tokio::sync::watch;
 
 use crate::budget::MemoryBudget;
@@ -54,28 +51,14 @@ impl Shortages {
         self.is_memory_full.load(Relaxed)
     }
 
-    /// Runs [`Upkeep::check_resources`], and returns the commands to propose.
-    pub(crate) fn check(
-        &self,
-        upkeep: &mut Upkeep,
-        now: Now,
-        default: &Store,
-        member: &Member,
-    ) -> Vec<(StoreId, Operation)> {
-        let resources = Resources {
+    pub(crate) fn resources(&self) -> Resources {
+        Resources {
             disk: *self.disk_size.borrow(),
             state_bytes: Some(self.budget.state_bytes()),
-        };
-        let compactions = upkeep.check_resources(now, default, member, resources);
-        self.publish(upkeep.memory_use());
-        let commands = compactions.iter().map(|compaction| {
-            self.report(compaction);
-            (compaction.store, compaction.operation())
-        });
-        commands.collect()
+        }
     }
 
-    fn publish(&self, usage: MemoryUse) {
+    pub(crate) fn publish(&self, usage: MemoryUse) {
         *self.memory_use.lock() = usage;
         let (keys_bytes, memory_limit_bytes) = (usage.keys_bytes, self.budget.bytes);
         match (
@@ -92,7 +75,7 @@ impl Shortages {
         }
     }
 
-    fn report(&self, compaction: &EarlyCompaction) {
+    pub(crate) fn report(&self, compaction: &EarlyCompaction) {
         let (counter, cause) = match compaction.shortage {
             Shortage::Disk => (&self.disk_compactions, "the disk is too small for it"),
             Shortage::Memory => (

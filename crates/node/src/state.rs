@@ -4,9 +4,10 @@
 //! [`Unlocked`] (LOCKS-1).
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use quorate_log::CopiedValue;
+use bytes::Bytes;
+use quorate_driver::Relocation;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
 use quorate_store::{Role, StoreId};
 use tokio::sync::watch::Sender;
@@ -14,7 +15,6 @@ use tokio::sync::watch::Sender;
 use crate::auth::Identities;
 use crate::disk::{self, Fetched, LogQueue, Segments};
 use crate::error::Unavailable;
-use crate::inbox::Inbox;
 use crate::mutex::Mutex;
 use crate::quarantine::Gate;
 use crate::scope::Scopes;
@@ -30,9 +30,6 @@ pub struct State {
     /// `RwLock` alone lets threads that read without pause keep a writer waiting for hundreds of
     /// milliseconds.
     writer_waits: Mutex<()>,
-    /// Held while values are copied within the log, until the state machine refers to the copies.
-    /// Locked before the machine, and never by the driver.
-    copies: Mutex<()>,
     pub(crate) log: LogQueue,
     pub(crate) segments: Arc<Segments>,
     pub(crate) gate: Gate,
@@ -43,10 +40,6 @@ pub struct State {
     /// The number of this member's [`Role`].
     pub(crate) role: AtomicU8,
     pub(crate) scopes: Scopes,
-    /// The walks that were dropped, but that `state_machine` still counts: the number of their
-    /// state, and their store unless they read all.
-    dropped_walks: Mutex<Vec<(u64, Option<StoreId>)>>,
-    inbox: Arc<Inbox>,
 }
 
 impl State {
@@ -55,21 +48,17 @@ impl State {
         identities: Identities,
         log: LogQueue,
         segments: Arc<Segments>,
-        inbox: Arc<Inbox>,
     ) -> Self {
         Self {
             scopes: Scopes::new(state_machine.store(), identities),
-            dropped_walks: Mutex::default(),
             state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
-            copies: Mutex::default(),
             log,
             segments,
             gate: Gate::default(),
             is_purged: Sender::new(false),
             installs: AtomicU64::new(0),
             role: AtomicU8::new(Role::Joining as u8),
-            inbox,
         }
     }
 
@@ -116,21 +105,19 @@ impl State {
         self.state_machine.write().expect(NEVER_POISONED)
     }
 
-    pub(crate) fn copies(&self) -> MutexGuard<'_, ()> {
-        self.copies.lock()
-    }
-
-    /// Appends copies of values to the log and, once they are durable, updates their places in the
+    /// Appends a copy of a value to the log and, once that is durable, updates its location in the
     /// state; `None` if the member stops.
     pub(super) fn relocate(
         &self,
         thread: &mut Unlocked,
-        live: Vec<LiveValue>,
-        moved: Vec<CopiedValue>,
+        value: LiveValue,
+        data: Bytes,
     ) -> Option<()> {
-        let _copies = self.copies();
-        let positions = self.log.copy(moved)?;
-        self.write(thread).moved(live.into_iter().zip(positions));
+        let copy = value.with(data);
+        let (relocation, request) = Relocation::begin(&mut self.write(thread), vec![(value, copy)]);
+        self.log.request(request);
+        let locations = relocation.locations.recv().ok()?;
+        relocation.finish(&mut self.write(thread), locations);
         Some(())
     }
 
@@ -158,6 +145,24 @@ impl State {
         let _ = self.is_purged.subscribe().wait_for(|purged| *purged).await;
     }
 
+    /// Whether all compacted versions are purged.
+    pub fn is_purged(&self) -> bool {
+        *self.is_purged.borrow()
+    }
+
+    /// The number of open holds and pins, which may delay the purge.
+    pub async fn hold_count(&self) -> usize {
+        let pins: usize = self
+            .scopes
+            .all()
+            .iter()
+            .map(|scope| scope.long_reads.count())
+            .sum();
+        pins + self
+            .view(|state_machine| state_machine.holds().count())
+            .await
+    }
+
     /// Updates [`Self::purged`].
     pub(crate) fn publish_purge(&self, is_purged: bool) {
         if *self.is_purged.borrow() != is_purged {
@@ -165,77 +170,9 @@ impl State {
         }
     }
 
-    /// Runs `begin`, which calls [`StateMachine::begin_walk`] once. The walk ends with the guard.
-    pub(crate) fn begin_walk<T>(
-        self: &Arc<Self>,
-        unlocked: &mut Unlocked,
-        begin: impl FnOnce(&mut StateMachine) -> T,
-    ) -> (T, StateReadGuard) {
-        let mut state_machine = self.write(unlocked);
-        (begin(&mut state_machine), self.guard(None))
-    }
-
-    /// The same for a walk of one store, which `begin` only looks at.
-    pub(crate) fn begin_store_walk<T>(
-        self: &Arc<Self>,
-        unlocked: &mut Unlocked,
-        store: StoreId,
-        begin: impl FnOnce(&StateMachine) -> T,
-    ) -> (T, StateReadGuard) {
-        let mut state_machine = self.write(unlocked);
-        state_machine.begin_store_walk(store);
-        (begin(&state_machine), self.guard(Some(store)))
-    }
-
-    fn guard(self: &Arc<Self>, store: Option<StoreId>) -> StateReadGuard {
-        let (state, number) = (self.clone(), self.state_number());
-        StateReadGuard {
-            state,
-            number,
-            store,
-        }
-    }
-
-    /// Ends the walks whose guards were dropped. A guard cannot: it may be dropped under the lock.
-    pub(crate) fn end_dropped_walks(&self, state_machine: &mut StateMachine) {
-        for (number, store) in self.dropped_walks.lock().drain(..) {
-            // A state does not know the walks of the one that it has replaced.
-            if number == self.state_number() {
-                match store {
-                    Some(store) => state_machine.end_store_walk(store),
-                    None => state_machine.end_walk(),
-                }
-            }
-        }
-    }
-
     /// What the clients of a tenant use on this member; nothing if its store does not exist.
     pub fn load(&self, store: StoreId) -> crate::scope::Load {
         let scope = self.scopes.get(store);
         scope.map(|scope| scope.load()).unwrap_or_default()
-    }
-}
-
-/// A walk over the state or one store, which is not purged until this is dropped.
-pub(crate) struct StateReadGuard {
-    state: Arc<State>,
-    number: u64,
-    store: Option<StoreId>,
-}
-
-impl StateReadGuard {
-    /// Whether the state was replaced during the walk.
-    pub(crate) fn is_over(&self) -> bool {
-        self.state.state_number() != self.number
-    }
-}
-
-impl Drop for StateReadGuard {
-    fn drop(&mut self) {
-        self.state
-            .dropped_walks
-            .lock()
-            .push((self.number, self.store));
-        self.state.inbox.wake();
     }
 }

@@ -4,8 +4,11 @@
 //! and get a valid checksum there (P6).
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use quorate_driver::Traffic;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// Length and checksum, in bytes.
@@ -33,12 +36,33 @@ pub(crate) fn head(parts: &[&[u8]]) -> [u8; HEAD] {
 pub(crate) struct Frames<R> {
     from: R,
     gathered: BytesMut,
+    traffic: Arc<TrafficCounters>,
+}
+
+/// The [`Traffic`] of a connection, shared between its task and the driver.
+#[derive(Default)]
+pub(crate) struct TrafficCounters {
+    heard: AtomicU64,
+    pub(crate) progress: AtomicU64,
+    /// The task does not read, so it cannot tell whether the peer is silent.
+    pub(crate) is_paused: AtomicBool,
+}
+
+impl TrafficCounters {
+    pub(crate) fn read(&self) -> Traffic {
+        let paused = u64::from(self.is_paused.load(Relaxed));
+        Traffic {
+            heard: self.heard.fetch_add(paused, Relaxed) + paused,
+            progress: self.progress.load(Relaxed),
+        }
+    }
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
-    pub(crate) fn new(from: R) -> Self {
+    pub(crate) fn new(from: R, traffic: Arc<TrafficCounters>) -> Self {
         Self {
             from,
+            traffic,
             gathered: BytesMut::new(),
         }
     }
@@ -60,6 +84,11 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                     return Ok(None);
                 }
                 return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            self.traffic.heard.fetch_add(1, Relaxed);
+            // A keepalive is an empty frame, whose length and checksum are zero.
+            if self.gathered.iter().any(|byte| *byte != 0) {
+                self.traffic.progress.fetch_add(1, Relaxed);
             }
         }
     }
@@ -100,7 +129,7 @@ mod tests {
     use super::*;
 
     async fn read(bytes: &[u8]) -> io::Result<Vec<Bytes>> {
-        let mut frames = Frames::new(bytes);
+        let mut frames = Frames::new(bytes, Arc::default());
         let mut found = Vec::new();
         while let Some(frame) = frames.next().await? {
             found.push(frame);
@@ -133,9 +162,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn part_of_a_frame_is_progress_but_a_keepalive_is_not() {
+        for (frame, progress) in [(&b""[..], 0), (b"value", 1)] {
+            let (mut bytes, traffic) = (BytesMut::new(), Arc::<TrafficCounters>::default());
+            put(frame, &mut bytes);
+            let _ = Frames::new(&bytes[..HEAD], traffic.clone()).next().await;
+            let traffic = traffic.read();
+            assert_eq!((traffic.heard, traffic.progress), (1, progress));
+        }
+    }
+
+    #[tokio::test]
     async fn an_announced_length_reserves_no_memory() {
         let head = [(MAX_BYTES as u32).to_le_bytes(), [0; 4]].concat();
-        let mut frames = Frames::new(&head[..]);
+        let mut frames = Frames::new(&head[..], Arc::default());
         assert!(frames.next().await.is_err(), "the frame is incomplete");
         assert!(frames.gathered.capacity() <= 4 * READ_BYTES);
     }

@@ -87,6 +87,14 @@ bugs! {
     InstallKeepsLog,
     /// A snapshot is treated as complete when its connection breaks.
     InstallsIncomplete,
+    /// The walk for the checkpoint of a received snapshot never ends, so nothing is purged again.
+    KeepsWalkOfReceivedState,
+    /// The values of a snapshot that was not installed stay in the log.
+    KeepsFailedTransfer,
+    /// A checkpoint that hangs keeps its hold on the state.
+    StuckCheckpointBlocksPurge,
+    /// A connection on which nothing arrives stays open.
+    KeepsSilentConnection,
     /// A member with a diverged state or lost log entries does not quarantine itself.
     NeverQuarantined,
     /// A leader sends its state although other members disagree with it.

@@ -7,21 +7,20 @@
 
 mod alarms;
 mod clients;
+mod connections;
 mod faults;
 mod keep_alives;
 mod lease_calls;
 mod leases;
 mod lock;
-mod network;
 mod places;
 mod plan;
 mod repair;
 mod settle;
 mod stalls;
-mod streams;
 mod tenant_space;
 mod tenants;
-mod transfer;
+mod transfers;
 mod users;
 mod watches;
 
@@ -29,10 +28,11 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 use quorate_member::{Committed, Halt, Input};
-use quorate_store::command::{FORMAT, Operation, Proposal, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Command, MemberChange, Outcome, Requester, StoreId};
 
 pub use alarms::orphaned_alarm;
+pub use connections::forgotten_connections;
 pub use faults::{last_of_two, third_of_three};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;
@@ -43,20 +43,22 @@ pub use plan::ClusterPlan;
 pub use repair::{
     corrupt_disks, corrupt_leader, diverged_leader, missed_put, quarantined_successor,
 };
-pub use stalls::{slow_disk, slow_disks, stopped_leader};
+pub use stalls::{
+    hung_checkpoint, slow_disk, slow_disks, state_during_checkpoint, stopped_leader, unsynced_term,
+};
 pub use tenant_space::{full_default_store, full_disks, full_tenant};
 pub use tenants::short_suspensions;
+pub use transfers::{broken_transfers, hung_receiver, lost_sender};
 
 use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};
 use crate::member::{Bootstrap, MemberEvent, SimMember, StopReason, first_member};
+use crate::network::{Network, PendingDial};
 use crate::node::SimNode;
 use crate::requests::{ReadKey, Requests, WaitingWrite};
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
-use network::{Network, NetworkEvent, Pair};
-use streams::Streams;
 use watches::Watching;
 
 /// Event counts of a run.
@@ -139,7 +141,7 @@ pub struct Cluster {
     now_ms: u64,
     nodes: BTreeMap<u64, SimNode>,
     network: Network,
-    streams: Streams,
+    dials: Vec<PendingDial>,
     ledger: Ledger,
     requests: Requests,
     renewals: BTreeMap<ReadKey, RenewalRequest>,
@@ -215,7 +217,7 @@ impl Cluster {
             now_ms: 0,
             nodes: ids.into_iter().map(node).collect(),
             network,
-            streams: Streams::default(),
+            dials: Vec::new(),
             ledger: Ledger::new(members.clone()),
             requests: Requests::default(),
             renewals: BTreeMap::new(),
@@ -288,12 +290,6 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// The process numbers of two members, if both are running.
-    fn lives(&self, (from, to): Pair) -> Option<(u64, u64)> {
-        self.member(from).and(self.member(to))?;
-        Some((self.nodes[&from].life, self.nodes[&to].life))
-    }
-
     /// Advances time: starts members, delivers frames, runs threads.
     fn advance(&mut self) {
         self.now_ms += self.rng.below(12);
@@ -305,8 +301,7 @@ impl Cluster {
                 self.start(id);
             }
         }
-        self.deliver();
-        self.move_states();
+        self.run_network();
         self.repair_values();
         for id in self.ids() {
             if self.nodes[&id].is_awake(self.now_ms) {
@@ -337,6 +332,7 @@ impl Cluster {
                     self.check_applied(id, entry, None);
                 }
                 self.check_divergence(id);
+                self.link(id);
                 self.note(format_args!(
                     "{id} started, log behind {}, applied {}, torn {}",
                     found.start, found.applied, found.torn
@@ -361,21 +357,18 @@ impl Cluster {
         }
     }
 
-    /// Delivers frames.
-    fn deliver(&mut self) {
-        let alive =
-            |(id, node): (&u64, &SimNode)| node.member.is_some().then_some((*id, node.life));
-        let lives: BTreeMap<u64, u64> = self.nodes.iter().filter_map(alive).collect();
-        for event in self.network.run(self.now_ms, &lives, &mut self.rng) {
-            let (to, input) = match event {
-                NetworkEvent::Frame { from, to, frame } => (to, Input::Peer { from, frame }),
-                NetworkEvent::Reached(from, member) => {
-                    let format = FORMAT;
-                    (from, Input::Reachable { member, format })
-                }
-                NetworkEvent::Unreached(from, member) => (from, Input::Unreachable { member }),
-            };
-            self.input(to, input);
+    /// The `raft` library has lost this invariant in the past: see docs/decisions/002-raft.md. It
+    /// cannot hold for a peer that runs on an old copy of its disk.
+    fn check_progress(&self, id: u64) {
+        let Some(member) = &self.nodes[&id].member else {
+            return;
+        };
+        for peer in member.consensus().progress() {
+            let is_old = self.nodes.get(&peer.member).is_some_and(|node| node.is_old);
+            assert!(
+                peer.next > peer.matched || is_old,
+                "the leader has fallen back: {peer:?}"
+            );
         }
     }
 
@@ -402,6 +395,7 @@ impl Cluster {
             self.see(id, happened);
         }
         self.check_divergence(id);
+        self.check_progress(id);
         // Leases are renewed only now, after the model has seen all events of this turn.
         for key in std::mem::take(&mut self.confirmed) {
             self.renew(key);
@@ -466,11 +460,13 @@ impl Cluster {
                 let node = self.node(id);
                 node.diverged_checkpoints = node.diverged_checkpoints.saturating_sub(1);
             }
-            MemberEvent::Sends(to, frame) => {
-                let (now_ms, rng) = (self.now_ms, &mut self.rng);
-                self.network.send((id, to), frame, now_ms, rng);
+            MemberEvent::Reclaimed => {}
+            MemberEvent::Dials(dial) => self.dial(id, dial),
+            MemberEvent::Logs(event) => self.note(format_args!("{id}: {event:?}")),
+            MemberEvent::SendsState(to) => {
+                self.stats.sent += 1;
+                self.note(format_args!("{id} sends {to} its state"));
             }
-            MemberEvent::SendsState(to) => self.send_state(id, to),
             MemberEvent::Diverged(members) => {
                 let diverged = |id: &u64| self.nodes.get(id).is_some_and(SimNode::may_diverge);
                 let is_true = !members.is_empty() && members.iter().all(diverged);
@@ -526,6 +522,7 @@ impl Cluster {
                 let sizes = self.plan.sizes.clone();
                 let node = SimNode::new(Bootstrap { id: *id, members }, sizes, starts_ms);
                 self.nodes.insert(*id, node);
+                self.ids().into_iter().for_each(|id| self.link(id));
             }
             MemberChange::Remove => {
                 self.stats.changes += 1;

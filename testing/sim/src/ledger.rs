@@ -237,12 +237,11 @@ impl Ledger {
         }
     }
 
-    /// LEDGER-3, for a member that has applied everything.
-    pub(crate) fn check_full_state(&mut self, member: &mut SimMember) {
+    /// LEDGER-3, for a member that has applied and purged everything.
+    pub(crate) fn check_full_state(&mut self, member: &SimMember) {
         let member_id = member.id;
         assert_eq!(member.state_machine.applied(), self.reference.applied());
         while self.reference.purge(usize::MAX) == Purged::Part {}
-        while member.state_machine.purge(usize::MAX) == Purged::Part {}
         let (found, expected) = (&member.state_machine, &self.reference);
         assert_eq!(found.time(), expected.time(), "cluster time of {member_id}");
         let (found, expected) = (found.store(), expected.store());
@@ -250,7 +249,11 @@ impl Ledger {
             let stores = default.walked_stores();
             Vec::from_iter(stores.map(|(id, store)| (id, store.live_bytes(), store.key_count())))
         };
-        assert_eq!(sizes(found), sizes(expected), "live bytes and keys kept");
+        assert_eq!(
+            sizes(found),
+            sizes(expected),
+            "P10: the size of member {member_id}"
+        );
         let (found, expected) = (placeless(found), placeless(expected));
         assert_eq!(found, expected, "LEDGER-3: the state of member {member_id}");
     }

@@ -17,6 +17,7 @@ pub mod disk;
 mod ledger;
 mod member;
 pub mod migration;
+mod network;
 mod node;
 mod oracle;
 mod plan;

@@ -1,35 +1,32 @@
-//! One member on one thread. Performs the effects of the production `Member` on a simulated disk,
-//! as `node::driver` does with threads and files.
+//! One member on one thread: the production driver, with a simulated disk, sockets and threads.
 
 mod apply;
 mod faults;
 mod files;
+mod host;
 mod open;
 mod snapshot;
-mod tasks;
-mod transfer;
+mod sockets;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-use quorate_log::{DirectoryId, LogError};
-use quorate_member::handshake::ForceError;
-use quorate_member::transfer::Sending;
+use quorate_driver::{Driver, Event, Job, NetworkInput, Peer, Purpose, Relocation, Turn, Work};
+use quorate_log::LogError;
+use quorate_member::handshake::{ForceError, PeerUrls};
 use quorate_member::{
-    Committed, Conditions, Consensus, DiskValues, Done, Effect, Halt, Input, LogRequest, LogWriter,
-    Member, Now, OpenError, Persisted, ReadId, Renewal, Resources, Space, StateLimits,
-    StateMachine, Status, Upkeep,
+    Committed, Consensus, DiskValues, Halt, Input, LogRequest, LogWriter, Member, Now, OpenError,
+    ReadId, Renewal, Resources, Space, StateLimits, StateMachine, Status,
 };
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::{Operation, Outcome, StoreId, Values};
+use quorate_store::{Operation, Outcome, StoreId};
 
 use crate::disk::SimDisk;
+use crate::network::{Dial, Socket};
 use crate::rng::Rng;
 use files::SimFiles;
 pub(crate) use open::{ALONE, Bootstrap, ForceRequest, RecoveredState, first_member};
 use snapshot::Snapshot;
-use tasks::{Copying, Reclaiming, Saving};
-use transfer::Incoming;
+use sockets::Sockets;
 
 /// Milliseconds between ticks.
 pub(crate) const TICK_MS: u64 = 100;
@@ -62,9 +59,13 @@ pub(crate) enum MemberEvent {
     Read(ReadId, u64),
     /// The index of the checkpoint.
     CheckpointTaken(u64),
-    /// A message for this member.
-    Sends(u64, Bytes),
-    /// This member needs a snapshot.
+    /// Some segments were emptied.
+    Reclaimed,
+    /// The member connects to a peer.
+    Dials(Dial),
+    /// Something for the trace.
+    Logs(Event),
+    /// A snapshot is being sent to this member.
     SendsState(u64),
     /// The states of these members differ from the majority's.
     Diverged(Vec<u64>),
@@ -87,7 +88,10 @@ pub(crate) struct SimMember {
     pub(crate) state_machine: StateMachine,
     pub(crate) values: SimValues,
     member: Member,
-    upkeep: Upkeep,
+    /// `None` during its turn.
+    driver: Option<Box<Driver>>,
+    /// The time of its last turn.
+    now: Now,
     pub(crate) limits: StateLimits,
     /// Unlimited, unless a scenario sets them.
     pub(crate) resources: Resources,
@@ -98,17 +102,18 @@ pub(crate) struct SimMember {
     /// `--force-new-cluster` has acted at this start.
     pub(crate) is_forced: bool,
     log: LogWriter<SimDisk, SimFiles>,
-    directory: DirectoryId,
     incarnation: u64,
-    segment_bytes: u32,
-    chunk_keys: usize,
     slice_keys: usize,
     /// Requests for the log thread.
     requests: VecDeque<LogRequest>,
-    persisted: Vec<Persisted>,
-    done: Vec<Done>,
-    proposals: Vec<Proposal>,
-    inputs: VecDeque<Input>,
+    /// What has arrived for the next turn.
+    turn: Turn,
+    sockets: Sockets,
+    /// Its frames are lost, although its connections stay open.
+    pub(crate) is_muted: bool,
+    jobs: Vec<Job<SimDisk>>,
+    /// The jobs of this work take no steps.
+    pub(crate) hung_work: Option<Work>,
     /// Linearizable reads whose threads have not looked at `Consensus::reads_at_once` yet.
     new_reads: Vec<ReadId>,
     /// Linearizable reads that wait for the `Member`.
@@ -117,17 +122,10 @@ pub(crate) struct SimMember {
     ready_reads: Vec<ReadId>,
     /// Decides when the threads of clients run.
     rng: Rng,
-    checkpoint: Option<Saving>,
-    reclaim: Option<Reclaiming>,
     /// That of a tenant, for a client.
     snapshot: Option<Snapshot>,
-    /// The checkpoint of a received snapshot.
-    saving: Option<Saving>,
-    pub(crate) incoming: Incoming,
-    /// Snapshots being sent, by receiving member.
-    sending: BTreeMap<u64, Sending>,
     /// The replacement for a corrupt value, on its way to the log.
-    repairing: Option<Copying>,
+    repairing: Option<Relocation>,
     /// The next put will not be applied, so that the state diverges.
     misses_put: bool,
     /// That put, while it waits behind a paused command.
@@ -184,27 +182,55 @@ impl SimMember {
 
     /// Whether no request is pending.
     pub(crate) fn is_quiet(&self) -> bool {
-        let is_logged = self.requests.is_empty() && self.persisted.is_empty();
+        let is_logged = self.requests.is_empty() && self.turn.persisted.is_empty();
         let has_read = self.new_reads.is_empty() && self.ready_reads.is_empty();
-        let is_applied = self.proposals.is_empty() && !self.member.is_paused();
+        let is_applied = self.turn.proposals.is_empty() && !self.member.is_paused();
         is_logged && is_applied && self.reads.is_empty() && has_read
     }
 
-    /// Whether a checkpoint is being written or values are being copied.
-    pub(crate) fn is_busy(&self) -> bool {
-        self.checkpoint.is_some() || self.reclaim.is_some() || !self.done.is_empty()
+    pub(crate) fn driver(&self) -> &Driver {
+        self.driver.as_ref().expect("no turn is running")
+    }
+
+    /// P10: what keeps its background work from being at rest; `None` if nothing does.
+    pub(crate) fn unfinished(&self) -> Option<String> {
+        let (hold, work) = (
+            self.state_machine.holds().next(),
+            self.driver().running().next(),
+        );
+        let has_job = !self.jobs.is_empty() || self.repairing.is_some();
+        (hold.map(|hold| format!("the hold of {}", hold.name())))
+            .or_else(|| work.map(|work| format!("the work {work}")))
+            .or_else(|| has_job.then(|| "a job".into()))
+            .or_else(|| (!self.is_purged()).then(|| "the purge".into()))
+    }
+
+    /// The number of its sockets, including dials.
+    pub(crate) fn socket_count(&self) -> usize {
+        self.sockets.open.len()
+    }
+
+    pub(crate) fn set_peers(&mut self, peers: PeerUrls) {
+        self.turn.network.push(NetworkInput::Peers(peers));
+    }
+
+    pub(crate) fn accept(&mut self, socket: Socket, purpose: Purpose, peer: Peer) {
+        let id = self.sockets.add(socket, peer.member, purpose, true);
+        self.turn
+            .network
+            .push(NetworkInput::Accepted(id, purpose, peer));
     }
 
     pub(crate) fn propose(&mut self, proposal: Proposal) {
-        self.proposals.push(proposal);
+        self.turn.proposals.push(proposal);
     }
 
     pub(crate) fn read(&mut self, id: ReadId) {
         self.new_reads.push(id);
     }
 
-    /// Lets the threads that serve clients run: before each turn and each effect, because they run
-    /// beside the thread that performs the effects. Each may pause before it looks at
+    /// Lets the threads that serve clients run: before each turn, batch and event, because they run
+    /// beside the driver. Each may pause before it looks at
     /// `reads_at_once`, and before it reads the state.
     fn run_clients(&mut self, out: &mut Vec<MemberEvent>) {
         if self.rng.one_in(2) {
@@ -212,7 +238,7 @@ impl SimMember {
             if self.consensus().reads_at_once() {
                 self.ready_reads.extend(reads);
             } else {
-                self.inputs.extend(reads.iter().copied().map(Input::Read));
+                self.turn.read = reads.last().copied().or(self.turn.read);
                 self.reads.extend(reads);
             }
         }
@@ -225,78 +251,11 @@ impl SimMember {
 
     /// Queues an input for the next turn.
     pub(crate) fn input(&mut self, input: Input) {
-        self.inputs.push_back(input);
+        self.turn.inputs.push(input);
     }
 
     pub(crate) fn renew(&mut self, now: Now, store: StoreId, lease: i64) -> Renewal {
         self.member.consensus_mut().renew(now, store, lease)
-    }
-
-    /// Runs one iteration of the event loop.
-    pub(crate) fn turn(
-        &mut self,
-        now: Now,
-        ticked: bool,
-        out: &mut Vec<MemberEvent>,
-    ) -> Result<(), StopReason> {
-        self.run_clients(out);
-        for persisted in std::mem::take(&mut self.persisted) {
-            self.step(now, Input::Persisted(persisted), out)?;
-        }
-        while let Some(input) = self.inputs.pop_front() {
-            self.step(now, input, out)?;
-        }
-        if !self.proposals.is_empty() {
-            let proposals = std::mem::take(&mut self.proposals);
-            self.step(now, Input::Propose(proposals), out)?;
-        }
-        if ticked {
-            self.step(now, Input::Tick, out)?;
-        }
-        if ticked || self.refusals.has_refused() || !self.tenant_refusals.is_empty() {
-            self.decide_upkeep(now, out);
-        }
-        let repairing = self.repairing.take();
-        self.repairing = repairing.and_then(|copying| self.use_copies(copying));
-        let mut effects = Vec::new();
-        for done in std::mem::take(&mut self.done) {
-            if let Done::Checkpoint(taken) = &done {
-                self.state_machine.end_walk();
-                let index = taken.iter().map(|taken| taken.index);
-                out.extend(index.map(MemberEvent::CheckpointTaken));
-            }
-            self.member.done(done, &mut effects)?;
-        }
-        let around = Conditions {
-            reserve: self.log.files().reserve_state,
-            is_receiving: !self.incoming.is_none(),
-        };
-        self.member.schedule(now, around, &mut effects)?;
-        self.perform(now, effects, out)
-    }
-
-    fn decide_upkeep(&mut self, now: Now, out: &mut Vec<MemberEvent>) {
-        let space = Space {
-            is_low_on_space: self.is_low_on_space(),
-            ..std::mem::take(&mut self.refusals)
-        };
-        let (store, member) = (self.state_machine.store(), &self.member);
-        for early in self
-            .upkeep
-            .check_resources(now, store, member, self.resources)
-        {
-            out.push(MemberEvent::Proposes(early.store, early.operation()));
-        }
-        for operation in self.upkeep.decide(now, store, member, space) {
-            out.push(MemberEvent::Proposes(StoreId::DEFAULT, operation));
-        }
-        let refusals = std::mem::take(&mut self.tenant_refusals);
-        for (id, operation) in self
-            .upkeep
-            .decide_for_tenants(now, store, member, &refusals)
-        {
-            out.push(MemberEvent::Proposes(id, operation));
-        }
     }
 
     pub(crate) fn log_is_idle(&self) -> bool {
@@ -309,7 +268,7 @@ impl SimMember {
             Some(first) => {
                 let requests = &mut self.requests;
                 let persisted = self.log.run(first, || requests.pop_front())?;
-                self.persisted.extend(persisted);
+                self.turn.persisted.extend(persisted);
             }
             None => self.log.mark_idle()?,
         }
@@ -327,81 +286,5 @@ impl SimMember {
             self.run_log()?;
         }
         Ok(self.log.mark_idle()?)
-    }
-
-    fn step(
-        &mut self,
-        now: Now,
-        input: Input,
-        out: &mut Vec<MemberEvent>,
-    ) -> Result<(), StopReason> {
-        let mut effects = Vec::new();
-        self.member.step(now, input, &mut effects)?;
-        self.perform(now, effects, out)
-    }
-
-    fn perform(
-        &mut self,
-        now: Now,
-        mut effects: Vec<Effect>,
-        out: &mut Vec<MemberEvent>,
-    ) -> Result<(), StopReason> {
-        while !effects.is_empty() {
-            for effect in std::mem::take(&mut effects) {
-                self.run_clients(out);
-                self.perform_one(now, effect, &mut effects, out)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Appends the effects that this one causes to `effects`.
-    fn perform_one(
-        &mut self,
-        now: Now,
-        effect: Effect,
-        effects: &mut Vec<Effect>,
-        out: &mut Vec<MemberEvent>,
-    ) -> Result<(), StopReason> {
-        match effect {
-            Effect::Persist(persist) => self.requests.push_back(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => self.apply_all(now, batch, effects, out)?,
-            Effect::Send { member, frame } => out.push(MemberEvent::Sends(member, frame)),
-            Effect::Diverged { members, .. } => out.push(MemberEvent::Diverged(members)),
-            Effect::Fetch { first, locations } => {
-                let read = |at| Some(Bytes::from(self.values.read(at).ok()?.into_owned()));
-                let entries = locations.iter().map(read).collect();
-                // The server reads them on a separate thread.
-                self.inputs.push_back(Input::Fetched { first, entries });
-                out.push(MemberEvent::ReadsBack);
-            }
-            Effect::DiskStalled { to } => out.push(MemberEvent::DiskStalled(to)),
-            Effect::SendState { member } => out.push(MemberEvent::SendsState(member)),
-            Effect::NotDone { first, last, .. } => out.push(MemberEvent::NotDone { first, last }),
-            Effect::ReadReady { last } => {
-                let ready = std::iter::from_fn(|| self.reads.pop_front_if(|id| *id <= last));
-                self.ready_reads.extend(ready);
-            }
-            Effect::Quarantine(reason) => out.extend(reason.map(|_| MemberEvent::Quarantined)),
-            Effect::Start(task) => self.start(task),
-            Effect::CancelTasks => self.cancel_tasks(),
-            Effect::Free(segments) => self.requests.push_back(LogRequest::Free(segments)),
-            Effect::Reserve(bytes) => self.requests.push_back(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => {
-                out.push(MemberEvent::Proposes(StoreId::DEFAULT, Operation::Tick))
-            }
-            Effect::ReplaceState => {
-                let state_machine = std::mem::take(self.incoming.state_machine());
-                self.incoming = Incoming::None;
-                self.member.replace_state(now, &state_machine)?;
-                out.push(MemberEvent::Installed(state_machine.applied().0));
-                self.state_machine = state_machine;
-                self.sending.clear();
-                self.snapshot = None;
-                self.has_diverged = false;
-            }
-            Effect::DropState => self.incoming = Incoming::None,
-        }
-        Ok(())
     }
 }

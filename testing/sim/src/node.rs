@@ -1,5 +1,6 @@
 //! One member with its disk, clock and process.
 
+use quorate_driver::Work;
 use quorate_log::DiskErrorKind;
 use quorate_member::{Monotonic, Now};
 use quorate_planted::planted;
@@ -54,8 +55,6 @@ pub(crate) struct SimNode {
     pub(crate) is_gone: bool,
     /// When it publishes its start again; `None` once that is committed.
     pub(crate) publishes_ms: Option<u64>,
-    /// Number of times that it has emptied segments.
-    pub(crate) reclaims: u64,
     /// Whether it leads, and its term, as last reported.
     pub(crate) role: (bool, u64),
     clock: Clock,
@@ -208,11 +207,8 @@ impl SimNode {
         if prepare {
             member.work_on_files();
         }
-        match walk {
-            0 => member.work_on_checkpoint(),
-            1 => self.reclaims += u64::from(member.work_on_reclaim()),
-            _ => member.work_on_incoming(),
-        }
+        member.work_on(Work::ReceiveState);
+        member.work_on([Work::Checkpoint, Work::Reclaim, Work::SendState][walk as usize]);
         Ok(())
     }
 

@@ -123,7 +123,7 @@ impl Oracle {
     }
 
     /// Compares the complete retained history with the model, and the state with the ledger's.
-    pub(crate) fn check_all(&mut self, member: &mut SimMember) {
+    pub(crate) fn check_all(&mut self, member: &SimMember) {
         let (model, values) = (&self.ledger.model, &member.values);
         let store = member.state_machine.store();
         let from = model.oldest().max(1);

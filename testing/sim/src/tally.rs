@@ -22,7 +22,7 @@ pub enum Fault {
     Clock,
     /// The network is partitioned: one member, several, or in one direction only.
     Partition,
-    /// A connection breaks, and messages in flight are lost or delayed.
+    /// A connection breaks and loses messages, or goes silent for good.
     Disconnect,
     /// A member is added, promoted or removed.
     Membership,

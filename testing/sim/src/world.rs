@@ -115,7 +115,6 @@ impl World {
     /// Ends the run and returns its trace and event counts.
     pub(crate) fn end(self) -> (Trace, MemberStats) {
         let mut stats = self.stats;
-        stats.reclaims = self.node.reclaims;
         stats.tally.ms = self.now_ms;
         stats.tally.operations += stats.applied + stats.watched;
         (self.trace, stats)
@@ -333,7 +332,9 @@ impl World {
                     u64::from(matches!(operation, Operation::Alarm { raise: true, .. }));
                 self.propose(&operation);
             }
-            MemberEvent::Sends(..)
+            MemberEvent::Reclaimed => self.stats.reclaims += 1,
+            MemberEvent::Logs(event) => self.trace.note(format_args!("{event:?}")),
+            MemberEvent::Dials(_)
             | MemberEvent::SendsState(_)
             | MemberEvent::ReadsBack
             | MemberEvent::DiskStalled(_)
@@ -477,18 +478,18 @@ impl World {
                 return Ok(());
             }
             let member = self.node.member.as_ref().expect("a member that settles");
-            if member.leads() && member.is_quiet() && !member.is_busy() {
+            if member.leads() && member.is_quiet() && member.unfinished().is_none() {
                 break;
             }
             rounds += 1;
-            let state = (member.leads(), member.is_quiet(), member.is_busy());
+            let state = (member.leads(), member.is_quiet(), member.unfinished());
             assert!(
                 rounds < 10_000,
-                "the member does not come to rest: {state:?}"
+                "P10: the member does not come to rest: {state:?}"
             );
         }
         assert!(self.reads.is_empty(), "every read is answered");
-        let member = self.node.member.as_mut().expect("a member that settles");
+        let member = self.node.member.as_ref().expect("a member that settles");
         assert!(
             self.oracle.is_caught_up(member),
             "P1: a leader has applied everything"

@@ -38,6 +38,8 @@ pub struct Hello {
     /// It runs with `--join`: it reads frames on the connections that it opens, too, and its peer
     /// URLs may have changed.
     pub is_duplex: bool,
+    /// It sends empty frames on idle connections, and accepts them. Version 0.1.0 does not.
+    pub has_keepalives: bool,
 }
 
 /// Why a member is refused.

@@ -46,6 +46,12 @@ impl Member {
         self.install = Install::Waiting(index, term);
     }
 
+    /// Notes that `bytes` bytes of a state were received in vain. Those that are among entries stay
+    /// in the log until checkpoints free them.
+    pub fn discarded_state(&mut self, bytes: u64) {
+        self.schedule.grew_by(bytes);
+    }
+
     pub(super) fn advance_install(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         match self.install {
             Install::Waiting(index, term) => self.begin_install(now, (index, term), out),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_backup::{BackupError, CopyUpload, Job, MemberRole, Point, Repository};
+use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_store::{Operation, Requester};
 use tokio::runtime::Handle;
@@ -14,7 +15,6 @@ use tokio::sync::mpsc;
 use super::Backups;
 use crate::process::wall_clock;
 use crate::spool::Spool;
-use crate::state::StateReadGuard;
 use crate::throttle::RequestThrottle;
 use crate::unlocked::{Unlocked, spawn_thread};
 
@@ -41,11 +41,11 @@ pub(super) fn take_full_copy(
         .proposer
         .propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(member_error)?;
-    let ((sending, point, digest), guard) = backups.state.begin_walk(unlocked, |state_machine| {
-        let point = Point::of(state_machine, wall_clock());
-        let digest = state_machine.store().digest();
-        (Sending::begin(state_machine), point, digest)
-    });
+    let mut state_machine = backups.state.write(unlocked);
+    let point = Point::of(&state_machine, wall_clock());
+    let digest = state_machine.store().digest();
+    let sending = Sending::begin(&mut state_machine, HoldPurpose::FullCopy);
+    drop(state_machine);
     let mut upload = CopyUpload::new(repository, point, digest, part_bytes);
     let (sender, mut frames) = mpsc::channel(QUEUED_FRAMES);
     // Another thread reads the state, so that a slow store does not block purging.
@@ -53,7 +53,7 @@ pub(super) fn take_full_copy(
     let timeout = job.timeout();
     let reader = spawn_thread("backup-read", move |unlocked| {
         let _runtime = runtime.enter();
-        read_state(&source, guard, sending, (sender, timeout), unlocked)
+        read_state(&source, sending, (sender, timeout), unlocked)
     });
     let reader = reader.map_err(member_error)?;
     let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|frame| {
@@ -76,7 +76,6 @@ pub(super) fn take_full_copy(
 
 fn read_state(
     backups: &Backups,
-    guard: StateReadGuard,
     mut sending: Sending,
     (sender, timeout): (mpsc::Sender<Bytes>, Duration),
     unlocked: &mut Unlocked,
@@ -98,12 +97,12 @@ fn read_state(
                 sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
             });
         has_more = read.map_err(member_error)?;
-        if guard.is_over() || backups.role(unlocked) != MemberRole::Leader {
+        if backups.role(unlocked) != MemberRole::Leader {
             return Err(BackupError::NotLeader);
         }
         spool.send(frame.into()).map_err(spool_error)?;
         throttle.pause();
     }
-    drop(guard);
-    spool.finish(sending.end().into()).map_err(spool_error)
+    let end = sending.end().ok_or(BackupError::NotLeader)?;
+    spool.finish(end.into()).map_err(spool_error)
 }

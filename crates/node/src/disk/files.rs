@@ -141,10 +141,15 @@ impl SegmentFiles for Files {
     }
 
     fn written(&mut self, segment: u32) {
-        if segment > self.mapped {
+        if segment != self.mapped {
             self.segments.ensure_mapped(segment);
             self.mapped = segment;
         }
+    }
+
+    fn rewound(&mut self) {
+        self.segments.unmap_removed();
+        self.mapped = 0;
     }
 }
 

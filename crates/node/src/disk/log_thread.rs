@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use quorate_log::{CopiedValue, EntryAt, Journal, LogError};
+use quorate_log::{Journal, LogError};
 use quorate_member::{LogRequest, LogWriter, Persisted};
 
 use super::files::{Files, ReserveOptions};
@@ -36,19 +36,6 @@ impl LogQueue {
     /// Queues a request.
     pub fn request(&self, request: LogRequest) {
         let _ = self.0.send(Some(request));
-    }
-
-    /// Appends copies of values to the log, and waits until they are durable; `None` if the thread
-    /// has ended.
-    pub fn copy(&self, moved: Vec<CopiedValue>) -> Option<Vec<EntryAt>> {
-        self.begin_copy(moved).recv().ok()
-    }
-
-    /// As [`Self::copy`], but does not wait. Copies that queue up share a sync.
-    pub(crate) fn begin_copy(&self, moved: Vec<CopiedValue>) -> Receiver<Vec<EntryAt>> {
-        let (sender, receiver) = channel();
-        self.request(LogRequest::Copy(moved, sender));
-        receiver
     }
 }
 

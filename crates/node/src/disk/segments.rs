@@ -22,6 +22,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -177,8 +178,7 @@ impl Segments {
     /// Maps a segment unless this very file is mapped. The journal creates segments, and replaces
     /// those of an earlier run that are incomplete or have another length.
     pub(super) fn ensure_mapped(&self, number: u32) {
-        let file = self.disk.open_file(&segment_name(number), OFlags::RDONLY);
-        let inode = file.and_then(|file| Ok(file.metadata()?.ino())).ok();
+        let inode = self.inode(number).ok();
         let is_mapped = {
             let table = self.table();
             let at = table.find(number);
@@ -187,6 +187,23 @@ impl Segments {
         if !is_mapped {
             self.map(number);
         }
+    }
+
+    /// Unmaps the files that the journal has removed or replaced, which frees their disk space.
+    pub(crate) fn unmap_removed(&self) {
+        let identify = |mapping: &Mapping| (mapping.number, mapping.inode);
+        let mapped: Vec<(u32, u64)> = self.table().mappings.iter().map(identify).collect();
+        let is_removed = |(number, inode): &(u32, u64)| match self.inode(*number) {
+            Ok(current) => current != *inode,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let removed = mapped.into_iter().filter(is_removed);
+        self.unmap(&removed.map(|(number, _)| number).collect::<Vec<_>>());
+    }
+
+    fn inode(&self, number: u32) -> io::Result<u64> {
+        let file = self.disk.open_file(&segment_name(number), OFlags::RDONLY)?;
+        Ok(file.metadata()?.ino())
     }
 
     /// Unmaps freed segments, once no reader may hold a slice of them.
@@ -246,7 +263,7 @@ impl Reader<'_> {
     /// # Errors
     /// [`BytesError`]; a blocking reader returns only [`BytesError::Missing`].
     #[inline]
-    pub fn bytes(&self, span: ValueAt) -> Result<&[u8], BytesError> {
+    pub(crate) fn bytes(&self, span: ValueAt) -> Result<&[u8], BytesError> {
         let at = self.table.find(span.segment);
         let map = &self.table.mappings[at.map_err(|_| BytesError::Missing)?].map;
         let (offset, len) = (span.offset as usize, span.len as usize);

@@ -8,7 +8,7 @@ use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, StateMach
 use quorate_store::Outcome;
 use quorate_store::command::RequestId;
 
-use super::Driver;
+use super::EventLoop;
 use crate::disk;
 use crate::unlocked::Unlocked;
 
@@ -17,7 +17,7 @@ const SLICE_KEYS: usize = 2_048;
 
 /// One batch on its way through the driver.
 struct Applying<'a> {
-    driver: &'a Driver,
+    event_loop: &'a EventLoop,
     /// Empty once it is applied.
     batch: Vec<Committed>,
     effects: &'a mut Vec<Effect>,
@@ -33,7 +33,7 @@ struct Applying<'a> {
     outcomes: Vec<(RequestId, Outcome)>,
 }
 
-impl Driver {
+impl EventLoop {
     /// Appends the effects that the batch causes to `effects`.
     pub(super) fn apply(
         &mut self,
@@ -43,7 +43,7 @@ impl Driver {
     ) -> Result<(), Halt> {
         let (state_machine, values) = self.state.write_with_values(unlocked);
         let mut applying = Applying {
-            driver: self,
+            event_loop: self,
             batch,
             effects,
             state_machine: Some(state_machine),
@@ -74,16 +74,16 @@ impl Applier for Applying<'_> {
         let values = self.values.as_ref().expect("DRIVER-1");
         let applied = state_machine.apply_slice(take(&mut self.batch), values, SLICE_KEYS)?;
         self.timing.1 = self.timing.0.elapsed();
-        if self.driver.process.config().backup.is_some() {
-            self.driver.backups.backlog.add(&applied.entries);
-            self.driver.backups.backlog.add(&applied.located);
+        if self.event_loop.process.config().backup.is_some() {
+            self.event_loop.backups.backlog.add(&applied.entries);
+            self.event_loop.backups.backlog.add(&applied.located);
         }
         Ok(applied)
     }
 
     fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
         tracing::error!(%halt, "could not apply an entry of the log");
-        self.driver
+        self.event_loop
             .cluster
             .with_member(|member, _| member.failed(halt))
     }
@@ -91,16 +91,16 @@ impl Applier for Applying<'_> {
     fn publish(&mut self, applied: &Applied) {
         let store = self.state_machine.as_ref().expect("DRIVER-1").store();
         let values = self.values.take().expect("DRIVER-1");
-        self.driver.publish(store, &values, &applied.notice);
+        self.event_loop.publish(store, &values, &applied.notice);
         self.has_new_members = applied.notice.members.is_some();
     }
 
     fn step(&mut self, input: Input) -> Result<(), Halt> {
-        let (driver, effects) = (self.driver, &mut *self.effects);
-        let (stepped, is_purged) = driver
+        let (event_loop, effects) = (self.event_loop, &mut *self.effects);
+        let (stepped, is_purged) = event_loop
             .cluster
             .with_member(|member, now| (member.step(now, input, effects), member.is_purged()));
-        driver.state.publish_purge(is_purged);
+        event_loop.state.publish_purge(is_purged);
         stepped
     }
 

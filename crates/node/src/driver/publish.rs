@@ -5,14 +5,14 @@ use std::task::Waker;
 use quorate_member::{Notice, Quarantine};
 use quorate_store::{Action, Change, KeyKind, Store, V2Event, Values, tree};
 
-use super::Driver;
+use super::EventLoop;
 use crate::quarantine::describe;
 
 const QUARANTINED: &str = "this member's state is wrong or incomplete: it refuses clients and \
 does not lead until it has received another member's state; if this happens again, check its \
 memory and disk";
 
-impl Driver {
+impl EventLoop {
     /// Called before the state machine's lock is released.
     pub(super) fn publish(&self, default: &Store, values: &dyn Values, notice: &Notice) {
         if notice.has_changed_tenants {

@@ -1,16 +1,17 @@
-//! Logs and counts what the `Member` reports.
+//! Logs and counts what the driver reports.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::{Committed, Done, Reclaimed};
-use quorate_store::command::Operation;
-use quorate_store::{Alarm, AlarmBy, AlarmKind};
+use quorate_driver::{Event, Work};
+use quorate_member::Committed;
+use quorate_member::handshake::MISMATCH;
+use quorate_store::StoreId;
 
+use super::EventLoop;
 use crate::cluster::Cluster;
+use crate::data_dir::WipeAdvice;
 use crate::links::Links;
 use crate::process::Process;
-use crate::proposer::Proposer;
 
 /// Counts a tick that is so late that the leader's heartbeats were late.
 pub(super) fn late_tick(cluster: &Cluster, links: &Links, since: Duration) {
@@ -30,24 +31,103 @@ pub(super) fn applied(process: &Process, entries: &[Committed], took: Duration) 
     }
 }
 
-pub(super) fn done(process: &Process, done: &Done) {
-    match done {
-        Done::Checkpoint(Ok(checkpoint)) => {
-            tracing::info!(bytes = checkpoint.bytes, "checkpoint taken");
-            process.metrics().took_checkpoint(checkpoint.bytes);
+impl EventLoop {
+    /// Passes an event of the driver to the requests that wait for it, or to the log.
+    pub(super) fn report(&mut self, event: Event) {
+        match event {
+            Event::ReadReady { last } => self.turns.reads.complete(last),
+            Event::NotDone {
+                first,
+                last,
+                reason,
+            } => {
+                self.inbox.lock().waiters.not_done(first..=last, reason);
+            }
+            Event::Quarantine(reason) => self.set_quarantine(reason),
+            Event::Propose(StoreId::DEFAULT, operation) => self.proposer.propose_own(operation),
+            Event::Propose(store, operation) => {
+                let scope = self.state.scopes.get(store).expect("SCOPE-1");
+                let identities = scope.identities.clone();
+                (self.proposer.for_scope(scope, identities, false)).propose_own(operation);
+            }
+            Event::Diverged { members, index } => diverged(&members, index),
+            Event::DiskStalled { to } => disk_stalled(&self.process, to),
+            Event::Resources {
+                memory,
+                compactions,
+            } => {
+                self.space.shortages.publish(memory);
+                for compaction in &compactions {
+                    self.space.shortages.report(compaction);
+                }
+            }
+            Event::CheckpointTaken(checkpoint) => {
+                tracing::info!(bytes = checkpoint.bytes, "checkpoint taken");
+                self.process.metrics().took_checkpoint(checkpoint.bytes);
+            }
+            Event::Reclaimed => tracing::info!("copied live values out of sparse segments"),
+            Event::DialFailed { peer, url, reason } => {
+                dial_failed(&self.process, peer, &url, &reason)
+            }
+            Event::Disconnected { peer, reason } => {
+                tracing::warn!(
+                    peer = hex(peer),
+                    error = reason,
+                    "lost the connection to a peer"
+                );
+            }
+            Event::Sending { peer, index } => {
+                tracing::info!(peer = hex(peer), index, "sending the state to a member");
+            }
+            Event::Sent { peer, took_ms } => {
+                tracing::info!(peer = hex(peer), took_ms, "sent the state to a member");
+            }
+            Event::Failed { work, peer, reason } => failed(work, peer, &reason),
+            Event::Stuck(problem) => tracing::error!(
+                work = problem.work.name(),
+                peer = hex(problem.peer),
+                stuck_ms = problem.stuck_ms,
+                cause = problem.cause,
+                "background work makes no progress; run `quoratectl doctor`"
+            ),
         }
-        Done::Checkpoint(Err(error)) => tracing::error!(%error, "could not write a checkpoint"),
-        Done::Reclaim(Reclaimed::Emptied) => {
-            tracing::info!("copied live values out of sparse segments");
+    }
+}
+
+/// A member's id for the log; `None` for 0.
+fn hex(member: u64) -> Option<String> {
+    (member != 0).then(|| format!("{member:x}"))
+}
+
+fn dial_failed(process: &Process, peer: u64, url: &str, error: &str) {
+    let hint = error.contains(MISMATCH).then(|| {
+        let advice = WipeAdvice::new(&process.config().data_dir);
+        format!("If this member is the one with wrong data, stop it. {advice}")
+    });
+    tracing::warn!(
+        peer = hex(peer),
+        url,
+        hint,
+        error,
+        "cannot connect to a peer"
+    );
+}
+
+fn failed(work: Work, peer: u64, error: &str) {
+    let peer = hex(peer);
+    match work {
+        Work::SendState => tracing::warn!(peer, error, "could not send the state to a member"),
+        Work::ReceiveState => {
+            tracing::warn!(peer, error, "could not receive the state of a member")
         }
-        Done::Reclaim(Reclaimed::Unreadable(_) | Reclaimed::Nothing)
-        | Done::Purge(_)
-        | Done::SaveState(_) => {}
+        Work::Checkpoint | Work::Reclaim | Work::Purge => {
+            tracing::error!(error, "the {work} failed, and will be retried");
+        }
     }
 }
 
 /// Raises no alarm: etcd has no kind for this, and any alarm makes its health checks fail.
-pub(super) fn disk_stalled(process: &Process, to: Option<u64>) {
+fn disk_stalled(process: &Process, to: Option<u64>) {
     process.metrics().disk_stalls.increment();
     let timeout_ms = process.config().election_timeout.as_millis();
     match to {
@@ -64,7 +144,7 @@ pub(super) fn disk_stalled(process: &Process, to: Option<u64>) {
 
 /// Reports that members have different states. `members` are those in the minority; their state is
 /// rebuilt. If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
-pub(super) fn diverged(proposer: &Arc<Proposer>, members: &[u64], index: u64) {
+fn diverged(members: &[u64], index: u64) {
     let named: Vec<String> = members.iter().map(|id| format!("{id:x}")).collect();
     tracing::error!(
         members = named.join(","),
@@ -72,12 +152,4 @@ pub(super) fn diverged(proposer: &Arc<Proposer>, members: &[u64], index: u64) {
         "members have different states at the same index; the state of those listed will be \
         replaced"
     );
-    if members.is_empty() {
-        let alarm = Alarm {
-            member: 0,
-            kind: AlarmKind::Corrupt,
-        };
-        let (raise, by) = (true, AlarmBy::Member);
-        proposer.propose_own(Operation::Alarm { alarm, raise, by });
-    }
 }

@@ -9,26 +9,24 @@ use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
-use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use quorate_member::handshake::{Dial, Hello, PROTOCOL, PeerRefusal};
 
 use super::admission::Admission;
 use super::hello;
+use crate::inbox::Connected;
 use crate::reader::Reader;
 use quorate_net::Url;
 use quorate_net::tls::Tls;
 
 /// Timeout for connecting to a peer, from the dial to its hello.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration =
+    Duration::from_millis(quorate_driver::CONNECT_TIMEOUT_MS);
 /// Election timeouts that a member waits for a leader before it reports that it has none. The
 /// caller may have been the leader until a moment ago.
 const LEADER_WAIT_ELECTIONS: u32 = 4;
 /// Longest error text that is read from a peer, in bytes.
 const MAX_TEXT: usize = 4 << 10;
-
-/// A connection after the exchange of hellos.
-pub(crate) type Connected = TokioIo<Upgraded>;
 
 /// Why a member cannot be reached.
 #[derive(Debug, thiserror::Error)]

@@ -1,180 +1,233 @@
-//! An open connection between two members: reads its frames, and writes those of the link.
-//!
-//! A member writes to the connection that it has opened. With `--join`, its peer may write to that
-//! connection, too, so that one direction is enough: a new address need not be in DNS yet. A link
-//! then writes to whichever connection was there first, until that breaks.
+//! The task of one connection with a peer: reads its frames, and writes what the driver orders.
 
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use quorate_member::Input;
-use quorate_member::handshake::Hello;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
+use quorate_backup_io::compression::compress;
+use quorate_driver::{ConnectionId, NetworkInput, Peer, Purpose};
+use tokio::io::{AsyncWriteExt as _, ReadHalf, WriteHalf};
+use tokio::sync::mpsc::{Receiver, Sender};
 
-use super::connect::Connected;
 use super::peers::Peers;
-use super::state;
-use crate::links::{OFFER_STATE, Outbox, PING, WRITE_BYTES};
-use crate::wire::Frames;
+use crate::inbox::Connected;
+use crate::links::{Outbox, PING, WRITE_BYTES};
+use crate::wire::{self, Frames, TrafficCounters};
 
-/// Timeout for a peer to accept a write.
-const STALL: Duration = Duration::from_secs(10);
+/// Timeout for a peer without keepalives to accept a write of its link.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the round trip is measured.
-const PING_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A state is compressed once the sender has waited for the connection this much longer than it
+/// would for one of [`FAST_BYTES_PER_SECOND`].
+const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// Above this, the receiver's disk is usually the limit.
+const FAST_BYTES_PER_SECOND: f64 = 80e6;
 
-/// Runs until the connection breaks, or this member stops.
-pub(super) async fn serve(
-    peers: &Arc<Peers>,
-    theirs: &Hello,
-    connected: Connected,
-    (reads, writes): (bool, bool),
-) {
-    let (mut read, write) = tokio::io::split(connected);
-    let reading = async {
-        match reads {
-            true => read_frames(peers, theirs.member, read).await,
-            // The peer sends nothing, so a read returns only when the connection has ended.
-            false => read.read(&mut [0; 16]).await.map(drop),
-        }
-    };
-    let has_written = AtomicBool::new(false);
-    let member = theirs.member;
-    let error = tokio::select! {
-        ended = reading => ended.err(),
-        error = write_link(peers, theirs, write, &has_written), if writes => Some(error),
-        () = peers.inbox.closed() => return,
-    };
-    peers.admission.handshake().note_alive(member, None);
-    // A member that stops closes all its connections. One line, about its link, is enough.
-    let error = error.filter(|error| error.kind() != io::ErrorKind::UnexpectedEof);
-    let peer = format!("{member:x}");
-    if has_written.into_inner() {
-        let error = error.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
-        tracing::warn!(peer, %error, "lost the connection to a peer");
-    } else if let Some(error) = error {
-        tracing::warn!(peer, %error, "lost the connection of a peer");
-    }
+/// What a connection writes next.
+pub(super) enum Order {
+    /// This short frame.
+    Signal(Bytes),
+    /// The frames of this link, from now on.
+    WriteLink(Arc<Outbox>),
+    /// The frames of a state, until the channel ends. They may be compressed if the flag is set.
+    WriteState(Receiver<Bytes>, bool),
+    /// This frame, and then nothing more.
+    Finish(Bytes),
 }
 
-async fn read_frames(peers: &Arc<Peers>, member: u64, read: ReadHalf<Connected>) -> io::Result<()> {
-    let mut frames = Frames::new(read);
-    while let Some(frame) = frames.next().await? {
-        peers
-            .process
-            .metrics()
-            .peers
-            .received(member, frame.len() as u64);
-        match frame.first() {
-            Some(&OFFER_STATE) => drop(tokio::spawn(state::pull(peers.clone(), member))),
-            _ => peers.peer_frame(member, frame).await,
-        }
-    }
-    Ok(())
+pub(super) struct Connection {
+    pub(super) peers: Arc<Peers>,
+    pub(super) id: ConnectionId,
+    pub(super) purpose: Purpose,
+    pub(super) traffic: Arc<TrafficCounters>,
+    /// Takes the frames of a received state.
+    pub(super) frames: Sender<Bytes>,
 }
 
-/// Writes the frames of the link once no other connection does.
-async fn write_link(
-    peers: &Peers,
-    theirs: &Hello,
-    write: WriteHalf<Connected>,
-    has_written: &AtomicBool,
-) -> io::Error {
-    // The driver creates the link to a peer that the state does not contain at its next turn.
-    let outbox = loop {
-        match peers.links.outbox(theirs.member) {
-            Some(outbox) => break outbox,
-            None => tokio::time::sleep(peers.process.config().heartbeat_interval).await,
-        }
-    };
-    let incarnation = theirs.storage.incarnation;
-    outbox
-        .incarnation
-        .send_modify(|newest| *newest = incarnation.max(*newest));
-    let mut newest = outbox.incarnation.subscribe();
-    let writing = async {
-        let _writer = outbox.writer.lock().await;
-        has_written.store(true, Relaxed);
-        let _up = Up::begin(peers, &outbox, theirs.format);
-        write_frames(peers, &outbox, write).await
-    };
-    tokio::select! {
-        biased;
-        // If a machine is lost, nobody closes its connections.
-        _ = newest.wait_for(|newest| *newest > incarnation) => io::Error::other("the peer has restarted"),
-        error = writing => error,
-    }
-}
-
-/// Tells the `Member` that a peer is reachable, until this is dropped.
-struct Up<'a>(&'a Peers, &'a Outbox);
-
-impl<'a> Up<'a> {
-    fn begin(peers: &'a Peers, outbox: &'a Outbox, format: u8) -> Self {
-        let member = outbox.member;
-        outbox.up();
-        peers.inbox.step(Input::Reachable { member, format });
-        tracing::info!(peer = format!("{member:x}"), "connected to a peer");
-        Self(peers, outbox)
-    }
-}
-
-impl Drop for Up<'_> {
-    fn drop(&mut self) {
-        let Self(peers, outbox) = self;
-        let member = outbox.member;
-        outbox.down();
-        // Not for a removed member, or if this one stops.
-        if peers.links.outbox(member).is_some() {
-            peers.process.metrics().peers.broke(member);
-            peers.inbox.step(Input::Unreachable { member });
-        }
-    }
-}
-
-/// Writes queued frames until the connection breaks.
-async fn write_frames(
-    peers: &Peers,
-    outbox: &Outbox,
-    mut write: WriteHalf<Connected>,
-) -> io::Error {
-    let process = &peers.process;
-    let mut out = BytesMut::new();
-    let mut ping_at = Instant::now();
-    loop {
-        if Instant::now() >= ping_at {
-            ping_at = Instant::now() + PING_EVERY;
-            // The payload is the time since this member started, in nanoseconds.
-            let nanos = process.started.elapsed().as_nanos() as u64;
-            outbox.push(PING, Bytes::copy_from_slice(&nanos.to_le_bytes()));
-        }
-        let taken = match outbox.take(&mut out) {
-            Ok(taken) => taken,
-            Err(error) => return error,
+impl Connection {
+    /// Runs until the connection ends, and reports that to the driver.
+    pub(super) async fn serve(self, connected: Connected, peer: Peer, orders: Receiver<Order>) {
+        let (read, write) = tokio::io::split(connected);
+        let writer = Writer {
+            peers: self.peers.clone(),
+            traffic: self.traffic.clone(),
+            orders,
+            timeout: (!peer.has_keepalives).then_some(WRITE_TIMEOUT),
+            write,
+            buffer: BytesMut::new(),
         };
-        if taken == 0 {
-            tokio::select! {
-                () = outbox.wake.notified() => continue,
-                () = tokio::time::sleep_until(ping_at.into()) => continue,
+        let result = tokio::select! {
+            // If a write fails because the peer has closed, its last frame may say why.
+            biased;
+            result = self.read(read, peer.member) => result,
+            result = writer.run() => result,
+        };
+        if self.purpose == Purpose::Link {
+            self.peers
+                .admission
+                .handshake()
+                .note_alive(peer.member, None);
+        }
+        let reason = result.map_or_else(
+            |error| error.to_string(),
+            |()| "the peer has closed the connection".into(),
+        );
+        (self.peers.inbox).network(NetworkInput::Closed(self.id, reason));
+    }
+
+    async fn read(&self, read: ReadHalf<Connected>, member: u64) -> io::Result<()> {
+        let (peers, mut frames) = (&self.peers, Frames::new(read, self.traffic.clone()));
+        while let Some(frame) = frames.next().await? {
+            match self.purpose {
+                _ if frame.is_empty() => {}
+                Purpose::Link => {
+                    let metrics = peers.process.metrics();
+                    metrics.peers.received(member, frame.len() as u64);
+                    peers.peer_frame(member, frame).await;
+                }
+                Purpose::SendState if frame.len() == 1 => {}
+                Purpose::SendState => {
+                    peers.inbox.network(NetworkInput::Response(self.id, frame));
+                    break;
+                }
+                Purpose::ReceiveState => {
+                    self.traffic.is_paused.store(true, Relaxed);
+                    // Once the job has ended, the rest of the state is skipped.
+                    let _ = self.frames.send(frame).await;
+                    self.traffic.is_paused.store(false, Relaxed);
+                }
             }
         }
-        let writing = async {
-            write.write_all(&out).await?;
-            // TLS may still buffer some of it.
-            write.flush().await
-        };
-        match tokio::time::timeout(STALL, writing).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => return error,
-            Err(_) => return io::ErrorKind::TimedOut.into(),
+        Ok(())
+    }
+}
+
+struct Writer {
+    peers: Arc<Peers>,
+    traffic: Arc<TrafficCounters>,
+    orders: Receiver<Order>,
+    /// For the writes of a link.
+    timeout: Option<Duration>,
+    write: WriteHalf<Connected>,
+    buffer: BytesMut,
+}
+
+impl Writer {
+    /// Returns only if a write fails.
+    async fn run(mut self) -> io::Result<()> {
+        while let Some(order) = self.orders.recv().await {
+            match order {
+                Order::Signal(frame) => self.write_frame(&frame).await?,
+                Order::WriteLink(outbox) => self.write_link(&outbox).await?,
+                Order::WriteState(frames, may_compress) => {
+                    self.write_state(frames, may_compress).await?;
+                }
+                Order::Finish(frame) => {
+                    self.write_frame(&frame).await?;
+                    self.write.shutdown().await?;
+                }
+            }
         }
-        let (frames, bytes) = (taken as u64, out.len() as u64);
-        process.metrics().peers.sent(outbox.member, frames, bytes);
-        out.clear();
-        if out.capacity() > 2 * WRITE_BYTES {
-            out = BytesMut::new();
+        pending().await
+    }
+
+    async fn write_link(&mut self, outbox: &Outbox) -> io::Result<()> {
+        let (process, mut ping_at) = (self.peers.process.clone(), Instant::now());
+        loop {
+            if Instant::now() >= ping_at {
+                ping_at = Instant::now() + PING_INTERVAL;
+                // The payload is the time since this member started, in nanoseconds.
+                let nanos = process.started.elapsed().as_nanos() as u64;
+                outbox.push(PING, Bytes::copy_from_slice(&nanos.to_le_bytes()));
+            }
+            let frames = outbox.take(&mut self.buffer)?;
+            if frames == 0 {
+                tokio::select! {
+                    biased;
+                    () = outbox.wake.notified() => {}
+                    Some(Order::Signal(frame)) = self.orders.recv() => self.write_frame(&frame).await?,
+                    () = tokio::time::sleep_until(ping_at.into()) => {}
+                }
+                continue;
+            }
+            let bytes = self.buffer.len() as u64;
+            match self.timeout {
+                Some(timeout) => tokio::time::timeout(timeout, self.flush()).await??,
+                None => self.flush().await?,
+            }
+            (process.metrics().peers).sent(outbox.member, frames as u64, bytes);
         }
+    }
+
+    async fn write_state(
+        &mut self,
+        mut frames: Receiver<Bytes>,
+        may_compress: bool,
+    ) -> io::Result<()> {
+        let (mut bytes, mut waited) = (0, Duration::ZERO);
+        loop {
+            let frame = tokio::select! {
+                frame = frames.recv() => match frame {
+                    Some(frame) => frame,
+                    None => return Ok(()),
+                },
+                Some(Order::Signal(frame)) = self.orders.recv() => {
+                    self.write_frame(&frame).await?;
+                    continue;
+                }
+            };
+            if may_compress && is_slow(bytes, waited) {
+                // The compressed frame is freed where it was allocated (see `Spool::in_flight`).
+                let mut buffer = std::mem::take(&mut self.buffer);
+                let compressed = tokio::task::spawn_blocking(move || {
+                    wire::put(compress(&frame).as_deref().unwrap_or(&frame), &mut buffer);
+                    buffer
+                });
+                self.buffer = compressed.await?;
+            } else {
+                wire::put(&frame, &mut self.buffer);
+            }
+            let began = Instant::now();
+            bytes += self.buffer.len() as u64;
+            self.flush().await?;
+            waited += began.elapsed();
+            self.traffic.progress.fetch_add(1, Relaxed);
+        }
+    }
+
+    async fn write_frame(&mut self, frame: &[u8]) -> io::Result<()> {
+        wire::put(frame, &mut self.buffer);
+        self.flush().await
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.write.write_all(&self.buffer).await?;
+        self.buffer.clear();
+        if self.buffer.capacity() > 2 * WRITE_BYTES {
+            self.buffer = BytesMut::new();
+        }
+        // TLS may still buffer some of it.
+        self.write.flush().await
+    }
+}
+
+/// Whether a connection is slow, after the sender has `waited` for it to take these bytes.
+fn is_slow(bytes: u64, waited: Duration) -> bool {
+    waited > SLOW_AFTER + Duration::from_secs_f64(bytes as f64 / FAST_BYTES_PER_SECOND)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_slow_by_its_rate_and_not_by_one_pause() {
+        let is_slow = |megabytes: u64, ms| is_slow(megabytes << 20, Duration::from_millis(ms));
+        assert!(!is_slow(1, 400) && !is_slow(1_000, 10_000));
+        assert!(is_slow(10, 1_000));
     }
 }

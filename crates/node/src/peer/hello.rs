@@ -33,6 +33,7 @@ const TERM: HeaderName = HeaderName::from_static("x-quorate-term");
 const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
+const KEEPALIVES: HeaderName = HeaderName::from_static("x-quorate-keepalives");
 
 /// Writes a hello to the headers of a request or a response.
 pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
@@ -48,6 +49,7 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
         (TERM, u128::from(hello.term)),
         (FORMAT, u128::from(hello.format)),
         (DUPLEX, u128::from(hello.is_duplex)),
+        (KEEPALIVES, u128::from(hello.has_keepalives)),
     ] {
         let value = HeaderValue::from_str(&format!("{number:x}"));
         headers.insert(name, value.expect("a number is visible text"));
@@ -77,6 +79,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         term: number_64(TERM).unwrap_or_default(),
         format: number(FORMAT).map_or(1, |format| format.try_into().unwrap_or(u8::MAX)),
         is_duplex: number(DUPLEX) == Some(1),
+        has_keepalives: number(KEEPALIVES) == Some(1),
         lineage: match headers.get(LINEAGE) {
             Some(value) => Lineage::decode(value.to_str().ok()?)?,
             None => Lineage::default(),
@@ -117,6 +120,7 @@ mod tests {
             recipient: 0x8e9e_05c5_2164_694d,
             format: 3,
             is_duplex: true,
+            has_keepalives: true,
             lineage: Lineage::decode("1=a,2=b").expect("a valid lineage"),
         }
     }

@@ -1,23 +1,21 @@
-//! The open connections of other members, and the frames that arrive on them.
+//! The frames that arrive from other members.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_driver::NetworkInput;
 use quorate_member::LeaseQuery;
 use quorate_net::tls::Tls;
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::{Revision, StoreId, UnixMs};
-use tokio::sync::oneshot;
 
 use super::admission::Admission;
-use super::connect::Connected;
 use crate::activity::Activity;
 use crate::inbox::Inbox;
 use crate::inspect::Inspector;
 use crate::leases::Leases;
-use crate::links::{Links, PING, PONG, REPLICA, REQUEST, RESPONSE, RequestKind};
+use crate::links::{Links, OFFER_STATE, PING, PONG, REPLICA, REQUEST, RESPONSE, RequestKind};
 use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
 
@@ -35,16 +33,6 @@ pub struct Peers {
     pub(crate) leases: Arc<Leases>,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) activity: Arc<Activity>,
-    pub(crate) incoming: Mutex<Incoming>,
-}
-
-#[derive(Default)]
-pub(crate) struct Incoming {
-    /// Each member's newest connection, the only one that is read. Dropping the sender ends it.
-    connections: BTreeMap<u64, oneshot::Sender<()>>,
-    /// The members that were offered the state.
-    pulls: BTreeMap<u64, oneshot::Sender<Connected>>,
-    is_receiving: bool,
 }
 
 impl Peers {
@@ -56,34 +44,6 @@ impl Peers {
     /// TLS for connections between members.
     pub fn tls(&self) -> &Arc<Tls> {
         &self.tls
-    }
-
-    /// Whether a state is being received: values already logged for it must not be freed.
-    pub fn is_receiving(&self) -> bool {
-        self.incoming().is_receiving
-    }
-
-    fn incoming(&self) -> MutexGuard<'_, Incoming> {
-        self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Ends the connections that other members have opened, except those of these members.
-    pub(super) fn retain_connections(&self, is_member: impl Fn(u64) -> bool) {
-        self.incoming().connections.retain(|id, _| is_member(*id));
-        self.incoming().pulls.retain(|id, _| is_member(*id));
-    }
-
-    /// Waits for the connection on which a member pulls the state.
-    pub(super) fn expect_pull(&self, member: u64) -> oneshot::Receiver<Connected> {
-        let (sender, receiver) = oneshot::channel();
-        self.incoming().pulls.insert(member, sender);
-        receiver
-    }
-
-    /// Passes a connection to [`Self::expect_pull`], or closes it.
-    pub(super) fn complete_pull(&self, member: u64, connected: Connected) {
-        let sender = self.incoming().pulls.remove(&member);
-        sender.map(|sender| sender.send(connected));
     }
 
     /// Handles a frame from a member. Waits while too many frames are queued.
@@ -111,6 +71,7 @@ impl Peers {
                 self.links.send(member, PONG, pong.into());
             }
             PONG => self.handle_pong(member, frame),
+            OFFER_STATE => self.inbox.network(NetworkInput::Offer(member)),
             // Ignore frames that only a later version knows.
             _ => {}
         }
@@ -186,29 +147,6 @@ impl Peers {
                 more than 1 s; check their time synchronization"
             );
         }
-    }
-
-    /// Registers a member's newest connection. It must end when the returned receiver is ready.
-    pub(crate) fn begin_connection(&self, member: u64) -> oneshot::Receiver<()> {
-        let (open, ended) = oneshot::channel();
-        self.incoming().connections.insert(member, open);
-        ended
-    }
-
-    /// Reserves the right to receive a state until the result is dropped. Returns `None` while
-    /// another state is received.
-    pub(super) fn begin_receiving(&self) -> Option<ReceivingTurn<'_>> {
-        let was_receiving = std::mem::replace(&mut self.incoming().is_receiving, true);
-        // Not `then_some`: dropping an unused turn would end the current one.
-        (!was_receiving).then(|| ReceivingTurn(self))
-    }
-}
-
-pub(super) struct ReceivingTurn<'a>(&'a Peers);
-
-impl Drop for ReceivingTurn<'_> {
-    fn drop(&mut self) {
-        self.0.incoming().is_receiving = false;
     }
 }
 

@@ -337,7 +337,6 @@ impl Reader {
     /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
     pub(crate) fn purge(&self, unlocked: &mut Unlocked, max: usize) -> Purged {
         let mut state_machine = self.state.write(unlocked);
-        self.state.end_dropped_walks(&mut state_machine);
         // Only `State::purged` subscribes.
         let is_awaited = self.state.is_purged.receiver_count() > 0;
         let (now, mut scopes) = (self.process.started.elapsed(), Vec::new());

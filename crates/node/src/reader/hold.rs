@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use quorate_etcd_files::{SnapshotHeader, Source};
-use quorate_member::StateMachine;
+use quorate_member::{Hold, HoldPurpose, StateMachine};
 use quorate_store::{Store, StoreId, ValueError, Values};
 
 use super::access::{PURGE_POLL_INTERVAL, Reader};
-use crate::state::StateReadGuard;
 use crate::throttle::RequestThrottle;
 use crate::unlocked::{Unlocked, spawn_blocking};
 
@@ -16,7 +15,7 @@ use crate::unlocked::{Unlocked, spawn_blocking};
 pub struct SnapshotSource<'a> {
     reader: &'a Reader,
     thread: &'a mut Unlocked,
-    _guard: StateReadGuard,
+    _hold: Hold,
     throttle: RequestThrottle,
 }
 
@@ -28,18 +27,19 @@ impl Reader {
     ) {
         spawn_blocking(move |thread| {
             await_own_purge(&self, thread);
-            let id = self.scope.store();
-            let (header, _guard) = self.state.begin_store_walk(thread, id, |state_machine| {
-                let store = self.store_in(state_machine)?;
+            let mut state_machine = self.state.write(thread);
+            let hold = state_machine.hold(HoldPurpose::Snapshot(self.scope.store()));
+            let header = self.store_in(&state_machine).map(|store| {
                 let (head, (index, term)) = (store.head(), state_machine.applied());
                 // The index of the log would reveal how much other tenants write.
                 let index = store.tenant().map_or(index, |_| store.revision().get());
-                Some(SnapshotHeader {
+                SnapshotHeader {
                     applied: (index, term),
                     time: state_machine.time(),
                     head,
-                })
+                }
             });
+            drop(state_machine);
             // Dropping `write` fails the request.
             let Some(header) = header else {
                 return;
@@ -47,7 +47,7 @@ impl Reader {
             let source = SnapshotSource {
                 reader: &self,
                 thread,
-                _guard,
+                _hold: hold,
                 throttle: RequestThrottle::new(self.process.metrics()),
             };
             write(header, source);

@@ -79,8 +79,6 @@ mod tests {
 
     use super::*;
     use crate::disk::{FsDisk, LogQueue, Segments};
-    use crate::inbox::Inbox;
-    use std::sync::Arc;
 
     /// A sparse segment without data: pages that were never read are not in memory.
     fn cold() -> (tempfile::TempDir, State) {
@@ -92,7 +90,7 @@ mod tests {
             .unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
         let segments = Segments::open(&disk, 0).unwrap();
-        let (state_machine, inbox) = (StateMachine::genesis([]), Arc::new(Inbox::new()));
+        let state_machine = StateMachine::genesis([]);
         (
             directory,
             State::new(
@@ -100,7 +98,6 @@ mod tests {
                 crate::auth::Identities::for_test(),
                 LogQueue::new().0,
                 segments,
-                inbox,
             ),
         )
     }

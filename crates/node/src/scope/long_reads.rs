@@ -55,6 +55,11 @@ impl LongReads {
         }
     }
 
+    /// The number of reads in progress.
+    pub(crate) fn count(&self) -> usize {
+        self.0.lock().reads.values().sum()
+    }
+
     /// Whether reads still need the compacted versions of the store (LONGREADS-1).
     pub(crate) fn delays_purge(&self, store: &Store, now: Duration) -> bool {
         self.0

@@ -1,8 +1,7 @@
 //! A machine with one address, its data directory, and the process that may run on it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use quorate_log::Identity;
 use quorate_member::admission::SpaceCheck;
 use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
@@ -10,6 +9,7 @@ use quorate_member::join::{Application, Joiner, Probe, ServerStatus};
 use quorate_store::{Operation, Outcome, Store};
 
 use crate::member::SimMember;
+use crate::network;
 use crate::node::SimNode;
 
 /// The start time of a host that stays down.
@@ -87,14 +87,11 @@ pub(super) struct Process {
     /// The write with the current command of `startup`, and the earliest time for the next one.
     pub(super) startup_ticket: Option<u64>,
     pub(super) startup_ms: u64,
-    pub(super) links: BTreeMap<u64, Link>,
+    /// The dials in progress.
+    pub(super) calls: Vec<Call>,
+    /// The peers that the driver knows; they are compared with the handshake's if they are stale.
+    pub(super) peers: PeerUrls,
     pub(super) are_links_stale: bool,
-    /// The number of each peer's newest connection, the only one that is read.
-    pub(super) inbound: BTreeMap<u64, u64>,
-    /// The connections of duplex peers, with their numbers and the frames on the way back.
-    pub(super) reverse: BTreeMap<u64, (Endpoint, u64, Frames)>,
-    /// The members that are installing this one's state.
-    pub(super) transfers: BTreeMap<u64, Endpoint>,
     pub(super) writes: Vec<Write>,
     /// By request counter.
     pub(super) proposals: BTreeMap<u64, AdmittedWrite>,
@@ -108,31 +105,25 @@ pub(super) struct Endpoint {
     pub(super) life: u64,
 }
 
-/// Frames in flight, with their times of arrival.
-type Frames = VecDeque<(u64, Bytes)>;
-
-/// The connection to one peer.
-pub(super) struct Link {
-    pub(super) host: usize,
-    /// The hosts at which a server with `--join` looks for the peer, the next one first.
-    pub(super) candidates: VecDeque<usize>,
-    pub(super) state: LinkState,
-    /// The state lasts at least until this time.
+/// A dial whose handshake is in progress.
+pub(super) struct Call {
+    pub(super) dial: network::Dial,
+    pub(super) to: Endpoint,
+    pub(super) hello: Dial,
+    pub(super) stage: CallStage,
+    /// The stage lasts at least until this time.
     pub(super) due_ms: u64,
 }
 
-pub(super) enum LinkState {
-    Down,
+pub(super) enum CallStage {
     /// The hello is in flight.
-    Dialing(Endpoint, Dial),
-    /// The peer's hello is in flight. The number is that of the connection.
-    Admitted(Endpoint, Dial, Hello, u64),
+    Dialing,
+    /// The peer's hello is in flight.
+    Admitted(Hello),
     /// A refusal with this status is in flight.
-    Refused(Endpoint, Dial, u16),
+    Refused(u16),
     /// After a refusal with this status, the peer runs the linearizable read with this id.
-    Probing(Endpoint, Dial, u16, u64),
-    /// The number of the connection, and frames with their times of arrival.
-    Up(Endpoint, u64, Frames),
+    Probing(u16, u64),
 }
 
 /// A write that is not admitted yet.

@@ -9,7 +9,7 @@ use quorate_member::{Input, StateMachine};
 use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
-use super::host::{Fate, LinkState, NEVER, address, url};
+use super::host::{Fate, NEVER, address, url};
 use super::links::PROBE_TIMEOUT_MS;
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::Crash;
@@ -99,11 +99,9 @@ impl Site {
         members.iter().all(|index| {
             let host = &self.hosts[*index];
             host.is_ready() && {
-                let links = host.process().links.values();
-                let up = links.filter(|link| matches!(link.state, LinkState::Up(..)));
+                let linked = self.linked_hosts(*index).filter(|to| members.contains(to));
                 let is_voter = host.store().voters().any(|id| id == host.member().id);
-                is_voter
-                    && up.filter(|link| members.contains(&link.host)).count() + 1 == members.len()
+                is_voter && linked.count() + 1 == members.len()
             }
         })
     }

@@ -13,9 +13,10 @@ use quorate_member::join::Joiner;
 use quorate_member::{Committed, StateMachine, has_no_state};
 use quorate_store::{MemberInfo, Operation};
 
-use super::host::{Exchange, Fate, Host, LinkState, NEVER, Process, Response, url};
+use super::host::{Exchange, Fate, Host, NEVER, Process, Response, url};
 use crate::disk::{Crash, SimDisk};
 use crate::member::{Bootstrap, MemberEvent, first_member};
+use crate::network::Network;
 use crate::node::SimNode;
 use crate::plan::Plan;
 use crate::rng::Rng;
@@ -66,6 +67,7 @@ pub(super) struct Site {
     /// Number of initial members. They run on the first hosts.
     pub(super) size: usize,
     pub(super) hosts: Vec<Host>,
+    pub(super) network: Network,
     /// Pairs of hosts, the lower first, that cannot connect.
     pub(super) cuts: BTreeSet<(usize, usize)>,
     /// A host whose frames are lost, although its connections stay open.
@@ -93,6 +95,7 @@ impl Site {
             now_ms: 0,
             size,
             hosts: (0..size + SPARE_HOSTS).map(|_| Host::default()).collect(),
+            network: Network::new(max_delay_ms),
             cuts: BTreeSet::new(),
             muted: None,
             max_delay_ms,
@@ -111,6 +114,10 @@ impl Site {
     }
 
     pub(super) fn end(mut self) -> AdmissionStats {
+        self.wait("P10: rest", |site| {
+            let mut members = site.hosts.iter().flat_map(|host| &host.node.member);
+            members.all(|member| member.unfinished().is_none())
+        });
         self.stats.tally.ms = self.now_ms;
         self.stats
     }
@@ -179,6 +186,7 @@ impl Site {
     /// Kills the process of a host, if it has one, and sets the time of the next start.
     pub(super) fn kill(&mut self, index: usize, starts_ms: u64) {
         let crash = Crash::draw(&mut self.rng, self.plan.sector_bytes);
+        let linked: Vec<usize> = self.linked_hosts(index).collect();
         let host = &mut self.hosts[index];
         host.node.end(crash, starts_ms);
         if let Some(server) = &mut host.server {
@@ -186,12 +194,9 @@ impl Site {
         }
         if let Some(process) = host.process.take() {
             // Its peers see its connections end.
-            for link in process.links.values() {
-                if let LinkState::Up(to, ..) = link.state
-                    && let Some(peer) = &mut self.hosts[to.host].process
-                {
-                    peer.handshake.note_alive(process.identity.member, None);
-                }
+            for peer in linked {
+                let handshake = &mut self.hosts[peer].process_mut().handshake;
+                handshake.note_alive(process.identity.member, None);
             }
             self.stats.tally.add(Fault::Crash, 1);
             self.note(format_args!("host {index} is down"));
@@ -311,6 +316,7 @@ impl Site {
                 self.start(index);
             }
         }
+        self.run_network();
         // Each of these may stop a member.
         for act in [Self::run_links, Self::run_clients, Self::run_member] {
             for index in 0..self.hosts.len() {
@@ -356,11 +362,9 @@ impl Site {
             startup_ticket: None,
             // Members publish their starts in any order, sometimes long after an election.
             startup_ms: self.now_ms + *self.rng.pick(&[0, 0, 500, 3_000]),
-            links: BTreeMap::new(),
+            calls: Vec::new(),
+            peers: Vec::new(),
             are_links_stale: true,
-            inbound: BTreeMap::new(),
-            reverse: BTreeMap::new(),
-            transfers: BTreeMap::new(),
             writes: Vec::new(),
             proposals: BTreeMap::new(),
             confirmed_reads: BTreeSet::new(),
@@ -411,8 +415,8 @@ impl Site {
                 self.fail_proposals(index, |counter, _| (first..=last).contains(&counter));
             }
             MemberEvent::Read(id, _) => drop(process.confirmed_reads.insert(id)),
-            MemberEvent::Sends(peer, frame) => self.send(index, peer, frame),
-            MemberEvent::SendsState(peer) => self.send_state(index, peer),
+            MemberEvent::Dials(dial) => self.dial(index, dial),
+            MemberEvent::Logs(event) => self.note(format_args!("host {index}: {event:?}")),
             MemberEvent::Proposes(_, operation) => {
                 if let Operation::Alarm { alarm, raise, .. } = &operation {
                     self.note(format_args!("host {index} proposes {alarm:?}: {raise}"));
@@ -451,7 +455,7 @@ impl Site {
             let member = host.node.member.as_ref();
             let state = member.map(|member| {
                 let alarms = member.state_machine.store().alarms();
-                (member.id, member.status(), member.is_low_on_space(), alarms)
+                (member.id, member.status(), member.is_low_on_space(), alarms, member.unfinished())
             });
             let server = host.server.as_ref();
             let server = server.map(|server| (&server.name, server.joiner.as_ref().map(Joiner::status)));

@@ -6,6 +6,7 @@ use quorate_backup::{
     BackupError, CopyUpload, Effect, Expiry, Generation, Input, Job, MemberRole, Point, Repository,
     Request, Response, Step, StoreResult,
 };
+use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_store::command::Operation;
 
@@ -148,7 +149,7 @@ impl BackupWorld {
         );
         let mut copy = CopyJob {
             began_ms,
-            sending: Sending::begin(&mut member.state_machine),
+            sending: Sending::begin(&mut member.state_machine, HoldPurpose::FullCopy),
             upload: CopyUpload::new(repository.generation(generation), point, digest, part_bytes),
             client,
         };
@@ -178,10 +179,14 @@ impl BackupWorld {
         if added.is_ok() && has_more {
             return Some((self.arrival(), JobStage::Copy(copy)));
         }
-        self.members[id].state_machine.end_walk();
-        let added = added.and_then(|()| copy.upload.add(&copy.sending.end()));
-        let began_ms = copy.began_ms;
-        let finished = added.and_then(|()| copy.upload.finish(&|| {}));
+        let CopyJob {
+            began_ms,
+            sending,
+            mut upload,
+            ..
+        } = *copy;
+        let added = added.and_then(|()| upload.add(&sending.end().expect("nothing revokes it")));
+        let finished = added.and_then(|()| upload.finish(&|| {}));
         self.stats.split_copies += u64::from(finished.as_ref().is_ok_and(|copy| copy.parts > 1));
         self.end_copy(id, job, began_ms, finished.map(|copy| copy.point.index))
     }

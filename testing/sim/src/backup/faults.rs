@@ -94,10 +94,7 @@ impl BackupWorld {
                 JobStage::Expire(_, Call::Sent(request)) => {
                     self.bucket.borrow_mut().abandon(request, sender);
                 }
-                JobStage::Copy(copy) => {
-                    copy.client.is_killed.set(true);
-                    member.state_machine.end_walk();
-                }
+                JobStage::Copy(copy) => copy.client.is_killed.set(true),
                 JobStage::Expire(_, Call::Returning(_)) | JobStage::Propose(..) => {}
             }
         }

@@ -67,6 +67,7 @@ pub(super) enum Call {
     Returning(StoreResult),
 }
 
+#[allow(clippy::large_enum_variant, reason = "a member has only a few jobs")]
 pub(super) enum JobStage {
     /// Waits for the empty command of a full copy, which began at this time.
     Propose(u64, Generation),

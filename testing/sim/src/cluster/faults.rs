@@ -8,7 +8,7 @@ use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::tally::Fault;
 use crate::trace::Trace;
 
-/// How long a removed member keeps running, in milliseconds, as in `node::driver`.
+/// How long a removed member keeps running, in milliseconds, as in `quorate_member`.
 const REMOVED_MS: u64 = 1_000;
 
 /// One of two members is removed and stops permanently. Then the power fails before the next write.
@@ -74,7 +74,7 @@ fn quiet_pair(plan: ClusterPlan, trace: Trace) -> Cluster {
 }
 
 impl Cluster {
-    fn rest_for(&mut self, ms: u64) {
+    pub(super) fn rest_for(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         while self.now_ms < until {
             self.advance();
@@ -137,8 +137,16 @@ impl Cluster {
             Fault::Partition => self.partition(id, &ids),
             _ => {
                 let other = *self.rng.pick(&ids);
-                let (pair, now_ms) = ((id, other), self.now_ms);
-                self.network.break_one(pair, now_ms, &mut self.rng);
+                let is_silent = self.rng.one_in(4);
+                self.note(format_args!("{id} loses {other}, silent {is_silent}"));
+                let connections = self.network.connections.iter_mut();
+                for connection in connections.filter(|open| open.pair == (id, other)) {
+                    if is_silent {
+                        connection.is_forgotten = true;
+                    } else {
+                        connection.reset(&mut self.rng);
+                    }
+                }
             }
         }
     }

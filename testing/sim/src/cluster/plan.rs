@@ -40,6 +40,8 @@ pub struct ClusterPlan {
     pub has_users: bool,
     /// Whether there are tenants, which get most of the requests.
     pub has_tenants: bool,
+    /// Whether members write to the connections of their peers, as with `--join`.
+    pub is_duplex: bool,
     /// Kinds of faults that are disabled.
     pub without: Vec<Fault>,
 }
@@ -69,6 +71,7 @@ impl ClusterPlan {
             clients: *rng.pick(&[1, 1, 3, 8]),
             has_users: seed % 5 == 4,
             has_tenants: false,
+            is_duplex: seed % 7 == 6,
             without: Vec::new(),
         }
     }

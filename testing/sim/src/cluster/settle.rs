@@ -1,6 +1,7 @@
 //! The end of a run: all faults are repaired, and the cluster must become idle, complete and
 //! writable.
 
+use quorate_driver::Work;
 use quorate_store::AlarmBy;
 use quorate_store::command::Operation;
 
@@ -28,7 +29,7 @@ impl Cluster {
             self.go_on_quietly();
         }
         self.wait("rest", |cluster| {
-            cluster.is_at_rest() && cluster.are_tenants_purged()
+            cluster.is_at_rest() && cluster.are_tenants_purged() && cluster.has_no_leftovers()
         });
         // P5: there was a leader for longer than any lease or TTL lasts.
         for (store, model) in self.ledger.model.stores().filter(|(_, it)| it.is_active()) {
@@ -41,8 +42,8 @@ impl Cluster {
         }
         let ids: Vec<u64> = self.ledger.store().members().keys().copied().collect();
         for id in ids {
-            let node = self.nodes.get_mut(&id).expect("a member");
-            let member = node.member.as_mut().expect("it came to rest");
+            let node = self.nodes.get(&id).expect("a member");
+            let member = node.member.as_ref().expect("it came to rest");
             for (store, _) in self.ledger.model.stores() {
                 self.ledger.check_reads(member, store, &mut self.rng);
             }
@@ -76,8 +77,12 @@ impl Cluster {
         for id in self.awake() {
             let member = self.running(id);
             for _ in 0..4 {
-                member.work_on_checkpoint();
-                member.work_on_reclaim();
+                member.work_on(Work::Checkpoint);
+                member.work_on(Work::Reclaim);
+            }
+            // So would a purge: unlike the server, the simulator pauses between its turns.
+            if !member.is_purged() {
+                member.state_machine.purge(32);
             }
         }
     }
@@ -89,7 +94,7 @@ impl Cluster {
             if self.now_ms >= until {
                 let nodes = self.describe();
                 let last = self.ledger.last_index();
-                panic!("the cluster does not come to {what}; index {last}, members\n{nodes}");
+                panic!("P10: the cluster does not come to {what}; index {last}, members\n{nodes}");
             }
         }
     }
@@ -97,7 +102,14 @@ impl Cluster {
     fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|(id, node)| {
             let member = node.member.as_ref();
-            let state = member.map(|m| (m.status(), m.state_machine.applied(), m.is_quiet()));
+            let state = member.map(|m| {
+                (
+                    m.status(),
+                    m.state_machine.applied(),
+                    m.is_quiet(),
+                    m.unfinished(),
+                )
+            });
             let corrupt = member.map_or(0, |member| member.corrupt_values().len());
             let diverged = if node.is_diverging() {
                 ", diverged"
@@ -126,13 +138,24 @@ impl Cluster {
                 m.state_machine.applied().0 == last
                     && m.status().committed == last
                     && m.is_quiet()
-                    && !m.is_busy()
+                    && m.unfinished().is_none()
                     && !m.is_quarantined()
                     && !m.is_diverging()
                     && self.find_corrupt_value(*id).is_none()
             })
         });
         caught_up && self.sure_leader().is_some() && self.requests.open_reads() == 0
+    }
+
+    /// Whether no member reports a problem, or has more than a link to and from each other one.
+    fn has_no_leftovers(&self) -> bool {
+        let mut ids = self.ledger.store().members().keys();
+        ids.all(|id| {
+            self.member(*id).is_some_and(|member| {
+                member.driver().problems().is_empty()
+                    && member.socket_count() <= 2 * (self.nodes.len() - 1)
+            })
+        })
     }
 
     /// Checks that a write succeeds. Earlier client requests may still change the leader meanwhile.

@@ -1,9 +1,12 @@
 //! Stalled disks.
 
-use quorate_member::Input;
+use quorate_driver::Work;
+use quorate_member::{HoldPurpose, Input};
 use quorate_store::command::Operation;
+use quorate_store::{MemberChange, Role};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
+use crate::member::SimMember;
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
@@ -85,7 +88,96 @@ pub fn slow_disks(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.settle_and_end()
 }
 
+/// The checkpoint of one member hangs while it reads the state.
+///
+/// # Panics
+/// If that member stops purging (DRIVER-4), or does not report the checkpoint.
+pub fn hung_checkpoint(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    cluster.run_until(3_000);
+    cluster.hang_checkpoint(1);
+    while cluster.running(1).is_purged() {
+        cluster.step();
+    }
+    cluster.wait("a report", |cluster| {
+        let mut problems = cluster
+            .member(1)
+            .expect("it runs")
+            .driver()
+            .problems()
+            .iter();
+        problems.any(|problem| problem.work == Work::Checkpoint)
+    });
+    cluster.wait("a purge (DRIVER-4)", |cluster| {
+        cluster.member(1).is_some_and(SimMember::is_purged)
+    });
+    cluster.running(1).hung_work = None;
+    cluster.settle_and_end()
+}
+
+/// A member needs a state while its checkpoint hangs.
+///
+/// # Panics
+/// If it writes the checkpoint of that state before the other one has ended.
+pub fn state_during_checkpoint(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let behind = 4;
+    let mut plan = plan.quiet();
+    (plan.members, plan.sizes.recent_bytes) = (4, 0);
+    let mut cluster = Cluster::new(plan, trace);
+    cluster.run_until(3_000);
+    cluster.hang_checkpoint(behind);
+    cluster.isolate(behind);
+    cluster.run_until(cluster.now_ms + SETTLED_MS);
+    // After a restart, a member has only the part of the log that its checkpoint needs.
+    for id in 1..behind {
+        cluster.crash(id);
+        cluster.run_until(cluster.now_ms + 6_000);
+    }
+    cluster.network.heal();
+    cluster.run_until(cluster.now_ms + SETTLED_MS);
+    cluster.running(behind).hung_work = None;
+    cluster.settle_and_end()
+}
+
+/// The only voter restarts on a stalled disk, and crashes before its new term is durable.
+///
+/// # Panics
+/// If its learner hears of that term, which the voter will use again.
+pub fn unsynced_term(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut plan = plan.quiet();
+    (plan.members, plan.change_every) = (1, u64::MAX);
+    let mut cluster = Cluster::new(plan, trace);
+    cluster.run_until(SETTLED_MS);
+    let change = MemberChange::Add {
+        peer_urls: vec!["http://m2:2380".to_owned()],
+        role: Role::Learner,
+        max_learners: 1,
+    };
+    cluster.next_id = 3;
+    cluster.propose(1, &Operation::Member { id: 2, change });
+    cluster.run_until(cluster.now_ms + 8_000);
+    let term = cluster.running(2).status().term;
+    cluster.crash(1);
+    let until = cluster.nodes[&1].starts_ms + 2_000;
+    cluster.stall(1, until);
+    cluster.run_until(until - 100);
+    let is_unchanged = cluster.running(2).status().term == term;
+    assert!(is_unchanged, "RAFT-3: a term is sent before it is durable");
+    cluster.crash(1);
+    cluster.settle_and_end()
+}
+
 impl Cluster {
+    /// Waits until a member begins a checkpoint, and lets that hang.
+    fn hang_checkpoint(&mut self, id: u64) {
+        let is_checkpoint = |hold| hold == HoldPurpose::Checkpoint;
+        while !self.running(id).state_machine.holds().any(is_checkpoint) {
+            self.step();
+        }
+        self.running(id).hung_work = Some(Work::Checkpoint);
+        self.stats.tally.add(Fault::Stall, 1);
+    }
+
     pub(super) fn run_until(&mut self, until_ms: u64) {
         while self.now_ms < until_ms {
             self.step();

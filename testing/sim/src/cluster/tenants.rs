@@ -150,7 +150,7 @@ impl Cluster {
             (Ok(_), Operation::Tenant(Change::Set { .. } | Change::Move { .. })) => {}
             (Ok(_), Operation::Tenant(change)) => {
                 stats.replaced += u64::from(matches!(change, Change::Replace { .. }));
-                stats.deleted_in_transfer += u64::from(!self.streams.0.is_empty());
+                stats.deleted_in_transfer += u64::from(self.network.has_transfer());
             }
             (Ok(_), _) => stats.executed += u64::from(is_tenant),
         }

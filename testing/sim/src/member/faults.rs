@@ -3,6 +3,7 @@
 //! Source of the repair: `node::repair`.
 
 use bytes::Bytes;
+use quorate_driver::Relocation;
 use quorate_log::segment_name;
 use quorate_member::{Applied, Committed, Halt, LiveValue};
 use quorate_store::command::{Operation, Proposal};
@@ -79,8 +80,21 @@ impl SimMember {
     /// Replaces a corrupt value with the data from a peer.
     pub(crate) fn repair(&mut self, live_value: LiveValue, data: Bytes) {
         if self.repairing.is_none() {
-            let moved = vec![live_value.with(data)];
-            self.repairing = Some(self.copy(vec![live_value], moved));
+            let copy = live_value.with(data);
+            let (relocation, request) =
+                Relocation::begin(&mut self.state_machine, vec![(live_value, copy)]);
+            self.requests.push_back(request);
+            self.repairing = Some(relocation);
+        }
+    }
+
+    /// Makes the state refer to the replacement, once that is durable.
+    pub(super) fn finish_repair(&mut self) {
+        if let Some(relocation) = self.repairing.take() {
+            match relocation.locations.try_recv() {
+                Ok(locations) => relocation.finish(&mut self.state_machine, locations),
+                Err(_) => self.repairing = Some(relocation),
+            }
         }
     }
 

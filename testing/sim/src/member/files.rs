@@ -54,4 +54,6 @@ impl SegmentFiles for SimFiles {
     }
 
     fn written(&mut self, _segment: u32) {}
+
+    fn rewound(&mut self) {}
 }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_log::{Config, Identity, Reserve};
+use quorate_driver::{Chunks, Driver, Turn};
+use quorate_log::{Config, DirectoryId, Identity, Reserve};
 use quorate_member::handshake::{Force, ForceFlag};
 use quorate_member::{
     AutoCompaction, Committed, DiskValues, LogWriter, Member, Now, Opened, Settings, Sizes, Space,
@@ -11,7 +12,7 @@ use quorate_member::{
 use quorate_store::MemberInfo;
 
 use super::files::SimFiles;
-use super::transfer::Incoming;
+use super::sockets::Sockets;
 use super::{SimMember, StopReason, TICK_MS};
 use crate::disk::SimDisk;
 use crate::plan::Plan;
@@ -67,6 +68,23 @@ pub(crate) struct RecoveredState {
     pub(crate) entries: Vec<Committed>,
     pub(crate) applied: u64,
     pub(crate) torn: bool,
+}
+
+fn driver_settings(plan: &Plan, directory: DirectoryId) -> quorate_driver::Settings {
+    quorate_driver::Settings {
+        directory,
+        segment_bytes: plan.segment_bytes,
+        tick_ms: TICK_MS,
+        election_ms: TICK_MS * ELECTION_TICKS as u64,
+        chunks: Chunks {
+            checkpoint_keys: plan.chunk_keys,
+            reclaim_versions: plan.chunk_keys,
+            reclaim_bytes: 1 << 20,
+            frame_versions: 64 * plan.chunk_keys,
+            frame_bytes: 4 << 10,
+            unsynced_bytes: plan.chunk_keys << 11,
+        },
+    }
 }
 
 impl SimMember {
@@ -160,38 +178,34 @@ impl SimMember {
         };
         let growth = plan.checkpoint_growth;
         let reserve = Reserve::new(disk.clone(), directory, plan.segment_bytes, growth, false);
+        let upkeep = Upkeep::new(identity.member, limits, now.monotonic);
+        let driver = Driver::new(driver_settings(plan, directory), upkeep);
         let member = Self {
             id: identity.member,
             state_machine: opened.state_machine,
             values,
             member: own_member,
-            upkeep: Upkeep::new(identity.member, limits, now.monotonic),
+            driver: Some(Box::new(driver)),
+            now,
             limits,
             resources: Default::default(),
             refusals: Space::default(),
             tenant_refusals: BTreeMap::new(),
             is_forced,
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
-            directory,
             incarnation: identity.incarnation,
-            segment_bytes: plan.segment_bytes,
-            chunk_keys: plan.chunk_keys,
             slice_keys: plan.slice_keys,
             requests: VecDeque::new(),
-            persisted: Vec::new(),
-            done: Vec::new(),
-            proposals: Vec::new(),
-            inputs: VecDeque::new(),
+            turn: Turn::default(),
+            sockets: Sockets::default(),
+            is_muted: false,
+            jobs: Vec::new(),
+            hung_work: None,
             new_reads: Vec::new(),
             reads: VecDeque::new(),
             ready_reads: Vec::new(),
             rng: Rng::new(!plan.seed ^ identity.incarnation),
-            checkpoint: None,
-            reclaim: None,
             snapshot: None,
-            saving: None,
-            incoming: Incoming::None,
-            sending: BTreeMap::new(),
             repairing: None,
             misses_put: false,
             missed: None,

@@ -1,6 +1,7 @@
 //! The snapshot of one store, as `node::reader::hold` takes it. The store may be compacted, deleted
 //! or replaced meanwhile, and its values may move.
 
+use quorate_member::{Hold, HoldPurpose};
 use quorate_store::{Key, Revision, Store, StoreId, Values};
 
 use super::SimMember;
@@ -11,6 +12,7 @@ pub(super) struct Snapshot {
     store: StoreId,
     revision: Revision,
     expected: Vec<(Key, Revision, Vec<u8>)>,
+    _hold: Hold,
 }
 
 impl SimMember {
@@ -24,8 +26,8 @@ impl SimMember {
             store: id,
             revision: store.revision(),
             expected: contents(store, store.revision(), &self.values),
+            _hold: self.state_machine.hold(HoldPurpose::Snapshot(id)),
         });
-        self.state_machine.begin_store_walk(id);
     }
 
     /// Ends the snapshot, if there is one. Returns whether it was compared, and its revision was
@@ -45,7 +47,6 @@ impl SimMember {
             assert_eq!(found, snapshot.expected, "the snapshot of {id:?}");
         }
         let is_outdated = default.get(id).is_none_or(|it| it.oldest() > revision);
-        self.state_machine.end_store_walk(id);
         is_checked && is_outdated
     }
 }

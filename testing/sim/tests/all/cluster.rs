@@ -4,12 +4,13 @@
 
 use std::ops::Range;
 
-use quorate_sim::Trace;
 use quorate_sim::cluster::{
-    ClusterPlan, ClusterStats, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
-    diverged_leader, missed_put, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
+    ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
+    corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint, hung_receiver,
+    lost_sender, missed_put, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
     slow_disks, stopped_leader,
 };
+use quorate_sim::{Fault, Trace};
 
 use crate::IS_FULL;
 
@@ -200,9 +201,16 @@ fn states_sent(recent_bytes: usize) -> u64 {
         (plan.members, plan.newcomers, plan.calm) = (3, 0, 40);
         (plan.faults_ms, plan.clients) = (20_000, 1);
         plan.sizes.recent_bytes = recent_bytes;
+        // These make members lag far, whatever is kept for them.
+        plan.without = vec![
+            Fault::Partition,
+            Fault::Pause,
+            Fault::Stall,
+            Fault::Disconnect,
+        ];
         run(plan).installed
     };
-    seeds(60).map(run).sum()
+    (0..40).map(run).sum()
 }
 
 #[test]
@@ -212,4 +220,26 @@ fn restarted_members_can_send_entries_to_members_that_lag_a_little() {
         3 * with < 2 * without,
         "states sent: {with}, else {without}"
     );
+}
+
+#[test]
+fn failed_transfers_leave_nothing_behind() {
+    run_all(broken_transfers, seeds(4));
+    run_all(lost_sender, seeds(8));
+}
+
+#[test]
+fn a_transfer_to_a_hung_receiver_is_given_up() {
+    run_all(hung_receiver, seeds(4));
+}
+
+#[test]
+fn silent_connections_are_replaced() {
+    run_all(forgotten_connections, seeds(8));
+}
+
+/// DRIVER-4
+#[test]
+fn a_hung_checkpoint_does_not_block_the_purge() {
+    run_all(hung_checkpoint, seeds(4));
 }

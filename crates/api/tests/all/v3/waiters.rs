@@ -1,5 +1,7 @@
 //! Calls of the Lock and Election services that outlast their token or their user's rights.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::time::{Duration, SystemTime};
 
 use jsonwebtoken::{EncodingKey, Header};

@@ -129,10 +129,11 @@ fn segments_with_live_values_are_known_at_startup() {
     drop(journal);
     let Opened {
         mut journal,
-        mut state_machine,
+        state_machine,
         ..
     } = open().expect("it opens");
-    let ((index, term), (meta, mut cursor)) = (state_machine.applied(), state_machine.begin_walk());
+    let ((index, term), mut cursor) = (state_machine.applied(), state_machine.store().begin_walk());
+    let meta = quorate_member::StateMachine::meta(state_machine.format(), state_machine.time());
     let position = journal.position_for(index, 0);
     let live_segments: Vec<u32> = position.value_segments().collect();
     assert!(!live_segments.is_empty());

@@ -1,0 +1,584 @@
+//! The driver's turn, the effects of the `Member`, and the supervision of background work.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::sync::mpsc::channel;
+
+use quorate_member::{
+    Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, Purged, Quarantine, Reclaim,
+    Reclaimed, Task, Upkeep, Walk,
+};
+use quorate_planted::planted;
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, StoreId};
+
+use crate::connections::Connections;
+use crate::host::{Event, Host, Turn};
+use crate::job::{Finished, Job, Kind, Outcome, ReclaimJob, SaveJob};
+use crate::links::Links;
+use crate::network::{ConnectionId, NetworkInput, Peer, Purpose};
+use crate::settings::Settings;
+use crate::transfers::{Context, Incoming, Outgoing};
+use crate::work::{Failures, JobHandle, Problem, STUCK_MS, Work};
+
+/// Time after which a blocked purge is a [`Problem`], in milliseconds. Every checkpoint and every
+/// snapshot blocks it for a while.
+const PURGE_STUCK_MS: u64 = 30_000;
+/// How often the time that a checkpoint may be idle is doubled, in case its disk is just slow.
+const MAX_DOUBLINGS: u64 = 4;
+
+/// Runs one member on a [`Host`]. Dropping it cancels all jobs.
+pub struct Driver {
+    upkeep: Upkeep,
+    peers: PeerState,
+    outgoing: Outgoing,
+    incoming: Option<Incoming>,
+    checkpoint: Option<JobHandle>,
+    /// Checkpoints in a row that were cancelled. Each doubles the time that the next one gets.
+    cancelled_checkpoints: u64,
+    reclaim: Option<JobHandle>,
+    /// Ticks for which the purge has been blocked; `None` if it is not.
+    purge_blocked_ticks: Option<u64>,
+    /// Results of tasks that needed no job, for the next turn.
+    done: Vec<Done>,
+    problems: Vec<Problem>,
+}
+
+/// The part of the driver that transfers borrow.
+struct PeerState {
+    settings: Settings,
+    connections: Connections,
+    links: Links,
+    failures: Failures,
+    /// Input for the `Member` that connections and transfers have caused.
+    inputs: Vec<Input>,
+}
+
+impl PeerState {
+    fn context<'a, H>(&'a mut self, host: &'a mut H) -> Context<'a, H> {
+        Context {
+            host,
+            settings: &self.settings,
+            connections: &mut self.connections,
+            failures: &mut self.failures,
+            inputs: &mut self.inputs,
+        }
+    }
+}
+
+impl Driver {
+    /// A driver without connections. The first turn should have [`NetworkInput::Peers`].
+    pub fn new(settings: Settings, upkeep: Upkeep) -> Self {
+        Self {
+            upkeep,
+            peers: PeerState {
+                settings,
+                connections: Connections::default(),
+                links: Links::default(),
+                failures: Failures::default(),
+                inputs: Vec::new(),
+            },
+            outgoing: Outgoing::default(),
+            incoming: None,
+            checkpoint: None,
+            cancelled_checkpoints: 0,
+            reclaim: None,
+            purge_blocked_ticks: None,
+            done: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+
+    /// The work that was stuck or kept failing at the last tick.
+    pub fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+
+    /// The work that is in progress: one item for each job or transfer.
+    pub fn running(&self) -> impl Iterator<Item = Work> {
+        self.idle_ticks().map(|(work, ..)| work)
+    }
+
+    /// Processes everything that has arrived, and starts the work that is due. Returns whether the
+    /// next turn is due at once.
+    ///
+    /// # Errors
+    /// [`Halt`]: this member must stop.
+    pub fn turn(&mut self, host: &mut impl Host, turn: Turn) -> Result<bool, Halt> {
+        for persisted in turn.persisted {
+            self.step(host, Input::Persisted(persisted))?;
+        }
+        // Connections come first, so that the response to a new peer's first frame is not dropped.
+        for input in turn.network {
+            self.handle_network(host, input);
+            self.update_links(host)?;
+        }
+        for input in turn.inputs {
+            self.step(host, input)?;
+        }
+        if !turn.proposals.is_empty() {
+            self.step(host, Input::Propose(turn.proposals))?;
+        }
+        if let Some(id) = turn.read {
+            self.step(host, Input::Read(id))?;
+        }
+        if turn.is_tick {
+            self.tick(host)?;
+        }
+        if turn.is_tick || host.has_refusals() {
+            self.propose_upkeep(host);
+        }
+        self.schedule(host, turn.finished)
+    }
+
+    fn tick(&mut self, host: &mut impl Host) -> Result<(), Halt> {
+        let settings = self.peers.settings;
+        for id in self.peers.connections.tick(host, &settings) {
+            let silent_ms = settings.silence_ticks() * settings.tick_ms;
+            self.close(host, id, format!("nothing arrived for {silent_ms} ms"));
+        }
+        self.peers.links.tick();
+        self.outgoing.tick(&mut self.peers.context(host));
+        if let Some(incoming) = &mut self.incoming {
+            incoming.tick(&mut self.peers.context(host));
+        }
+        self.update_links(host)?;
+        self.supervise(host);
+        self.step(host, Input::Tick)
+    }
+
+    /// Proposes changes of this member's alarm, and compactions.
+    fn propose_upkeep(&mut self, host: &mut impl Host) {
+        let Some((space, tenant_refusals)) = host.take_refusals() else {
+            return;
+        };
+        let (upkeep, resources) = (&mut self.upkeep, host.resources());
+        let (mut for_stores, compactions, operations) = host.view(|store, member, now| {
+            (
+                upkeep.decide_for_tenants(now, store, member, &tenant_refusals),
+                upkeep.check_resources(now, store, member, resources),
+                upkeep.decide(now, store, member, space),
+            )
+        });
+        for_stores.extend(
+            compactions
+                .iter()
+                .map(|early| (early.store, early.operation())),
+        );
+        let memory = upkeep.memory_use();
+        host.report(Event::Resources {
+            memory,
+            compactions,
+        });
+        for operation in operations {
+            host.report(Event::Propose(StoreId::DEFAULT, operation));
+        }
+        for (store, operation) in for_stores {
+            host.report(Event::Propose(store, operation));
+        }
+    }
+
+    /// Passes the results of tasks to the `Member`, and starts the tasks that are due.
+    fn schedule(&mut self, host: &mut impl Host, finished: Vec<Finished>) -> Result<bool, Halt> {
+        for Finished(outcome) in finished {
+            self.finish_job(host, outcome);
+        }
+        let (done, mut effects) = (take(&mut self.done), Vec::new());
+        self.protect_reserve(host);
+        let conditions = Conditions {
+            reserve: host.reserve(),
+            is_receiving: self.incoming.is_some(),
+        };
+        host.member(|member, now| {
+            let mut results = done.into_iter();
+            results.try_for_each(|done| member.done(done, &mut effects))?;
+            member.schedule(now, conditions, &mut effects)
+        })?;
+        self.perform(host, effects)?;
+        // A blocked purge is tried again in each turn, and garbage is freed at ticks.
+        let has_purged = |done: &Done| matches!(done, Done::Purge(Purged::All | Purged::Part));
+        Ok(self.done.iter().any(has_purged) || host.member(|member, _| member.is_paused()))
+    }
+
+    /// A member whose state differs appends entries while it receives another. The received values
+    /// between these cannot be discarded, so they must not use up the reserve.
+    fn protect_reserve(&mut self, host: &mut impl Host) {
+        if let Some(incoming) = &mut self.incoming
+            && !incoming.is_complete
+            && host.reserve().is_low_on_space
+            && let Some(Quarantine::Differs { .. }) =
+                host.member(|member, _| member.consensus().quarantine())
+        {
+            let reason = "the disk is low on space".into();
+            incoming.abort(&mut self.peers.context(host), reason);
+        }
+    }
+
+    fn step(&mut self, host: &mut impl Host, input: Input) -> Result<(), Halt> {
+        let mut effects = Vec::new();
+        host.member(|member, now| member.step(now, input, &mut effects))?;
+        self.perform(host, effects)
+    }
+
+    fn perform(&mut self, host: &mut impl Host, mut effects: Vec<Effect>) -> Result<(), Halt> {
+        while !effects.is_empty() {
+            for effect in take(&mut effects) {
+                self.perform_one(host, effect, &mut effects)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the effects that this one causes to `out`.
+    fn perform_one(
+        &mut self,
+        host: &mut impl Host,
+        effect: Effect,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Halt> {
+        match effect {
+            Effect::Persist(persist) => host.log(LogRequest::Persist(persist)),
+            Effect::Apply(batch) => host.apply(batch, out)?,
+            Effect::Send { member, frame } => host.send(member, frame),
+            Effect::Fetch { first, locations } => host.fetch(first, locations),
+            Effect::SendState { member } => {
+                let is_up = self.peers.links.is_up(member);
+                (self.outgoing).begin(&mut self.peers.context(host), member, is_up);
+            }
+            Effect::Diverged { members, index } => report_divergence(host, members, index),
+            Effect::DiskStalled { to } => host.report(Event::DiskStalled { to }),
+            Effect::NotDone {
+                first,
+                last,
+                reason,
+            } => host.report(Event::NotDone {
+                first,
+                last,
+                reason,
+            }),
+            Effect::ReadReady { last } => host.report(Event::ReadReady { last }),
+            Effect::Quarantine(reason) => host.report(Event::Quarantine(reason)),
+            Effect::Start(task) => self.start(host, task),
+            Effect::CancelTasks => {
+                let handles = self.checkpoint.iter().chain(&self.reclaim);
+                handles.for_each(JobHandle::cancel);
+            }
+            Effect::Free(live_segments) => host.log(LogRequest::Free(live_segments)),
+            Effect::Reserve(bytes) => host.log(LogRequest::Reserve(bytes)),
+            Effect::ProposeTick => host.report(Event::Propose(StoreId::DEFAULT, Operation::Tick)),
+            Effect::ReplaceState => self.replace_state(host)?,
+            Effect::DropState => {
+                let incoming = self.incoming.take().expect("a state was received");
+                incoming.discard(&mut self.peers.context(host));
+            }
+        }
+        Ok(())
+    }
+
+    fn replace_state(&mut self, host: &mut impl Host) -> Result<(), Halt> {
+        let mut incoming = self.incoming.take().expect("a state was received");
+        let state = incoming.state.take().expect("its checkpoint is written");
+        host.log(LogRequest::KeepReceived);
+        host.member(|member, now| member.replace_state(now, &state))?;
+        host.replace_state(*state);
+        incoming.succeed(&mut self.peers.context(host));
+        Ok(())
+    }
+}
+
+/// If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
+fn report_divergence(host: &mut impl Host, members: Vec<u64>, index: u64) {
+    let is_split = members.is_empty();
+    host.report(Event::Diverged { members, index });
+    if is_split {
+        let alarm = Alarm {
+            member: 0,
+            kind: AlarmKind::Corrupt,
+        };
+        let (raise, by) = (true, AlarmBy::Member);
+        let operation = Operation::Alarm { alarm, raise, by };
+        host.report(Event::Propose(StoreId::DEFAULT, operation));
+    }
+}
+
+/// Connections.
+impl Driver {
+    fn handle_network(&mut self, host: &mut impl Host, input: NetworkInput) {
+        let peers = &mut self.peers;
+        match input {
+            NetworkInput::Peers(urls) => {
+                for id in (peers.links).set_peers(urls, &peers.connections, &mut peers.inputs) {
+                    self.close(host, id, "the peer was removed or has moved".into());
+                }
+            }
+            NetworkInput::Connected(id, peer) => {
+                if let Some(purpose) = peers.connections.connected(id, peer) {
+                    self.open(host, id, purpose, peer);
+                }
+            }
+            NetworkInput::Accepted(id, purpose, peer) => {
+                peers.connections.accepted(id, purpose, peer);
+                self.open(host, id, purpose, peer);
+            }
+            NetworkInput::Closed(id, reason) => self.close(host, id, reason),
+            NetworkInput::Response(id, response) => {
+                (self.outgoing).response(&mut peers.context(host), id, &response);
+            }
+            NetworkInput::Offer(member) => {
+                let (connections, purpose) = (&mut peers.connections, Purpose::ReceiveState);
+                let is_dialling =
+                    (connections.with(member, purpose)).any(|(_, open)| open.peer.is_none());
+                if !is_dialling {
+                    connections.dial_beside_link(host, member, purpose);
+                }
+            }
+        }
+    }
+
+    fn open(&mut self, host: &mut impl Host, id: ConnectionId, purpose: Purpose, peer: Peer) {
+        let peers = &mut self.peers;
+        match (purpose, &mut self.incoming) {
+            (Purpose::Link, _) => {
+                for (outdated, reason) in peers.links.opened(id, peer, &peers.connections) {
+                    self.close(host, outdated, reason.into());
+                }
+            }
+            (Purpose::SendState, _) => {
+                (self.outgoing).opened(&mut peers.context(host), id, peer.member);
+            }
+            (Purpose::ReceiveState, Some(incoming)) => {
+                incoming.refuse(&mut peers.context(host), id, peer.member);
+            }
+            (Purpose::ReceiveState, None) => {
+                self.incoming = Some(Incoming::begin(&mut peers.context(host), id, peer.member));
+            }
+        }
+    }
+
+    /// Closes a connection, and ends whatever has used it.
+    fn close(&mut self, host: &mut impl Host, id: ConnectionId, reason: String) {
+        let peers = &mut self.peers;
+        let Some(connection) = peers.connections.close(host, id, None) else {
+            return;
+        };
+        match connection.purpose {
+            Purpose::Link => {
+                let closed = (id, connection);
+                (peers.links).closed(host, &peers.settings, closed, reason, &mut peers.inputs);
+            }
+            Purpose::SendState => self.outgoing.abort(&mut peers.context(host), id, reason),
+            Purpose::ReceiveState => match &mut self.incoming {
+                Some(incoming) if incoming.connection == id => {
+                    incoming.abort(&mut peers.context(host), reason);
+                }
+                // The dial after an offer has failed. The sender counts that.
+                Some(_) | None => {
+                    let (work, peer) = (Work::ReceiveState, connection.member);
+                    host.report(Event::Failed { work, peer, reason });
+                }
+            },
+        }
+    }
+
+    /// Connects the links, and tells the `Member` what has changed.
+    fn update_links(&mut self, host: &mut impl Host) -> Result<(), Halt> {
+        let peers = &mut self.peers;
+        (peers.links).connect(host, &mut peers.connections, &mut peers.inputs);
+        for input in take(&mut peers.inputs) {
+            self.step(host, input)?;
+        }
+        Ok(())
+    }
+}
+
+/// Background work.
+impl Driver {
+    fn start(&mut self, host: &mut impl Host, task: Task) {
+        let settings = &self.peers.settings;
+        match task {
+            Task::Purge(max_changes) => {
+                let purged = host.purge(max_changes);
+                let is_blocked = matches!(purged, Purged::Blocked | Purged::BlockedInTenants);
+                self.purge_blocked_ticks =
+                    is_blocked.then(|| self.purge_blocked_ticks.unwrap_or(0));
+                self.done.push(Done::Purge(purged));
+            }
+            Task::Checkpoint { recent_bytes } => {
+                let walk = host.write(|state| Walk::begin(state, HoldPurpose::Checkpoint));
+                let (response, position) = channel();
+                host.log(LogRequest::PositionFor {
+                    applied: walk.index(),
+                    recent_bytes,
+                    response,
+                });
+                let handle = self.checkpoint.insert(JobHandle::with_hold(walk.revoker()));
+                let job = Kind::Checkpoint(SaveJob::new(settings, walk, position));
+                host.spawn(Job::new(handle, job));
+            }
+            Task::Reclaim {
+                value_segments,
+                min_bytes,
+            } => {
+                let (segments, size) = (value_segments.into_iter(), settings.segment_bytes);
+                match host.read(|state| Reclaim::choose(state.store(), segments, size, min_bytes)) {
+                    Some(round) => {
+                        let handle = self.reclaim.insert(JobHandle::default());
+                        let job = Kind::Reclaim(ReclaimJob::new(round, settings.chunks));
+                        host.spawn(Job::new(handle, job));
+                    }
+                    None => self.done.push(Done::Reclaim(Reclaimed::Nothing)),
+                }
+            }
+            Task::SaveState { hard } => {
+                let incoming = self.incoming.as_mut().expect("a state was received");
+                let mut state = incoming.state.take().expect("it is saved once");
+                let walk = Walk::begin(&mut state, HoldPurpose::Checkpoint);
+                if planted!(KeepsWalkOfReceivedState) {
+                    std::mem::forget(walk.clone());
+                }
+                let (response, position) = channel();
+                host.log(LogRequest::Install {
+                    index: walk.index(),
+                    hard,
+                    response,
+                });
+                incoming.handle = JobHandle::default();
+                let job = Kind::SaveState(SaveJob::new(settings, walk, position), state);
+                host.spawn(Job::new(&incoming.handle, job));
+            }
+        }
+    }
+
+    fn finish_job(&mut self, host: &mut impl Host, outcome: Outcome) {
+        match outcome {
+            Outcome::Checkpoint(result) => {
+                let handle = self.checkpoint.take().expect("a checkpoint ends once");
+                let (work, peer) = (Work::Checkpoint, 0);
+                match &result {
+                    Ok(checkpoint) => {
+                        self.cancelled_checkpoints = 0;
+                        self.peers.failures.clear(work, |_| true);
+                        host.report(Event::CheckpointTaken(checkpoint.clone()));
+                    }
+                    Err(_) if handle.is_cancelled() => self.cancelled_checkpoints += 1,
+                    Err(error) => {
+                        let reason = error.to_string();
+                        self.peers.failures.add(work, peer, reason.clone());
+                        host.report(Event::Failed { work, peer, reason });
+                    }
+                }
+                self.done.push(Done::Checkpoint(result));
+            }
+            Outcome::Reclaim(reclaimed) => {
+                self.reclaim = None;
+                if reclaimed == Reclaimed::Emptied {
+                    host.report(Event::Reclaimed);
+                }
+                self.done.push(Done::Reclaim(reclaimed));
+            }
+            // The transfer ends with the receiver's response.
+            Outcome::Send(_, Ok(())) => {}
+            Outcome::Send(id, Err(error)) => {
+                (self.outgoing).abort(&mut self.peers.context(host), id, error.to_string());
+            }
+            Outcome::Receive(result, bytes) => {
+                let incoming = self.incoming.take().expect("a state was being received");
+                self.incoming = incoming.received(&mut self.peers.context(host), result, bytes);
+            }
+            Outcome::SaveState(result, state) => {
+                let incoming = self.incoming.as_mut().expect("a state was received");
+                incoming.state = Some(state);
+                if result.is_ok() {
+                    self.peers.failures.clear(Work::Checkpoint, |_| true);
+                }
+                self.done.push(Done::SaveState(result));
+            }
+        }
+    }
+
+    /// Each job or transfer with its peer, and its ticks without progress.
+    fn idle_ticks(&self) -> impl Iterator<Item = (Work, u64, u64)> {
+        let local = |work, handle: &Option<JobHandle>| Some((work, 0, handle.as_ref()?.idle.ticks));
+        let incoming = (self.incoming.as_ref()).map(|incoming| {
+            (
+                Work::ReceiveState,
+                incoming.peer,
+                incoming.handle.idle.ticks,
+            )
+        });
+        let outgoing = self.outgoing.idle_ticks();
+        (local(Work::Checkpoint, &self.checkpoint).into_iter())
+            .chain(local(Work::Reclaim, &self.reclaim))
+            .chain(incoming)
+            .chain(outgoing.map(|(peer, ticks)| (Work::SendState, peer, ticks)))
+    }
+
+    /// Finds the work that is stuck or keeps failing. Called once per tick.
+    fn supervise(&mut self, host: &mut impl Host) {
+        let settings = self.peers.settings;
+        let stuck_ticks = settings.ticks(STUCK_MS);
+        for handle in self.checkpoint.iter_mut().chain(&mut self.reclaim) {
+            handle.tick(0);
+        }
+        self.purge_blocked_ticks = self.purge_blocked_ticks.map(|ticks| ticks + 1);
+        // DRIVER-4. A slow checkpoint may as well finish, unless memory fills up behind it.
+        if let Some(handle) = &self.checkpoint
+            && handle.idle.ticks >= stuck_ticks << self.cancelled_checkpoints.min(MAX_DOUBLINGS)
+            && self.purge_blocked_ticks.is_some()
+            && !planted!(StuckCheckpointBlocksPurge)
+        {
+            handle.cancel();
+        }
+        let running: Vec<_> = self.idle_ticks().collect();
+        // A failed checkpoint is retried until it succeeds.
+        self.peers.failures.expire(stuck_ticks, |work, peer| {
+            let is_same = |other: &(Work, u64, u64)| (other.0, other.1) == (work, peer);
+            work == Work::Checkpoint || running.iter().any(is_same)
+        });
+        let purge = self
+            .purge_blocked_ticks
+            .map(|ticks| (Work::Purge, 0, ticks));
+        let purge = purge.filter(|(.., ticks)| *ticks >= settings.ticks(PURGE_STUCK_MS));
+        let stuck = running
+            .into_iter()
+            .filter(|(.., ticks)| *ticks >= stuck_ticks);
+        let known = take(&mut self.problems);
+        for (work, peer, ticks) in stuck.chain(purge) {
+            let problem = Problem {
+                work,
+                peer,
+                stuck_ms: ticks * settings.tick_ms,
+                failures: 0,
+                cause: self.cause(host, work),
+            };
+            let is_same = |old: &Problem| (old.work, old.peer, old.failures) == (work, peer, 0);
+            if !known.iter().any(is_same) {
+                host.report(Event::Stuck(problem.clone()));
+            }
+            self.problems.push(problem);
+        }
+        self.problems.extend(self.peers.failures.problems());
+    }
+
+    /// What stuck work waits for.
+    fn cause(&self, host: &mut impl Host, work: Work) -> String {
+        let is_installing = self
+            .incoming
+            .as_ref()
+            .is_some_and(|state| state.is_complete);
+        match work {
+            Work::Purge => {
+                let holds = host.read(|state| state.holds().map(HoldPurpose::name).collect());
+                let holds: BTreeSet<&str> = holds;
+                let names: Vec<&str> = holds.into_iter().collect();
+                match &names[..] {
+                    [] => "it waits for long reads".into(),
+                    names => format!("it waits for {}", names.join(" and ")),
+                }
+            }
+            Work::Checkpoint | Work::Reclaim => "it waits for the disk".into(),
+            Work::ReceiveState if is_installing => "it waits for the disk".into(),
+            Work::ReceiveState => "it waits for the sender, the network or the disk".into(),
+            Work::SendState => "it waits for the receiver, the network or the disk".into(),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Receives a peer's state: appends its values to the log, and builds its index beside the old one.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use bytes::Bytes;
+use quorate_log::{EntryAt, LogError};
+use quorate_member::transfer::Receiving;
+use quorate_member::{LogRequest, StateMachine};
+use quorate_planted::planted;
+
+use crate::worker::{TransferError, Worker};
+
+/// The state, unless this member does not need it.
+type ReceivedState = Option<Box<StateMachine>>;
+/// The log's response with the locations of a frame's values.
+type Locations = Receiver<Result<Vec<EntryAt>, LogError>>;
+
+#[derive(Debug)]
+pub(crate) struct ReceiveJob {
+    /// `None` before the head of the stream.
+    receiving: Option<Receiving>,
+    /// Frames whose values, if they have any, are on their way to the log.
+    unsynced: VecDeque<(Bytes, Option<Locations>)>,
+    unsynced_bytes: usize,
+    max_unsynced_bytes: usize,
+    has_last_frame: bool,
+    /// Bytes received so far.
+    pub(crate) bytes: u64,
+}
+
+impl ReceiveJob {
+    pub(crate) fn new(max_unsynced_bytes: usize) -> Self {
+        Self {
+            receiving: None,
+            unsynced: VecDeque::new(),
+            unsynced_bytes: 0,
+            max_unsynced_bytes,
+            has_last_frame: false,
+            bytes: 0,
+        }
+    }
+
+    pub(crate) fn step(
+        &mut self,
+        worker: &mut impl Worker,
+        is_cancelled: bool,
+    ) -> ControlFlow<Result<ReceivedState, TransferError>, bool> {
+        let result = if is_cancelled {
+            Err(TransferError::Cancelled)
+        } else if self.has_last_frame || self.unsynced_bytes > self.max_unsynced_bytes {
+            self.load_frame(worker)
+        } else {
+            self.read_frame(worker)
+        };
+        match result {
+            Ok(flow) => flow.map_break(Ok),
+            Err(_) if planted!(InstallsIncomplete) && self.receiving.is_some() => {
+                Break(self.finish())
+            }
+            Err(error) => Break(Err(error)),
+        }
+    }
+
+    /// Takes a frame from the connection, and passes its values to the log.
+    fn read_frame(
+        &mut self,
+        worker: &mut impl Worker,
+    ) -> Result<ControlFlow<ReceivedState, bool>, TransferError> {
+        let Some(frame) = worker.receive()? else {
+            return Ok(Continue(false));
+        };
+        if self.receiving.is_none() {
+            let receiving = Receiving::begin(frame).map_err(invalid)?;
+            let applied = receiving.applied();
+            if !worker.member(|member, _| member.wants_state(applied)) {
+                return Ok(Break(None));
+            }
+            worker.report_receiving(applied.0);
+            self.receiving = Some(receiving);
+            return Ok(Continue(true));
+        }
+        let (values, is_last) = Receiving::values(&frame).map_err(invalid)?;
+        let locations = (!values.is_empty()).then(|| {
+            let (response, locations) = channel();
+            let values = values.into_iter().map(|value| value.data).collect();
+            worker.log(LogRequest::Receive(values, response));
+            locations
+        });
+        self.bytes += frame.len() as u64;
+        self.unsynced_bytes += frame.len();
+        self.has_last_frame = is_last;
+        self.unsynced.push_back((frame, locations));
+        Ok(Continue(true))
+    }
+
+    /// Adds the oldest frame to the state, once its values are durable.
+    fn load_frame(
+        &mut self,
+        worker: &mut impl Worker,
+    ) -> Result<ControlFlow<ReceivedState, bool>, TransferError> {
+        let Some((_, locations)) = self.unsynced.front() else {
+            return self.finish().map(Break);
+        };
+        let locations = match locations.as_ref().map(|receiver| worker.response(receiver)) {
+            None => Vec::new(),
+            Some(Ok(locations)) => locations?,
+            Some(Err(TryRecvError::Empty)) => return Ok(Continue(false)),
+            Some(Err(TryRecvError::Disconnected)) => return Err(LogError::Poisoned.into()),
+        };
+        let (frame, _) = self.unsynced.pop_front().expect("it is the front");
+        self.unsynced_bytes -= frame.len();
+        let receiving = self.receiving.as_mut().expect("the head comes first");
+        receiving.take(frame, &locations).map_err(invalid)?;
+        Ok(Continue(true))
+    }
+
+    fn finish(&mut self) -> Result<ReceivedState, TransferError> {
+        let receiving = self.receiving.take().expect("the head comes first");
+        Ok(Some(Box::new(receiving.finish().map_err(invalid)?)))
+    }
+}
+
+fn invalid(error: impl Display) -> TransferError {
+    TransferError::Invalid(error.to_string())
+}

@@ -1,0 +1,156 @@
+//! The server as the driver's [`Host`].
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::panic::RefUnwindSafe;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quorate_driver::{ConnectionId, Driver, Event, Host, Job, Purpose, Shared, Traffic, Turn};
+use quorate_log::ReserveState;
+use quorate_member::{
+    Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
+};
+use quorate_store::{Store, StoreId, ValueAt, Values as _};
+
+use super::EventLoop;
+use crate::disk::FsDisk;
+use crate::links::{OFFER_STATE, REPLICA};
+use crate::unlocked::{Unlocked, spawn_blocking};
+
+/// The event loop during one turn.
+struct Server<'a> {
+    parts: &'a mut EventLoop,
+    unlocked: &'a mut Unlocked,
+}
+
+impl EventLoop {
+    /// Runs a turn of the driver.
+    pub(super) fn drive(
+        &mut self,
+        driver: &mut Driver,
+        unlocked: &mut Unlocked,
+        turn: Turn,
+    ) -> Result<bool, Halt> {
+        let parts = self;
+        driver.turn(&mut Server { parts, unlocked }, turn)
+    }
+}
+
+impl Shared for Server<'_> {
+    type Disk = FsDisk;
+
+    fn member<T>(&mut self, work: impl FnOnce(&mut Member, Now) -> T + RefUnwindSafe) -> T {
+        self.parts.cluster.with_member(work)
+    }
+
+    fn read<T>(&mut self, work: impl FnOnce(&StateMachine) -> T) -> T {
+        work(&self.parts.state.read(self.unlocked))
+    }
+
+    fn write<T>(&mut self, work: impl FnOnce(&mut StateMachine) -> T) -> T {
+        work(&mut self.parts.state.write(self.unlocked))
+    }
+
+    fn log(&mut self, request: LogRequest) {
+        self.parts.state.log.request(request);
+    }
+}
+
+impl Host for Server<'_> {
+    fn view<T>(&mut self, work: impl FnOnce(&Store, &Member, Now) -> T + RefUnwindSafe) -> T {
+        let state_machine = self.parts.state.read(self.unlocked);
+        let store = state_machine.store();
+        (self.parts.cluster).with_member(|member, now| work(store, member, now))
+    }
+
+    fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {
+        self.parts.apply(self.unlocked, batch, effects)
+    }
+
+    fn purge(&mut self, max_changes: usize) -> Purged {
+        self.parts.reader.purge(self.unlocked, max_changes)
+    }
+
+    fn replace_state(&mut self, state_machine: StateMachine) {
+        let (parts, (index, _)) = (&mut *self.parts, state_machine.applied());
+        let old = {
+            let mut current = parts.state.write(self.unlocked);
+            let old = current.replace(state_machine);
+            parts.state.installs.fetch_add(1, Ordering::Relaxed);
+            parts.publish_replacement(current.store());
+            old
+        };
+        // Dropping an index of millions of keys takes a while.
+        std::thread::spawn(move || drop(old));
+        // The received state may include the effects of waiting proposals.
+        parts.inbox.lock().waiters.give_up();
+        parts.link(self.unlocked);
+        tracing::info!(index, "installed the state received from another member");
+    }
+
+    fn reserve(&self) -> ReserveState {
+        self.parts.space.reserve().unwrap_or_default()
+    }
+
+    fn resources(&self) -> Resources {
+        self.parts.space.shortages.resources()
+    }
+
+    fn has_refusals(&self) -> bool {
+        self.parts.space.has_refused()
+    }
+
+    fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)> {
+        let space = &self.parts.space;
+        Some((space.take()?, mem::take(&mut *space.tenant_refusals.lock())))
+    }
+
+    fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
+        let (segments, inbox) = (self.parts.state.segments.clone(), self.parts.inbox.clone());
+        spawn_blocking(move |thread| {
+            let reader = segments.reader(thread);
+            let read = |at| Some(Bytes::copy_from_slice(&reader.read(at).ok()?));
+            let entries = locations.iter().map(read).collect();
+            drop(reader);
+            inbox.step(Input::Fetched { first, entries });
+        });
+    }
+
+    fn spawn(&mut self, job: Job<FsDisk>) {
+        let pipe = job.connection().map(|id| self.parts.sockets.pipe(id));
+        self.parts.jobs.spawn(job, pipe);
+    }
+
+    fn dial(&mut self, member: u64, url: &str, purpose: Purpose) -> ConnectionId {
+        self.parts.sockets.dial(member, url.to_owned(), purpose)
+    }
+
+    fn close(&mut self, connection: ConnectionId, last_frame: Option<Bytes>) {
+        self.parts.sockets.close(connection, last_frame);
+    }
+
+    fn traffic(&mut self, connection: ConnectionId) -> Traffic {
+        self.parts.sockets.traffic(connection)
+    }
+
+    fn signal(&mut self, connection: ConnectionId, frame: Bytes) {
+        self.parts.sockets.signal(connection, frame);
+    }
+
+    fn set_link(&mut self, member: u64, connection: Option<ConnectionId>) {
+        self.parts.sockets.set_link(member, connection);
+    }
+
+    fn send(&mut self, member: u64, frame: Bytes) {
+        self.parts.peers.links.send(member, REPLICA, frame);
+    }
+
+    fn offer_state(&mut self, member: u64) {
+        (self.parts.peers.links).send(member, OFFER_STATE, Bytes::new());
+    }
+
+    fn report(&mut self, event: Event) {
+        self.parts.report(event);
+    }
+}
