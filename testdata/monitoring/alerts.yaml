@@ -27,6 +27,8 @@ tests:
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '1000x300'}
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_disk_stalls_total{job="quorate", instance="a"}', values: '0x290 1x10'}
+      - {series: 'quorate_work_stuck_seconds{job="quorate", instance="a", work="purge"}', values: '0+60x300'}
+      - {series: 'quorate_work_failures{job="quorate", instance="a", work="purge"}', values: '0x300'}
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_values_repaired_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_states_rebuilt_total{job="quorate", instance="a"}', values: '0x300'}
@@ -54,6 +56,7 @@ tests:
           - {labels: '{alertname="etcdExcessiveDatabaseGrowth"}', value: 1}
           - {labels: '{alertname="QuorateDiskFull"}', value: 1}
           - {labels: '{alertname="QuorateDiskStalls"}', value: 1}
+          - {labels: '{alertname="QuorateBackgroundWorkStuck"}', value: 1}
           - {labels: '{alertname="QuorateMemberQuarantined"}', value: 1}
           - {labels: '{alertname="QuorateCorruptionRepaired"}', value: 1}
           - {labels: '{alertname="QuorateCertificateExpires"}', value: 1}

@@ -22,8 +22,8 @@ use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
 use crate::web::text_response;
 use quorate_net::limits::Role;
 use quorate_net::tls::MAX_HANDSHAKES;
-use quorate_node::Node;
 use quorate_node::metrics::{CHECKS, Metrics, StepBounds};
+use quorate_node::{Node, Work};
 use quorate_store::Store;
 
 /// Answers `/metrics`. Only a metrics port names tenants: their clients can reach the others.
@@ -32,6 +32,7 @@ pub(super) async fn respond(node: &Node, port: Role) -> Response<Body> {
     let (reader, node) = (node.reader(), node.clone());
     reader.view(|store| state(&mut out, &node, store)).await;
     out.gauge("quorate_data_format", reader.format().await);
+    out.gauge("quorate_state_holds", node.state().hold_count().await);
     if port == Role::Metrics {
         tenants::render(&mut out, &node).await;
     }
@@ -54,6 +55,7 @@ fn render(mut out: Text, node: &Node) -> String {
     range_times(&mut out, node.metrics());
     disk(&mut out, node);
     shortages(&mut out, node);
+    background(&mut out, node);
     backup(&mut out, node);
     audit(&mut out, node);
     watches_and_leases(&mut out, node);
@@ -77,8 +79,6 @@ fn member(out: &mut Text, node: &Node) {
     out.gauge("quorate_raft_term", status.term);
     let is_quarantined = node.state().quarantine().is_some();
     out.gauge("quorate_quarantined", u8::from(is_quarantined));
-    let is_receiving = u8::from(node.peers().is_receiving());
-    out.gauge("etcd_server_snapshot_apply_in_progress_total", is_receiving);
     let (changes, promotions) = (metrics.leader_changes.get(), metrics.promotions.get());
     let (late, repaired) = (metrics.late_heartbeats.get(), metrics.values_repaired.get());
     out.counter("etcd_server_leader_changes_seen_total", changes);
@@ -94,6 +94,33 @@ fn member(out: &mut Text, node: &Node) {
     let commit = GIT_SHA.unwrap_or("");
     let build = [("version", QUORATE_VERSION), ("commit", commit)];
     out.info("quorate_build_info", &build);
+}
+
+fn background(out: &mut Text, node: &Node) {
+    let background = node.inspector().background();
+    let is_receiving = u8::from(background.running.contains(&Work::ReceiveState));
+    out.gauge("etcd_server_snapshot_apply_in_progress_total", is_receiving);
+    let problems = |work| (background.problems.iter()).filter(move |problem| problem.work == work);
+    out.family("quorate_work_running", "gauge");
+    for work in Work::ALL {
+        let jobs = background
+            .running
+            .iter()
+            .filter(|job| **job == work)
+            .count();
+        let is_purging = work == Work::Purge && !node.state().is_purged();
+        out.sample(&[("work", work.name())], jobs + usize::from(is_purging));
+    }
+    out.family("quorate_work_stuck_seconds", "gauge");
+    for work in Work::ALL {
+        let stuck_ms = problems(work).map(|problem| problem.stuck_ms).max();
+        out.sample(&[("work", work.name())], stuck_ms.unwrap_or(0) / 1_000);
+    }
+    out.family("quorate_work_failures", "gauge");
+    for work in Work::ALL {
+        let failures = problems(work).map(|problem| problem.failures).max();
+        out.sample(&[("work", work.name())], failures.unwrap_or(0));
+    }
 }
 
 fn backup(out: &mut Text, node: &Node) {

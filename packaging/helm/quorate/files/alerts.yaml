@@ -147,6 +147,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} is full"
           action: Writes are refused until there is space. Free some, and the member resumes by itself.
+      - alert: QuorateBackgroundWorkStuck
+        expr: quorate_work_stuck_seconds{job=~".*(etcd|quorate).*"} + quorate_work_failures{job=~".*(etcd|quorate).*"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the {{ $labels.work }} of {{ $labels.instance }} is stuck or keeps failing"
+          action: Run `quoratectl doctor`, which names the cause.
       - alert: QuorateDiskStalls
         expr: increase(quorate_disk_stalls_total{job=~".*(etcd|quorate).*"}[30m]) > 0
         labels: {severity: warning}

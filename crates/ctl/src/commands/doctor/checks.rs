@@ -2,6 +2,7 @@
 
 mod exposure;
 mod facts;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,7 @@ pub(crate) const NEEDS_QUORATE: &[&str] = &[
     "quarantine",
     "timeouts",
     "backups",
+    "background work",
     "open peer ports",
 ];
 
@@ -75,7 +77,7 @@ impl Cluster {
         ];
         let all = all.into_iter().flatten().chain(self.alarms());
         let all = all.chain(each).chain(inspected).chain(self.differences());
-        let all = all.chain(exposure::check(self));
+        let all = all.chain(self.work_problems()).chain(exposure::check(self));
         all.chain(backups(&self.inspected)).collect()
     }
 
@@ -92,6 +94,18 @@ impl Cluster {
             .into_iter()
             .chain(each);
         all.flatten().chain(self.alarms()).collect()
+    }
+
+    fn work_problems(&self) -> impl Iterator<Item = Finding> {
+        self.inspected.members.iter().flat_map(move |member| {
+            let problems = member
+                .status
+                .iter()
+                .flat_map(|status| &status.work_problems);
+            problems.map(move |problem| {
+                work::explain(&self.name(member.id), &self.name(problem.peer_id), problem)
+            })
+        })
     }
 
     fn catching_up(&self, member: &Member) -> Option<Finding> {

@@ -1,0 +1,65 @@
+//! Explains background work that is stuck or keeps failing.
+
+use quorate_proto::inspect::WorkProblem;
+
+use super::facts::{Finding, finding};
+
+/// `name` is the member that reports the problem, and `peer` the other member of a transfer.
+pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding {
+    let (subject, action) = match &problem.work[..] {
+        "purge" => (
+            format!("purging compacted history on {name}"),
+            "its memory and disk grow meanwhile: end or speed up the work that it waits for",
+        ),
+        "send-state" => (
+            format!("the state transfer from {name} to {peer}"),
+            "check the network between them, including proxies, and the disks of both; the leader \
+             retries by itself",
+        ),
+        "receive-state" => (
+            format!("the state transfer to {name} from {peer}"),
+            "check its disk, and the network between them, including proxies; the leader retries \
+             by itself",
+        ),
+        work => (
+            format!("the {work} of {name}"),
+            "check its disk: the log grows until this succeeds. If the disk hangs, replace the member",
+        ),
+    };
+    let state = match problem.failures {
+        0 => format!("has made no progress for {} s", problem.stuck_ms / 1_000),
+        failures => format!("has failed {failures} times in a row"),
+    };
+    finding(
+        "background work",
+        format!("{subject} {state}: {}", problem.cause),
+        action,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_names_the_work_the_members_and_the_cause() {
+        let text = |work: &str, stuck_ms, failures| {
+            let problem = WorkProblem {
+                work: work.into(),
+                peer_id: 2,
+                stuck_ms,
+                failures,
+                cause: "a cause".into(),
+            };
+            explain("m1", "m2", &problem).problem
+        };
+        assert_eq!(
+            text("purge", 31_500, 0),
+            "purging compacted history on m1 has made no progress for 31 s: a cause"
+        );
+        assert_eq!(
+            text("send-state", 0, 4),
+            "the state transfer from m1 to m2 has failed 4 times in a row: a cause"
+        );
+    }
+}
