@@ -33,14 +33,25 @@ pub use network::NetworkKind;
 pub use round::{Busy, check_history, same_hash};
 pub use stall::delay_syncs;
 
-/// Runs a test on a cluster, with random numbers from [`crate::seed`].
+/// Runs a test on a cluster, with random numbers from [`crate::seed`]. If the cluster is
+/// healthy afterwards, it must return to rest.
 pub fn with_cluster(
     setup: Setup,
     test: impl AsyncFnOnce(&mut Cluster, &mut Rng) -> Result<()>,
 ) -> Result<()> {
     let mut rng = Rng::with_seed(crate::seed());
-    crate::grpc::runtime()?
-        .block_on(async { test(&mut Cluster::start(setup).await?, &mut rng).await })
+    crate::grpc::runtime()?.block_on(async {
+        let mut cluster = Cluster::start(setup).await?;
+        test(&mut cluster, &mut rng).await?;
+        let running = cluster.running();
+        if running
+            .iter()
+            .all(|member| crate::http::is_healthy(cluster.port(*member)))
+        {
+            crate::wait_for_rest(running.iter().map(|member| &cluster.servers[*member]))?;
+        }
+        Ok(())
+    })
 }
 
 /// Runs one round for each fault on the same cluster, with the default load.

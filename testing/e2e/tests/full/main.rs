@@ -11,6 +11,7 @@ mod ctl;
 mod history;
 mod large;
 mod leases;
+mod peer_connections;
 mod replication;
 mod root;
 mod undo;

@@ -1,6 +1,6 @@
 //! States and logs that are far larger than the pieces in which members store and send them.
 
-use quorate_testkit::{Member, Process, base64, int, program, wait_for, wait_until};
+use quorate_testkit::{Member, Process, base64, int, program, wait_for, wait_for_rest, wait_until};
 use serde_json::{Value, json};
 
 const KEYS: usize = 120_000;
@@ -65,4 +65,5 @@ fn large_state_is_sent_replicated_reloaded_and_purged() {
     first.call("kv/compaction", compaction);
     let status = first.call("maintenance/status", json!({}));
     assert!(int(&status["dbSize"]) < 100_000, "{status}");
+    wait_for_rest([&first, &second]).unwrap();
 }

@@ -12,6 +12,7 @@ mod fleet;
 mod history;
 mod join;
 mod recovery;
+mod rest;
 mod root_password;
 mod security;
 mod shutdown;
