@@ -365,6 +365,12 @@ impl RawRaft {
         if self.installing && appends {
             return Ok(None);
         }
+        // The library panics if a candidate wins after it has applied its own removal.
+        let raft = &self.node.raft;
+        let is_vote = kind == MessageType::MsgRequestVoteResponse && !message.reject;
+        if is_vote && raft.prs().get(raft.id).is_none() {
+            return Ok(None);
+        }
         if kind == MessageType::MsgTimeoutNow && (self.non_electable || self.is_lone_voter()) {
             // A lone voter wins at once; the next tick campaigns when nothing is being written.
             return Ok(None);
