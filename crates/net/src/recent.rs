@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 const MAX_ERRORS: usize = 32;
 
 /// Errors that were logged recently, and when.
+#[derive(Debug)]
 pub struct RecentErrors<E>(VecDeque<(E, Instant)>);
 
 impl<E> RecentErrors<E> {

@@ -42,6 +42,7 @@ pub(crate) type Connected = TokioIo<Upgraded>;
 /// Input for the driver, from all threads.
 pub(crate) struct Inbox {
     queue: Mutex<Queue>,
+    max_frame_bytes: usize,
     wake: Notify,
     /// Notified when the driver has taken frames.
     pub(crate) room: Notify,
@@ -77,17 +78,16 @@ pub(crate) struct Queue {
     pub(crate) waiters: Waiters,
     /// Number of other members, which share the limit on waiting bytes.
     pub(crate) others: usize,
-    /// A lower limit than [`MAX_FRAME_BYTES`].
-    max_frame_bytes: Option<usize>,
     /// New requests are refused.
     pub(crate) closed: bool,
 }
 
 impl Inbox {
-    /// Call this on the driver's thread.
-    pub(crate) fn new() -> Self {
+    /// Call this on the driver's thread. `max_frame_bytes` may lower [`MAX_FRAME_BYTES`].
+    pub(crate) fn new(max_frame_bytes: usize) -> Self {
         Self {
             queue: Mutex::default(),
+            max_frame_bytes: max_frame_bytes.min(MAX_FRAME_BYTES),
             wake: Notify::new(),
             room: Notify::new(),
             driver_thread: std::thread::current().id(),
@@ -99,10 +99,6 @@ impl Inbox {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Queue> {
         // Ignore a panic: the inbox must still report that the member has stopped.
         self.queue.lock()
-    }
-
-    pub(crate) fn limit_frames(&self, bytes: usize) {
-        self.lock().max_frame_bytes = Some(bytes.min(MAX_FRAME_BYTES));
     }
 
     /// Makes the driver take a turn.
@@ -159,7 +155,7 @@ impl Inbox {
                 if queue.closed {
                     return;
                 }
-                if queue.arrived.frame_bytes < queue.max_frame_bytes.unwrap_or(MAX_FRAME_BYTES) {
+                if queue.arrived.frame_bytes < self.max_frame_bytes {
                     queue.arrived.frame_bytes += frame.len();
                     queue.arrived.inputs.push(Input::Peer { from, frame });
                     break;

@@ -221,9 +221,8 @@ impl Running {
         let shortages = Shortages::new(measured, budget);
         let space = Space::new(disk.clone(), limits, config_of_journal, reserved, shortages);
         let identities = Identities::load(&config)?;
-        let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
+        let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new(budget.queue_bytes())));
         let process = Arc::new(Process::new(config, identity, times, audit_log));
-        inbox.limit_frames(budget.queue_bytes());
         let network = &process.metrics().network;
         network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
         let (queue, requests) = LogQueue::new();

@@ -50,14 +50,15 @@ pub async fn accept(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, PeerRefusal> {
     let headers = request.headers();
-    if let Some(theirs) = hello::read(headers)
+    let theirs = hello::read(headers);
+    if let Some(theirs) = &theirs
         && (!headers.contains_key(UPGRADE) || request.version() != Version::HTTP_11)
     {
         let refusal = PeerRefusal::NoUpgrade;
         peers.admission.log(Some(theirs.member), &refusal);
         return Err(refusal);
     }
-    let theirs = hello::read(headers).filter(|_| is_upgrade(headers));
+    let theirs = theirs.filter(|_| is_upgrade(headers));
     let ours = peers
         .admission
         .accept(theirs.as_ref(), hello::read_urls(headers))

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_member::{DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage};
 use quorate_metrics::Counter;
+use quorate_net::RecentErrors;
 use tokio::sync::watch;
 
 use crate::budget::MemoryBudget;
@@ -26,7 +27,7 @@ pub struct Shortages {
     /// A copy of [`MemoryUse::is_full`], which each write reads.
     is_memory_full: AtomicBool,
     disk_size: watch::Receiver<Option<DiskSize>>,
-    last_warning: Mutex<Option<Instant>>,
+    warnings: Mutex<RecentErrors<()>>,
 }
 
 impl Shortages {
@@ -38,7 +39,7 @@ impl Shortages {
             memory_use: Mutex::default(),
             is_memory_full: AtomicBool::new(false),
             disk_size,
-            last_warning: Mutex::default(),
+            warnings: Mutex::default(),
         }
     }
 
@@ -84,9 +85,8 @@ impl Shortages {
             ),
         };
         counter.increment();
-        let mut last_warning = self.last_warning.lock();
-        if last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
-            *last_warning = Some(Instant::now());
+        let mut warnings = self.warnings.lock();
+        if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
             let (store, revision) = (compaction.store.0, compaction.revision.get());
             tracing::warn!(store, revision, "compacting the history early: {cause}");
         }

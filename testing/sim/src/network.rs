@@ -1,8 +1,8 @@
 //! Connections between members: what TCP, and the network below it, do to frames.
 //!
 //! A connection delivers frames in order. It can break, which both ends notice. It can also go
-//! silent, for a while or for good, which neither end is told. A frame that was in flight when an
-//! end closed may still arrive, also after frames of the next connection.
+//! silent, temporarily or permanently, without an error at either end. A frame that was in flight
+//! when an end closed may still arrive, also after frames of the next connection.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeSet, VecDeque};

@@ -5,7 +5,8 @@
 //! a full memory only makes its member propose compactions and its alarm.
 //!
 //! UPKEEP-7: history that does not fit into the memory is compacted, that of the largest stores
-//!     first. Only live keys that do not fit raise the alarm.
+//!     first. Only live keys that do not fit raise the alarm, and a large excess of history that
+//!     cannot be compacted.
 //!
 //! Source: docs/decisions/006-full-disk.md.
 

@@ -42,9 +42,9 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
             candidates = Some(own_addresses(&member.join_urls, &host_name).await);
         }
         // Both wildcards accept both IP versions, but 0.0.0.0 prefers an IPv4 address.
-        let own = candidates.iter().flatten();
-        let own = own.min_by_key(|own| any.is_ipv4() && own.is_ipv6());
-        url.host = match own.ok_or(JoinError::NoAddress)? {
+        let addresses = candidates.iter().flatten();
+        let address = addresses.min_by_key(|address| any.is_ipv4() && address.is_ipv6());
+        url.host = match address.ok_or(JoinError::NoAddress)? {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("[{address}]"),
         };

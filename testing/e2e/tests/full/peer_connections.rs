@@ -36,7 +36,7 @@ struct Flow {
     bytes: AtomicU64,
 }
 
-/// Stands in front of a member's peer port.
+/// A TCP proxy for a member's peer port.
 #[derive(Default)]
 struct Relay {
     connections: AtomicU64,

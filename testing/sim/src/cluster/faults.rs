@@ -1,5 +1,7 @@
 //! Fault injection: crashes, disk faults, pauses, clock jumps and network faults.
 
+use std::ops::Range;
+
 use quorate_store::command::Operation;
 use quorate_store::{MemberChange, Role};
 
@@ -38,13 +40,7 @@ pub fn last_of_two(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
 pub fn third_of_three(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = quiet_pair(plan, trace);
     let leader = cluster.leader().expect("nothing went wrong");
-    let change = MemberChange::Add {
-        peer_urls: vec!["http://m3:2380".to_owned()],
-        role: Role::Joining,
-        max_learners: 1,
-    };
-    cluster.next_id = 4;
-    cluster.propose(leader, &Operation::Member { id: 3, change });
+    cluster.add_member(leader, 3, Role::Joining);
     cluster.wait("three voters", |cluster| {
         cluster.ledger.store().voters().count() == 3
     });
@@ -74,6 +70,26 @@ fn quiet_pair(plan: ClusterPlan, trace: Trace) -> Cluster {
 }
 
 impl Cluster {
+    /// Proposes a new member, whose id must be the next unused one.
+    pub(super) fn add_member(&mut self, leader: u64, id: u64, role: Role) {
+        let change = MemberChange::Add {
+            peer_urls: vec![format!("http://m{id}:2380")],
+            role,
+            max_learners: 1,
+        };
+        self.next_id = id + 1;
+        self.propose(leader, &Operation::Member { id, change });
+    }
+
+    /// Restarts members one by one. Each then has only the part of the log that its checkpoint
+    /// needs.
+    pub(super) fn shorten_logs(&mut self, ids: Range<u64>) {
+        for id in ids {
+            self.crash(id);
+            self.run_until(self.now_ms + 6_000);
+        }
+    }
+
     pub(super) fn rest_for(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         while self.now_ms < until {

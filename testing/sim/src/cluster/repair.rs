@@ -141,11 +141,7 @@ pub fn diverged_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
     cluster.run_until(3_000);
     cluster.isolate(behind);
     cluster.run_until(stalls::SETTLED_MS);
-    // After a restart, a member has only the part of the log that its checkpoint needs.
-    for id in 1..behind {
-        cluster.crash(id);
-        cluster.run_until(cluster.now_ms + 6_000);
-    }
+    cluster.shorten_logs(1..behind);
     cluster.wait("a leader", |cluster| cluster.leader().is_some());
     let leader = cluster.leader().expect("waited for");
     let away = (1..behind).find(|id| *id != leader).expect("two others");

@@ -2,8 +2,8 @@
 
 use quorate_driver::Work;
 use quorate_member::{HoldPurpose, Input};
+use quorate_store::Role;
 use quorate_store::command::Operation;
-use quorate_store::{MemberChange, Role};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::member::SimMember;
@@ -128,11 +128,7 @@ pub fn state_during_checkpoint(plan: ClusterPlan, trace: Trace) -> (Trace, Clust
     cluster.hang_checkpoint(behind);
     cluster.isolate(behind);
     cluster.run_until(cluster.now_ms + SETTLED_MS);
-    // After a restart, a member has only the part of the log that its checkpoint needs.
-    for id in 1..behind {
-        cluster.crash(id);
-        cluster.run_until(cluster.now_ms + 6_000);
-    }
+    cluster.shorten_logs(1..behind);
     cluster.network.heal();
     cluster.run_until(cluster.now_ms + SETTLED_MS);
     cluster.running(behind).hung_work = None;
@@ -148,13 +144,7 @@ pub fn unsynced_term(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     (plan.members, plan.change_every) = (1, u64::MAX);
     let mut cluster = Cluster::new(plan, trace);
     cluster.run_until(SETTLED_MS);
-    let change = MemberChange::Add {
-        peer_urls: vec!["http://m2:2380".to_owned()],
-        role: Role::Learner,
-        max_learners: 1,
-    };
-    cluster.next_id = 3;
-    cluster.propose(1, &Operation::Member { id: 2, change });
+    cluster.add_member(1, 2, Role::Learner);
     cluster.run_until(cluster.now_ms + 8_000);
     let term = cluster.running(2).status().term;
     cluster.crash(1);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_driver::Work;
+use quorate_store::Role;
 use quorate_store::command::{Blob, Operation};
-use quorate_store::{MemberChange, Role};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::member::SimMember;
@@ -120,19 +120,7 @@ fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
     }
     // The cluster refuses new members until it has been healthy for a while.
     cluster.rest_for(6_000);
-    let change = MemberChange::Add {
-        peer_urls: vec!["http://m4:2380".to_owned()],
-        role: Role::Learner,
-        max_learners: 1,
-    };
-    cluster.next_id = NEWCOMER + 1;
-    cluster.propose(
-        leader,
-        &Operation::Member {
-            id: NEWCOMER,
-            change,
-        },
-    );
+    cluster.add_member(leader, NEWCOMER, Role::Learner);
     cluster
 }
 

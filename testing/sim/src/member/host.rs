@@ -85,7 +85,7 @@ impl SimHost<'_> {
     }
 
     /// The job's connection, unless the driver has closed it.
-    fn own_socket(&self) -> Result<&Socket, TransferError> {
+    fn job_socket(&self) -> Result<&Socket, TransferError> {
         let open = self
             .connection
             .and_then(|id| self.member.sockets.open.get(&id));
@@ -304,18 +304,18 @@ impl Worker for SimHost<'_> {
     }
 
     fn can_send(&self) -> bool {
-        self.own_socket().map_or(true, Socket::has_room)
+        self.job_socket().map_or(true, Socket::has_room)
     }
 
     fn send(&mut self, frame: Bytes, _is_last: bool) -> Result<(), TransferError> {
-        let socket = self.own_socket()?;
+        let socket = self.job_socket()?;
         socket.write(frame);
         socket.buffers().traffic.progress += 1;
         Ok(())
     }
 
     fn receive(&mut self) -> Result<Option<Bytes>, TransferError> {
-        Ok(self.own_socket()?.buffers().incoming.pop_front())
+        Ok(self.job_socket()?.buffers().incoming.pop_front())
     }
 
     fn report_receiving(&mut self, _index: u64) {}
