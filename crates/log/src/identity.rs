@@ -12,7 +12,7 @@ use crate::bytes::{Fields, crc32c};
 use crate::checkpoint::list_checkpoints;
 use crate::checkpoint::remove_unfinished;
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, DiskErrorKind, read_file, replace_file};
+use crate::disk::{Disk, DiskErrorKind, file_exists, read_file, replace_file};
 use crate::error::{Corrupt, FORMAT_VERSION, LogError};
 use crate::journal::Config;
 use crate::position::SEGMENT_HEAD;
@@ -91,6 +91,19 @@ impl Identity {
         )?;
         replace_file(disk, NAME, &identity.encode())?;
         Ok(identity)
+    }
+
+    /// Undoes [`Self::create`], durably, if the directory has an identity. Its member must never
+    /// have run, or [`Self::load`] will refuse the directory.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn remove<D: Disk>(disk: &D) -> Result<(), LogError> {
+        if file_exists(disk, NAME)? {
+            disk.remove(NAME)?;
+            disk.sync_dir()?;
+        }
+        Ok(())
     }
 
     /// Increases the incarnation, durably; on a full disk with space from the reserve.

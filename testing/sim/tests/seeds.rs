@@ -1,4 +1,4 @@
-//! The simulator finds each planted bug, and only one open fault in 1,500 seeds.
+//! The simulator finds each planted bug, and no fault without one.
 //!
 //! `cargo test --test seeds` runs these tests. Their seeds are fixed, so that a failure is due to a
 //! change.
@@ -23,11 +23,6 @@ fn breaks_a_promise(scenario: Scenario, seed: u64, bug: Option<Bug>) -> bool {
 }
 
 fn check(scenario: Scenario, seed: u64) {
-    // An open fault: see docs/reliability.md.
-    if matches!((scenario, seed), (Scenario::Join, 1423)) {
-        let still_fails = breaks_a_promise(scenario, seed, None);
-        return assert!(still_fails, "seed {seed} passes now: remove this exception");
-    }
     assert!(
         !breaks_a_promise(scenario, seed, None),
         "seed {seed} broke a promise. To repeat it:\n  \

@@ -1,12 +1,13 @@
 //! The cluster that founders agree to form, and the file that records the agreement.
 
 use bytes::Bytes;
-use quorate_log::{Corrupt, Disk, LogError, file_exists, read_file, replace_file};
+use quorate_log::{Corrupt, Disk, Identity, LogError, file_exists, read_file, replace_file};
 use quorate_store::MemberInfo;
 use quorate_store::codec::{DecodeError, Read, Write as _};
 use sha2::{Digest as _, Sha256};
 
 use super::messages::{decode_members, encode_members};
+use crate::open::has_no_state;
 
 /// The file in the data directory. It exists from the agreement until the member first starts.
 pub const AGREEMENT_FILE: &str = "forming";
@@ -106,12 +107,17 @@ impl Agreement {
         Ok(Some(decoded.map_err(corrupt)?))
     }
 
-    /// Removes the file durably, if there is one.
+    /// Removes the file durably, if there is one. A founder that was interrupted before it had
+    /// written its first state loses its identity, too. Otherwise the server would take itself for
+    /// a member of a cluster that never formed, and wait for it (JOIN-7).
     ///
     /// # Errors
     /// Those of the disk.
     pub fn remove(disk: &impl Disk) -> Result<(), LogError> {
         if file_exists(disk, AGREEMENT_FILE)? {
+            if has_no_state(disk)? {
+                Identity::remove(disk)?;
+            }
             disk.remove(AGREEMENT_FILE)?;
             disk.sync_dir()?;
         }
