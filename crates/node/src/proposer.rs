@@ -20,7 +20,7 @@ use crate::auth::Identities;
 use crate::cluster::Cluster;
 use crate::cost;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
-use crate::inbox::{Inbox, MAX_WAITING, Queue};
+use crate::inbox::{Inbox, Queue};
 use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
@@ -314,7 +314,7 @@ impl Proposer {
     }
 
     fn is_crowded(&self, inbox: &Queue) -> bool {
-        inbox.waiters.len() >= MAX_WAITING / 2
+        inbox.waiters.len() >= self.space.queue.max_requests() / 2
             || inbox.waiters.bytes() >= self.space.queue.max_bytes(inbox.others) / 2
     }
 

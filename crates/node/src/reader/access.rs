@@ -23,7 +23,7 @@ use crate::error::{
     MAX_RESPONSE_BYTES, MAX_TENANT_RESPONSE_BYTES, MAX_TENANT_TXN_KEYS, MAX_TXN_KEYS, TIMED_OUT,
     Unavailable,
 };
-use crate::inbox::{Inbox, MAX_WAITING};
+use crate::inbox::Inbox;
 use crate::process::Process;
 use crate::repair::Repairer;
 use crate::scope::Scope;
@@ -183,7 +183,7 @@ impl Reader {
             if inbox.closed {
                 return Err(Unavailable::Stopped);
             }
-            if inbox.arrived.reads.len() >= MAX_WAITING {
+            if inbox.arrived.reads.len() >= self.space.queue.max_requests() {
                 self.process.metrics().requests_refused.increment();
                 return Err(Unavailable::TooManyRequests);
             }
