@@ -8,6 +8,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_member::Revoker;
+
 use crate::error::BackupError;
 use crate::object::{FULL, ObjectStore, Request, StoreResult};
 use crate::repository::Repository;
@@ -22,6 +24,7 @@ struct JobState {
     steps: u64,
     is_abandoned: bool,
     leftovers: Leftovers,
+    revoker: Option<Revoker>,
 }
 
 /// What a failed copy has left in the store. Names have the prefix of their generation.
@@ -50,6 +53,16 @@ impl Job {
         self.lock().steps += 1;
     }
 
+    /// Ends this hold on the state when the job is abandoned, so that a job that hangs does not
+    /// block the purge.
+    pub fn revoke_if_abandoned(&self, revoker: Revoker) {
+        let mut state = self.lock();
+        if state.is_abandoned {
+            revoker.revoke();
+        }
+        state.revoker = Some(revoker);
+    }
+
     /// The repository that the job must use, given that of the whole location. It reports progress,
     /// and refuses writes once the job is abandoned.
     pub fn attach(&self, repository: Repository) -> Repository {
@@ -60,10 +73,11 @@ impl Job {
         self.lock().steps
     }
 
-    /// Keeps the job from any further write.
+    /// Keeps the job from any further write, and ends its hold.
     pub(crate) fn abandon(&self) -> Leftovers {
         let mut state = self.lock();
         state.is_abandoned = true;
+        state.revoker.iter().for_each(Revoker::revoke);
         mem::take(&mut state.leftovers)
     }
 

@@ -7,7 +7,7 @@
 //! process or from another leader, has no age but that by the wall clock, and several readings must
 //! agree on it (BACKUP-6).
 //!
-//! BACKUP-12: a job that hangs shows in the status, and is replaced by another one.
+//! BACKUP-12: a job that hangs shows in the status, loses its hold, and is replaced by another one.
 //! BACKUP-13: objects expire although nothing can be written, so a full store recovers.
 
 use std::time::Duration;

@@ -46,6 +46,7 @@ pub(super) fn take_full_copy(
     let digest = state_machine.store().digest();
     let sending = Sending::begin(&mut state_machine, HoldPurpose::FullCopy);
     drop(state_machine);
+    job.revoke_if_abandoned(sending.revoker());
     let mut upload = CopyUpload::new(repository, point, digest, part_bytes);
     let (sender, mut frames) = mpsc::channel(QUEUED_FRAMES);
     // Another thread reads the state, so that a slow store does not block purging.
