@@ -20,6 +20,7 @@ use crate::resume::{Comparison, TailListing};
 mod clocks;
 mod generations;
 mod limits;
+mod members;
 
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
 /// n`.

@@ -45,6 +45,8 @@ pub(crate) struct Uploader {
     has_passed_check: bool,
     check_began: Duration,
     next_check: Duration,
+    /// The members' data directories when the last check began.
+    directories: Vec<u128>,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
 }
@@ -213,6 +215,12 @@ impl Uploader {
     }
 
     fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
+        // BACKUP-4 recognizes a cluster by its members, so `owner` must follow each change before
+        // the last member that it names is gone.
+        if self.directories != member.directories && self.next_check < Duration::MAX {
+            self.directories.clone_from(&member.directories);
+            self.check_soon();
+        }
         self.check_began = member.now;
         self.has_passed_check = self.position.is_some() && member.now < self.next_check;
         match self.position {
