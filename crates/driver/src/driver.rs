@@ -14,15 +14,16 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, StoreId};
 use crate::connections::Connections;
 use crate::host::{Event, Host, Turn};
 use crate::job::{Finished, Job, Kind, Outcome, ReclaimJob, SaveJob};
+use crate::joins::Joins;
 use crate::links::Links;
 use crate::network::{ConnectionId, NetworkInput, Peer, Purpose};
 use crate::settings::Settings;
 use crate::transfers::{Context, Incoming, Outgoing};
 use crate::work::{Failures, JobHandle, Problem, STUCK_MS, Work};
 
-/// Time after which a blocked purge is a [`Problem`], in milliseconds. Every checkpoint and every
-/// snapshot blocks it for a while.
-const PURGE_STUCK_MS: u64 = 30_000;
+/// Time after which a blocked purge or an idle join is a [`Problem`], in milliseconds. Every
+/// checkpoint and snapshot blocks the purge for a while, and a new server needs time to start.
+const LONG_WAIT_MS: u64 = 30_000;
 /// How often the time that a checkpoint may be idle is doubled, in case its disk is just slow.
 const MAX_DOUBLINGS: u64 = 4;
 
@@ -32,6 +33,7 @@ pub struct Driver {
     peers: PeerState,
     outgoing: Outgoing,
     incoming: Option<Incoming>,
+    joins: Joins,
     checkpoint: Option<JobHandle>,
     /// Checkpoints in a row that were cancelled. Each doubles the time that the next one gets.
     cancelled_checkpoints: u64,
@@ -79,6 +81,7 @@ impl Driver {
             },
             outgoing: Outgoing::default(),
             incoming: None,
+            joins: Joins::default(),
             checkpoint: None,
             cancelled_checkpoints: 0,
             reclaim: None,
@@ -93,9 +96,10 @@ impl Driver {
         &self.problems
     }
 
-    /// The work that is in progress: one item for each job or transfer.
+    /// The work that is in progress: one item for each job, transfer or join.
     pub fn running(&self) -> impl Iterator<Item = Work> {
-        self.idle_ticks().map(|(work, ..)| work)
+        let joins = self.joins.idle_ticks().map(|_| Work::Join);
+        self.idle_ticks().map(|(work, ..)| work).chain(joins)
     }
 
     /// Processes everything that has arrived, and starts the work that is due. Returns whether the
@@ -512,7 +516,7 @@ impl Driver {
             .chain(outgoing.map(|(peer, ticks)| (Work::SendState, peer, ticks)))
     }
 
-    /// Finds the work that is stuck or keeps failing. Called once per tick.
+    /// Notes the progress of all work, and gives up what hangs. Called once per tick.
     fn supervise(&mut self, host: &mut impl Host) {
         let settings = self.peers.settings;
         let stuck_ticks = settings.ticks(STUCK_MS);
@@ -534,15 +538,24 @@ impl Driver {
             let is_same = |other: &(Work, u64, u64)| (other.0, other.1) == (work, peer);
             work == Work::Checkpoint || running.iter().any(is_same)
         });
-        let purge = self
-            .purge_blocked_ticks
-            .map(|ticks| (Work::Purge, 0, ticks));
-        let purge = purge.filter(|(.., ticks)| *ticks >= settings.ticks(PURGE_STUCK_MS));
-        let stuck = running
-            .into_iter()
-            .filter(|(.., ticks)| *ticks >= stuck_ticks);
+        let positions = host.member(|member, _| Joins::positions(member.consensus()));
+        let has_transfer = |peer| self.outgoing.idle_ticks().any(|(other, _)| other == peer);
+        self.joins.tick(&positions, has_transfer);
+        self.find_problems(host);
+    }
+
+    /// Lists the work that is stuck or keeps failing, and reports what has just become stuck.
+    fn find_problems(&mut self, host: &mut impl Host) {
+        let settings = self.peers.settings;
+        let purge = (self.purge_blocked_ticks).map(|ticks| (Work::Purge, 0, ticks));
+        let joins = (self.joins.idle_ticks()).map(|(peer, ticks)| (Work::Join, peer, ticks));
+        let waits = purge.into_iter().chain(joins);
+        let stuck: Vec<_> = (self.idle_ticks())
+            .filter(|(.., ticks)| *ticks >= settings.ticks(STUCK_MS))
+            .chain(waits.filter(|(.., ticks)| *ticks >= settings.ticks(LONG_WAIT_MS)))
+            .collect();
         let known = take(&mut self.problems);
-        for (work, peer, ticks) in stuck.chain(purge) {
+        for (work, peer, ticks) in stuck {
             let problem = Problem {
                 work,
                 peer,
@@ -579,6 +592,7 @@ impl Driver {
             Work::ReceiveState if is_installing => "it waits for the disk".into(),
             Work::ReceiveState => "it waits for the sender, the network or the disk".into(),
             Work::SendState => "it waits for the receiver, the network or the disk".into(),
+            Work::Join => "it waits for the new member to start and to catch up".into(),
         }
     }
 }

@@ -45,6 +45,7 @@ mod connections;
 mod driver;
 mod host;
 mod job;
+mod joins;
 mod links;
 mod network;
 mod settings;

@@ -25,16 +25,19 @@ pub enum Work {
     SendState,
     /// Receiving a peer's state, and installing it.
     ReceiveState,
+    /// Bringing a new member up to date, until the leader promotes it.
+    Join,
 }
 
 impl Work {
     /// All kinds.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Checkpoint,
         Self::Reclaim,
         Self::Purge,
         Self::SendState,
         Self::ReceiveState,
+        Self::Join,
     ];
 
     /// Its name in logs, metrics and the status.
@@ -45,6 +48,7 @@ impl Work {
             Self::Purge => "purge",
             Self::SendState => "send-state",
             Self::ReceiveState => "receive-state",
+            Self::Join => "join",
         }
     }
 }
@@ -60,7 +64,7 @@ impl fmt::Display for Work {
 pub struct Problem {
     /// Which work.
     pub work: Work,
-    /// The other member of a transfer; 0 for local work.
+    /// The other member of a transfer or join; 0 for local work.
     pub peer: u64,
     /// Time since its last progress, in milliseconds; 0 unless it is stuck.
     pub stuck_ms: u64,

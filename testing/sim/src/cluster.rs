@@ -48,7 +48,7 @@ pub use stalls::{
 };
 pub use tenant_space::{full_default_store, full_disks, full_tenant};
 pub use tenants::short_suspensions;
-pub use transfers::{broken_transfers, hung_receiver, lost_sender};
+pub use transfers::{broken_transfers, hung_receiver, late_newcomer, lost_sender};
 
 use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};

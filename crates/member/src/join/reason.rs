@@ -60,6 +60,14 @@ pub enum WaitReason {
          join them, empty the directory, and restart this server"
     )]
     OtherCluster { ours: u64, theirs: u64 },
+    #[error(
+        "{activity} has not finished after {seconds} s. If this lasts, check the disk and the \
+         backup location"
+    )]
+    SlowStep {
+        activity: &'static str,
+        seconds: u64,
+    },
     #[error("the cluster does not admit this server yet: {0}")]
     Refused(String),
     #[error("{0}")]

@@ -128,7 +128,10 @@ impl<'a> JobThread<'a> {
                 (Step::Wait, _) => sleep(Duration::from_millis(1)),
                 (Step::Progress, Work::Reclaim) => sleep((began.elapsed() * 2).min(MAX_PAUSE)),
                 (Step::Progress, Work::SendState) => throttle.pause(),
-                (Step::Progress, Work::Checkpoint | Work::ReceiveState | Work::Purge) => {}
+                (
+                    Step::Progress,
+                    Work::Checkpoint | Work::ReceiveState | Work::Purge | Work::Join,
+                ) => {}
             }
             if self.bytes > 0 && began > reported + PROGRESS_INTERVAL {
                 reported = began;

@@ -1,6 +1,7 @@
 //! Performs the steps of a [`Joiner`], until the data directory has a member.
 
 use std::error::Error;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ const FIRST_PAUSES_FOR: Duration = Duration::from_secs(15);
 const LISTEN: Duration = Duration::from_secs(3);
 /// Timeout of an application, which the member passes through the log.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which a step that reads the backup or writes files is reported, until it ends.
+const SLOW_STEP: Duration = Duration::from_secs(30);
 /// How long a reason is not logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Heartbeats that a backup location must have missed before it is restored.
@@ -205,7 +208,10 @@ pub(crate) async fn wait(
         let reason = loop {
             step = match step {
                 Step::Wait(reason) => break reason,
-                Step::Survey => server.survey(config).await,
+                Step::Survey => {
+                    let survey = server.survey(config);
+                    report_if_slow(&server.reason, "listing the backup", SLOW_STEP, survey).await
+                }
                 Step::Apply(url, application) => server.apply(tls, &url, &application).await,
                 Step::Record(agreement) => {
                     match &agreement {
@@ -223,7 +229,7 @@ pub(crate) async fn wait(
                         joining: false,
                         has_agreed_names: true,
                     };
-                    return create(config, dir, plan, agreement.forming.restore).await;
+                    return create(server, config, dir, plan, agreement.forming.restore).await;
                 }
                 Step::Join {
                     cluster,
@@ -238,7 +244,7 @@ pub(crate) async fn wait(
                         joining: true,
                         has_agreed_names: true,
                     };
-                    return create(config, dir, plan, None).await;
+                    return create(server, config, dir, plan, None).await;
                 }
             };
         };
@@ -257,6 +263,7 @@ pub(crate) async fn wait(
 
 /// Writes the files on another thread, so that the other founders still get this one's status.
 async fn create(
+    server: &WaitingServer,
     config: &Config,
     mut dir: MemberDir,
     plan: Plan,
@@ -274,7 +281,7 @@ async fn create(
         "{action}"
     );
     let config = config.member.clone();
-    blocking(move || {
+    let created = blocking(move || {
         dir.make_room_for(&config, &plan)?;
         let Some((point, backup)) = restore.zip(config.backup.as_ref()) else {
             if restore.is_some() {
@@ -301,8 +308,28 @@ async fn create(
             Err(error) => return Err(JoinError::Restore(error)),
         }
         Ok(dir)
-    })
-    .await
+    });
+    report_if_slow(&server.reason, action, SLOW_STEP, created).await
+}
+
+/// Awaits a step that cannot be interrupted. After each `interval`, reports it in the log and as
+/// the server's `reason`.
+async fn report_if_slow<T>(
+    reason: &Mutex<WaitReason>,
+    activity: &'static str,
+    interval: Duration,
+    step: impl Future<Output = T>,
+) -> T {
+    let (began, mut step) = (Instant::now(), pin!(step));
+    loop {
+        if let Ok(result) = tokio::time::timeout(interval, &mut step).await {
+            return result;
+        }
+        let seconds = began.elapsed().as_secs();
+        let slow = WaitReason::SlowStep { activity, seconds };
+        tracing::warn!("not a member yet: {slow}");
+        *reason.lock().unwrap_or_else(PoisonError::into_inner) = slow;
+    }
 }
 
 /// Whether a restore has failed for a reason that no retry changes.
@@ -319,4 +346,22 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(work()));
     receiver.await.expect("the thread does not panic")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_step_is_reported_and_continues() {
+        let (reason, interval) = (Mutex::new(WaitReason::Starting), Duration::from_millis(1));
+        let step = async {
+            while *reason.lock().unwrap() == WaitReason::Starting {
+                tokio::time::sleep(interval).await;
+            }
+        };
+        report_if_slow(&reason, "listing the backup", interval, step).await;
+        let text = reason.lock().unwrap().to_string();
+        assert!(text.starts_with("listing the backup has not finished"));
+    }
 }

@@ -103,6 +103,28 @@ pub fn hung_receiver(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     cluster.settle_and_end()
 }
 
+/// A member is added, but its server does not start for a long time.
+///
+/// # Panics
+/// Unless the leader reports the join, and stops doing so when the member has its vote.
+pub fn late_newcomer(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    // The cluster refuses new members until it has been healthy for a while.
+    cluster.rest_for(10_000);
+    let leader = cluster.leader().expect("nothing went wrong");
+    cluster.add_member(leader, NEWCOMER, Role::Joining);
+    cluster.wait("a new member", |cluster| {
+        cluster.nodes.contains_key(&NEWCOMER)
+    });
+    cluster.node(NEWCOMER).starts_ms = u64::MAX;
+    cluster.wait("a report", |cluster| {
+        let leader = cluster.member(leader).expect("it runs");
+        let mut problems = leader.driver().problems().iter();
+        problems.any(|problem| (problem.work, problem.peer) == (Work::Join, NEWCOMER))
+    });
+    cluster.settle_and_end()
+}
+
 /// Three members with a large state, and a fourth that was just added.
 fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
     let mut cluster = Cluster::new(plan.quiet(), trace);

@@ -7,8 +7,8 @@ use std::ops::Range;
 use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
     corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint, hung_receiver,
-    lost_sender, missed_put, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
-    slow_disks, stopped_leader,
+    late_newcomer, lost_sender, missed_put, orphaned_alarm, quarantined_successor, shared_lock,
+    slow_disk, slow_disks, stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -231,6 +231,11 @@ fn failed_transfers_leave_nothing_behind() {
 #[test]
 fn a_transfer_to_a_hung_receiver_is_given_up() {
     run_all(hung_receiver, seeds(4));
+}
+
+#[test]
+fn a_join_without_progress_is_reported() {
+    run_all(late_newcomer, seeds(4));
 }
 
 #[test]

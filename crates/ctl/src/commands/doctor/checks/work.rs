@@ -4,7 +4,8 @@ use quorate_proto::inspect::WorkProblem;
 
 use super::facts::{Finding, finding};
 
-/// `name` is the member that reports the problem, and `peer` the other member of a transfer.
+/// `name` is the member that reports the problem, and `peer` the other member of a transfer or
+/// join.
 pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding {
     let (subject, action) = match &problem.work[..] {
         "purge" => (
@@ -20,6 +21,11 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
             format!("the state transfer to {name} from {peer}"),
             "check its disk, and the network between them, including proxies; the leader retries \
              by itself",
+        ),
+        "join" => (
+            format!("the join of {peer}"),
+            "start that server, and check its log and its connections to the leader. If it is no \
+             longer needed, run `quoratectl member remove`",
         ),
         work => (
             format!("the {work} of {name}"),
