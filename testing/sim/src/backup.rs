@@ -1,11 +1,14 @@
 //! Simulates continuous backups: the production [`BackupWriter`](quorate_backup::BackupWriter) of
 //! each member, full copies, expiry and restores, against an object store with faults.
 //!
-//! Raft is not run here. A cluster is one committed log (`history`), which its members apply with
-//! any delay, and any of them may believe that it leads (`member`). `driver` performs the effects
-//! of their writers, as `quorate_node::backup` does, on the store in `bucket`. `audit` restores the
-//! moments that a status has called restorable, and compares them with the model. `clone` adds a
-//! second writer with the same identity, and `jobs` hangs a copy or fills the store.
+//! `driver` performs the effects of the writers, as `quorate_node::backup` does, on the store in
+//! `bucket`. `audit` restores the moments that a status has called restorable, and compares them
+//! with the model. `jobs` hangs a copy or fills the store.
+//!
+//! The writers have two kinds of clusters below them. In `raft`, they run on the members of a
+//! [`crate::cluster`]. Otherwise a cluster is only one committed log (`history`), which its members
+//! apply with any delay, and any of them may believe that it leads (`member`). That is cheap enough
+//! for long runs with several clusters (`clone`, `generations`).
 
 mod audit;
 mod bucket;
@@ -17,9 +20,11 @@ mod history;
 mod jobs;
 mod member;
 mod plan;
+mod raft;
 mod run;
 mod stats;
 mod world;
 
+pub use raft::backup_on_raft;
 pub use run::{backup, backup_with_tenants};
 pub use stats::BackupStats;

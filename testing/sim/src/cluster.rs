@@ -6,6 +6,7 @@
 //! broken promise (`requests`, `ledger`).
 
 mod alarms;
+mod backups;
 mod clients;
 mod connections;
 mod faults;
@@ -32,7 +33,8 @@ use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Command, MemberChange, Outcome, Requester, StoreId};
 
 pub use alarms::orphaned_alarm;
-pub use connections::forgotten_connections;
+pub(crate) use backups::{Barrier, Ticket};
+pub use connections::{forgotten_connections, late_forward};
 pub use faults::{last_of_two, third_of_three};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;

@@ -43,6 +43,10 @@ struct Entry {
     entry: Committed,
     outcome: Option<(RequestId, Outcome)>,
     digest: u64,
+    /// The revision after it.
+    revision: u64,
+    /// When its request was sent; 0 unless a client has sent it.
+    sent_ms: u64,
 }
 
 /// A command that was applied for the first time.
@@ -85,6 +89,12 @@ impl Ledger {
     /// The digest of the state at an index; `None` if no member has applied it.
     pub(crate) fn digest_at(&self, index: u64) -> Option<u64> {
         self.entry(index).map(|entry| entry.digest)
+    }
+
+    /// An entry, the revision after it, and a time in milliseconds at which it did not exist yet.
+    pub(crate) fn committed(&self, index: u64) -> Option<(Committed, u64, u64)> {
+        let known = self.entry(index)?;
+        Some((known.entry.clone(), known.revision, known.sent_ms))
     }
 
     /// The result of an entry's request.
@@ -136,32 +146,34 @@ impl Ledger {
             location: Some(EntryAt { segment, offset }),
             ..entry.clone()
         };
-        let known = |outcome, digest| {
-            let entry = entry.clone();
+        // An empty entry has no command.
+        let command = (!entry.data.is_empty()).then(|| Command::decode(&entry.data));
+        let command = command.map(|command| command.expect("a committed entry is a command"));
+        let sent = command.as_ref().map_or(0, sent_ms);
+        let is_own = (command.as_ref()).is_none_or(|command| command.id.counter == 0);
+        let known = |outcome, store: &Store| {
             Arc::new(Entry {
-                entry,
+                entry: entry.clone(),
                 outcome,
-                digest,
+                digest: store.digest(),
+                revision: store.revision().get(),
+                sent_ms: if is_own { 0 } else { sent },
             })
         };
-        self.entries.push(known(None, 0));
+        self.entries.push(known(None, self.reference.store()));
         let before = self.time();
         let batch = [entry.clone()];
         let applied = self.reference.apply(&batch, &Archive(&self.entries));
         let mut outcomes = applied.expect("a committed entry can be applied").outcomes;
         let outcome = outcomes.pop();
-        let known = known(outcome.clone(), self.reference.store().digest());
+        let known = known(outcome.clone(), self.reference.store());
         self.entries.pop();
         self.entries.push(known.clone());
-        let Some((_, outcome)) = outcome else {
+        let Some(((_, outcome), command)) = outcome.zip(command) else {
             return (known, None);
         };
-        let command = Command::decode(&entry.data).expect("a committed entry is a command");
         assert!(command.time >= before, "P5: cluster time steps back");
-        let times = Times {
-            sent: sent_ms(&command),
-            now: now_ms,
-        };
+        let times = Times { sent, now: now_ms };
         let expected = self.model.apply(&command, times);
         let (store, operation) = (command.store, command.operation);
         assert_eq!(

@@ -33,7 +33,7 @@ mod workload;
 mod world;
 
 pub use admission::{AdmissionStats, join, peer_admission, write_admission};
-pub use backup::{BackupStats, backup, backup_with_tenants};
+pub use backup::{BackupStats, backup, backup_on_raft, backup_with_tenants};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
 pub use plan::Plan;
 pub use runs::{

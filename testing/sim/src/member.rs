@@ -10,6 +10,7 @@ mod sockets;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorate_backup::Backlog;
 use quorate_driver::{Driver, Event, Job, NetworkInput, Peer, Purpose, Relocation, Turn, Work};
 use quorate_log::LogError;
 use quorate_member::handshake::{ForceError, PeerUrls};
@@ -87,6 +88,8 @@ pub(crate) struct SimMember {
     pub(crate) id: u64,
     pub(crate) state_machine: StateMachine,
     pub(crate) values: SimValues,
+    /// `None` without a backup.
+    pub(crate) backlog: Option<Backlog>,
     member: Member,
     /// `None` during its turn.
     driver: Option<Box<Driver>>,

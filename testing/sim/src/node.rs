@@ -17,6 +17,7 @@ use crate::rng::Rng;
 pub(crate) const THREAD_INTERVAL_MS: u64 = 50;
 /// The member writes the idle mark to its log after this time without requests, in milliseconds.
 const IDLE_MS: u64 = 100;
+/// What a correct wall clock shows when a run begins.
 const WALL_START: u64 = 1_700_000_000_000;
 
 #[derive(Default)]

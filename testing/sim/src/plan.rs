@@ -34,6 +34,8 @@ pub struct Plan {
     pub quota_bytes: Option<u64>,
     /// Whether some requests have extreme values in their integer fields.
     pub has_extremes: bool,
+    /// Maximum number of entries in the backlog of the backup; `None` without a backup.
+    pub backlog_entries: Option<usize>,
 }
 
 impl Plan {
@@ -56,6 +58,7 @@ impl Plan {
             sector_bytes: *rng.pick(&[512, 4096]),
             quota_bytes: None,
             has_extremes: seed % 13 == 2,
+            backlog_entries: None,
         }
     }
 

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{join, peer_admission, write_admission};
-use crate::backup::{backup, backup_with_tenants};
+use crate::backup::{backup, backup_on_raft, backup_with_tenants};
 use crate::cluster::keep_alive_streams;
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -61,6 +61,7 @@ impl Scenario {
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
             Self::Move => migration::run_move(seed, trace).0,
+            Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
         };
         tally.runs = 1;

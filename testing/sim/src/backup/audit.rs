@@ -13,6 +13,7 @@ use super::history::{EPOCH_MS, History};
 use super::member::ORIGINAL_KEY;
 use super::plan::Conditions;
 use super::world::BackupWorld;
+use crate::cluster::Cluster;
 use crate::compare::{check_revision, check_state};
 
 impl BackupWorld {
@@ -166,6 +167,10 @@ impl BackupWorld {
         for revision in chosen {
             self.restore_revision(&catalog, revision);
         }
+        if self.raft.is_some() {
+            // Its entries have no exact times.
+            return;
+        }
         let oldest_ms = self.oldest_ms();
         let periods = self.promises.iter().map(|(first, (last, to_ms))| {
             let from_ms = self.history().entry(*first).time_ms.max(oldest_ms);
@@ -251,14 +256,19 @@ impl BackupWorld {
             restored.head.revision.get(),
             DiskValues(journal.disk().clone()),
         );
-        check_revision(
-            &self.history().model,
+        let (store, ledger) = (
             restored.state_machine.store(),
-            &values,
-            revision,
+            self.raft.as_ref().map(Cluster::ledger),
         );
-        // The log of a clone has other commands, which need not change the revision.
-        if self.plan.has_tenants && !self.bucket.borrow().has_clone {
+        let model = ledger.map_or(&self.history().model, |ledger| &ledger.model);
+        check_revision(model, store, &values, revision);
+        if let Some(ledger) = ledger {
+            // This covers tenants and users, too.
+            let (index, _) = restored.state_machine.applied();
+            let expected = ledger.digest_at(index);
+            assert_eq!(Some(store.digest()), expected, "BACKUP-8: entry {index}");
+        } else if self.plan.has_tenants && !self.bucket.borrow().has_clone {
+            // The log of a clone has other commands, which need not change the revision.
             self.check_tenants(&restored.state_machine, &values);
         }
         let warns = restored.notes.iter().any(|note| note.contains("jumped by"));

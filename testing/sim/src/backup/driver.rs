@@ -6,12 +6,15 @@ use quorate_backup::{
     BackupError, CopyUpload, Effect, Expiry, Generation, Input, Job, MemberRole, Point, Repository,
     Request, Response, Step, StoreResult,
 };
-use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
+use quorate_member::{HoldPurpose, StateMachine};
+use quorate_store::Values;
 use quorate_store::command::Operation;
 
-use super::member::{Call, CopyJob, JobStage, WriterEvent};
+use super::member::{Call, Confirmation, CopyJob, JobStage, WriterEvent};
+use super::raft::member_id;
 use super::world::BackupWorld;
+use crate::cluster::Barrier;
 
 impl BackupWorld {
     /// Continues the writer's thread of a member.
@@ -26,23 +29,57 @@ impl BackupWorld {
                 return;
             }
             WriterEvent::Call(Call::Returning(response)) => Input::Response(response),
-            WriterEvent::ReadIndex => match member.catch_up(&self.histories[member.cluster], now) {
-                true => Input::Response(Ok(Response::Done)),
-                false => Input::Response(Err(no_quorum())),
+            WriterEvent::ReadIndex(mut read) => match self.confirm(id, Barrier::Read, &mut read) {
+                Some(true) => Input::Response(Ok(Response::Done)),
+                Some(false) => Input::Response(Err(no_quorum())),
+                None => {
+                    self.members[id].process.next = (now + 1, WriterEvent::ReadIndex(read));
+                    return;
+                }
             },
         };
         self.step_writer(id, input);
     }
 
+    /// Whether the member has caught up with its cluster; `None` while it waits.
+    fn confirm(&mut self, id: usize, barrier: Barrier, wait: &mut Confirmation) -> Option<bool> {
+        if self.raft.is_some() {
+            return self.confirm_by_raft(id, barrier, wait);
+        }
+        let (now, member) = (self.now, &mut self.members[id]);
+        let history = &mut self.histories[member.cluster];
+        if matches!(barrier, Barrier::Write) && now >= member.isolated_until {
+            history.commit(&Operation::Tick, now, member.wall(now));
+        }
+        Some(member.catch_up(history, now))
+    }
+
+    /// The state of a member, and the log with its values.
+    fn state(&mut self, id: usize) -> (&mut StateMachine, &dyn Values) {
+        let member = &mut self.members[id];
+        match &mut self.raft {
+            Some(cluster) => {
+                let real = cluster.member_mut(member_id(id));
+                (&mut real.state_machine, &real.values)
+            }
+            None => (&mut member.state_machine, &self.histories[member.cluster]),
+        }
+    }
+
     fn step_writer(&mut self, id: usize, input: Input) {
         let (now, member) = (self.now, &mut self.members[id]);
-        let effect = member.step_writer(input, &self.histories[member.cluster], now);
+        let real = (self.raft.as_mut()).map(|cluster| &*cluster.member_mut(member_id(id)));
+        let effect = member.step_writer(input, &self.histories[member.cluster], real, now);
+        let wait = Confirmation {
+            began_ms: now,
+            ticket: None,
+        };
         if !self.is_superseded(self.members[id].cluster) {
             self.record_status(id);
         }
         self.members[id].process.next = match effect {
             Effect::Store(request) => (self.arrival(), WriterEvent::Call(Call::Sent(request))),
-            Effect::ReadIndex => (self.arrival(), WriterEvent::ReadIndex),
+            Effect::ReadIndex => (self.arrival(), WriterEvent::ReadIndex(wait)),
             Effect::CheckKey => {
                 let result = self.members[id].check_key().map(|()| Response::Done);
                 self.step_writer(id, Input::Response(result));
@@ -50,7 +87,7 @@ impl BackupWorld {
             }
             Effect::TakeFullCopy(job, generation) => {
                 self.check_copy_is_due(id);
-                return self.start_job(id, job, JobStage::Propose(now, generation));
+                return self.start_job(id, job, JobStage::Propose(wait, generation));
             }
             Effect::Expire(job, expiry) => {
                 let start = Call::Returning(Ok(Response::Done));
@@ -102,10 +139,25 @@ impl BackupWorld {
     /// Continues the background thread of a member that has this position.
     pub(super) fn continue_job(&mut self, id: usize, position: usize) {
         let (_, job, stage) = self.members[id].process.jobs.remove(position);
-        job.advance();
+        if !matches!(
+            stage,
+            JobStage::Propose(
+                Confirmation {
+                    ticket: Some(_),
+                    ..
+                },
+                _
+            )
+        ) {
+            job.advance();
+        }
         let next = match stage {
-            JobStage::Propose(began_ms, generation) => {
-                self.begin_copy(id, &job, began_ms, generation)
+            JobStage::Propose(mut wait, generation) => {
+                match self.confirm(id, Barrier::Write, &mut wait) {
+                    Some(true) => self.begin_copy(id, &job, wait.began_ms, generation),
+                    Some(false) => self.end_copy(id, &job, wait.began_ms, Err(no_quorum())),
+                    None => Some((self.now + 1, JobStage::Propose(wait, generation))),
+                }
             }
             JobStage::Copy(copy) => self.copy_frame(id, &job, copy),
             JobStage::Expire(expiry, Call::Sent(request)) => {
@@ -132,24 +184,21 @@ impl BackupWorld {
         generation: Generation,
     ) -> Option<(u64, JobStage)> {
         let client = self.client(self.members[id].sender(), true);
-        let (now, member) = (self.now, &mut self.members[id]);
-        let (history, wall) = (&mut self.histories[member.cluster], member.wall(now));
-        if now < member.isolated_until {
-            return self.end_copy(id, job, began_ms, Err(no_quorum()));
-        }
-        history.commit(&Operation::Tick, now, wall);
-        member.catch_up(history, now);
+        let wall = self.members[id].wall(self.now);
+        let (state_machine, _) = self.state(id);
         let (point, digest) = (
-            Point::of(&member.state_machine, wall),
-            member.state_machine.store().digest(),
+            Point::of(state_machine, wall),
+            state_machine.store().digest(),
         );
+        let sending = Sending::begin(state_machine, HoldPurpose::FullCopy);
+        job.revoke_if_abandoned(sending.revoker());
         let (repository, part_bytes) = (
             job.attach(Repository(client.clone())),
             self.plan.writer.object_bytes,
         );
         let mut copy = CopyJob {
             began_ms,
-            sending: Sending::begin(&mut member.state_machine, HoldPurpose::FullCopy),
+            sending,
             upload: CopyUpload::new(repository.generation(generation), point, digest, part_bytes),
             client,
         };
@@ -166,15 +215,20 @@ impl BackupWorld {
         job: &Job,
         mut copy: Box<CopyJob>,
     ) -> Option<(u64, JobStage)> {
-        let (member, mut frame) = (&self.members[id], Vec::new());
-        let (history, limits) = (&self.histories[member.cluster], self.plan.frame_limits);
-        let has_more = copy
-            .sending
-            .frame(&member.state_machine, history, limits, &mut frame);
-        let has_more = has_more.expect("all values are readable");
-        let added = match member.role(self.now) {
-            MemberRole::Leader => copy.upload.add(&frame),
-            MemberRole::Follower | MemberRole::Quarantined => Err(BackupError::NotLeader),
+        let (limits, mut frame) = (self.plan.frame_limits, Vec::new());
+        let (state_machine, values) = self.state(id);
+        let read = (copy.sending).frame(state_machine, values, limits, &mut frame);
+        let has_more = matches!(read, Ok(true));
+        let added = match (read, self.members[id].role(self.now)) {
+            (Err(error), _) => {
+                assert!(
+                    self.has_disk_fault(id),
+                    "P6: a full copy cannot read {error}"
+                );
+                Err(BackupError::Member(error.into()))
+            }
+            (Ok(_), MemberRole::Leader) => copy.upload.add(&frame),
+            (Ok(_), MemberRole::Follower | MemberRole::Quarantined) => Err(BackupError::NotLeader),
         };
         if added.is_ok() && has_more {
             return Some((self.arrival(), JobStage::Copy(copy)));
@@ -185,7 +239,7 @@ impl BackupWorld {
             mut upload,
             ..
         } = *copy;
-        let added = added.and_then(|()| upload.add(&sending.end().expect("nothing revokes it")));
+        let added = added.and_then(|()| upload.add(&sending.end().ok_or(BackupError::NotLeader)?));
         let finished = added.and_then(|()| upload.finish(&|| {}));
         self.stats.split_copies += u64::from(finished.as_ref().is_ok_and(|copy| copy.parts > 1));
         self.end_copy(id, job, began_ms, finished.map(|copy| copy.point.index))

@@ -79,10 +79,10 @@ impl BackupWorld {
         self.note(format_args!("member {leader} leads"));
     }
 
-    /// Ends the process of a member, and starts another one.
-    pub(super) fn restart(&mut self, id: usize) {
+    /// Ends the writer and the jobs of a member, and creates a new writer.
+    pub(super) fn end_process(&mut self, id: usize) {
         let member = &mut self.members[id];
-        let (sender, cluster) = (member.sender(), member.cluster);
+        let sender = member.sender();
         let new = Process::new(&self.plan, self.now, member.key_on_disk);
         let Process { next, jobs, .. } = mem::replace(&mut member.process, new);
         // Requests that were already sent may still take effect.
@@ -98,6 +98,13 @@ impl BackupWorld {
                 JobStage::Expire(_, Call::Returning(_)) | JobStage::Propose(..) => {}
             }
         }
+    }
+
+    /// Ends the process of a member without Raft, and starts another one.
+    pub(super) fn restart(&mut self, id: usize) {
+        self.end_process(id);
+        let member = &mut self.members[id];
+        let cluster = member.cluster;
         let replayed_entries = *self.rng.pick(&[0, 3, 30, u64::MAX]);
         let checkpoint_index = member
             .state_machine

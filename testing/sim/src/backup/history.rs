@@ -11,6 +11,8 @@ use quorate_store::{
     BytesError, ClusterTime, Command, Requester, StoreId, UnixMs, ValueAt, Values,
 };
 
+use crate::ledger::Ledger;
+
 /// Index of the first entry: a new cluster starts at index 1.
 pub(super) const FIRST_INDEX: u64 = 2;
 /// What a correct wall clock shows when a run begins.
@@ -123,6 +125,20 @@ impl History {
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());
         self.push(data, now, wall.0 != EPOCH_MS + now);
+    }
+
+    /// Appends the entries that a real cluster has committed since the last call. Their times are
+    /// lower bounds, and the model is not updated.
+    pub(super) fn follow(&mut self, ledger: &Ledger) {
+        while let Some((committed, revision, sent_ms)) = ledger.committed(self.last_index() + 1) {
+            let previous_ms = self.entries.last().map_or(0, |entry| entry.time_ms);
+            self.entries.push(HistoryEntry {
+                committed,
+                time_ms: sent_ms.max(previous_ms),
+                revision,
+                has_wrong_clock: false,
+            });
+        }
     }
 
     fn push(&mut self, data: Bytes, time_ms: u64, has_wrong_clock: bool) {

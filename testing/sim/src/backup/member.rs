@@ -12,11 +12,13 @@ use quorate_backup::{
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
-use quorate_store::UnixMs;
+use quorate_store::{UnixMs, Values};
 
 use super::bucket::{BucketClient, Sender};
 use super::history::{EPOCH_MS, FIRST_INDEX, History, MemberLog};
 use super::plan::BackupPlan;
+use crate::cluster::Ticket;
+use crate::member::SimMember;
 
 /// The content of each key file at the start of a run is 32 times this byte.
 pub(super) const ORIGINAL_KEY: u8 = b'a';
@@ -37,6 +39,10 @@ pub(super) struct BackupMember {
     /// The content of its key file is 32 times this byte.
     pub(super) key_on_disk: u8,
     pub(super) process: Process,
+    /// With Raft: the number of the member's process. 0 while it is down.
+    pub(super) life: u64,
+    /// With Raft: its process is paused or down.
+    pub(super) is_asleep: bool,
 }
 
 /// What a member loses when it restarts.
@@ -58,7 +64,14 @@ pub(super) struct Process {
 pub(super) enum WriterEvent {
     Wake,
     Call(Call),
-    ReadIndex,
+    ReadIndex(Confirmation),
+}
+
+/// A read or an empty command, for which a thread waits.
+pub(super) struct Confirmation {
+    pub(super) began_ms: u64,
+    /// With Raft, once it was sent.
+    pub(super) ticket: Option<Ticket>,
 }
 
 /// A request on its way to the store, or its outcome on the way back.
@@ -69,8 +82,8 @@ pub(super) enum Call {
 
 #[allow(clippy::large_enum_variant, reason = "a member has only a few jobs")]
 pub(super) enum JobStage {
-    /// Waits for the empty command of a full copy, which began at this time.
-    Propose(u64, Generation),
+    /// Waits for the empty command of a full copy.
+    Propose(Confirmation, Generation),
     Copy(Box<CopyJob>),
     Expire(Expiry, Call),
 }
@@ -125,6 +138,8 @@ impl BackupMember {
             clock_error: (0, 0),
             key_on_disk: ORIGINAL_KEY,
             process: Process::new(plan, now, ORIGINAL_KEY),
+            life: 0,
+            is_asleep: false,
         }
     }
 
@@ -182,23 +197,35 @@ impl BackupMember {
         }
     }
 
-    pub(super) fn step_writer(&mut self, input: Input, history: &History, now: u64) -> Effect {
+    /// In a run with Raft, `real` has the state and the log.
+    pub(super) fn step_writer(
+        &mut self,
+        input: Input,
+        history: &History,
+        real: Option<&SimMember>,
+        now: u64,
+    ) -> Effect {
         let (role, reclaimed_index) = (self.role(now), self.reclaimed_index);
+        let log = MemberLog {
+            history,
+            reclaimed_index,
+        };
+        let state_machine = real.map_or(&self.state_machine, |real| &real.state_machine);
+        let members = state_machine.store().members().values();
         let view = MemberView {
             now: self.process.uptime(now),
             role,
-            applied: Point::of(&self.state_machine, self.wall(now)),
+            applied: Point::of(state_machine, self.wall(now)),
             // If a quarantined member uploads this, restores fail.
-            digest: self.state_machine.store().digest()
-                ^ u64::from(role == MemberRole::Quarantined),
-            cluster_time: self.state_machine.time(),
+            digest: state_machine.store().digest() ^ u64::from(role == MemberRole::Quarantined),
+            cluster_time: state_machine.time(),
             cluster_id: history.cluster_id,
-            directories: history.directories.clone(),
-            backlog: &self.process.backlog,
-            log: &MemberLog {
-                history,
-                reclaimed_index,
+            directories: match real {
+                Some(_) => members.map(|member| member.storage.directory).collect(),
+                None => history.directories.clone(),
             },
+            backlog: (real.and_then(|real| real.backlog.as_ref())).unwrap_or(&self.process.backlog),
+            log: real.map_or(&log as &dyn Values, |real| &real.values),
         };
         self.process.writer.step(input, &view)
     }

@@ -21,7 +21,7 @@ pub(super) const MAX_CATCH_UP_ROUNDS: u64 = 1_000;
 /// # Panics
 /// If an invariant is broken; the message names it.
 pub fn backup(seed: u64, trace: Trace) -> BackupStats {
-    run(BackupWorld::new(seed, trace))
+    run(BackupWorld::draw(seed, trace))
 }
 
 /// The same with tenants, which get most of the writes.
@@ -29,7 +29,7 @@ pub fn backup(seed: u64, trace: Trace) -> BackupStats {
 /// # Panics
 /// As [`backup`].
 pub fn backup_with_tenants(seed: u64, trace: Trace) -> BackupStats {
-    let mut world = BackupWorld::new(seed, trace);
+    let mut world = BackupWorld::draw(seed, trace);
     world.plan.has_tenants = true;
     run(world)
 }
@@ -50,23 +50,33 @@ fn run(mut world: BackupWorld) -> BackupStats {
         4 => world.hang_copy(),
         _ => world.fill_store(),
     }
-    let (mut stats, bucket) = (world.stats, world.bucket.borrow());
-    (stats.tally.ms, stats.late_writes) = (world.now, bucket.late_writes);
-    stats.tally.add(Fault::ObjectStore, bucket.injected_faults);
-    stats
+    world.final_stats()
 }
 
 impl BackupWorld {
+    pub(super) fn final_stats(&self) -> BackupStats {
+        let (mut stats, bucket) = (self.stats, self.bucket.borrow());
+        (stats.tally.ms, stats.late_writes) = (self.now, bucket.late_writes);
+        stats.tally.add(Fault::ObjectStore, bucket.injected_faults);
+        stats
+    }
+
     /// Runs the threads of all members until a time.
     pub(super) fn run_until(&mut self, end: u64) {
         loop {
-            let threads = self.members.iter().enumerate().flat_map(|(id, member)| {
+            let members = self.members.iter().enumerate();
+            let awake = members.filter(|(_, member)| !member.is_asleep);
+            let threads = awake.flat_map(|(id, member)| {
                 let jobs = member.process.jobs.iter().enumerate();
                 let jobs = jobs.map(move |(position, (at, ..))| (*at, id, Some(position)));
                 jobs.chain([(member.process.next.0, id, None)])
             });
-            let (at, id, job) = threads.min().expect("there are members");
-            self.now = at.min(end);
+            let (at, id, job) = threads.min().unwrap_or((u64::MAX, 0, None));
+            if self.raft.is_some() && self.now < at.min(end) {
+                self.step_cluster();
+                continue;
+            }
+            self.now = self.now.max(at.min(end));
             self.bucket.borrow_mut().advance(self.now);
             match (at <= end, job) {
                 (false, _) => return,
@@ -162,8 +172,13 @@ impl BackupWorld {
             assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {:?}", statuses());
         }
         self.is_damage_recent = false;
+        self.restore_latest();
+    }
+
+    /// Checks that the backup has the last write.
+    pub(super) fn restore_latest(&mut self) {
         let history = &self.histories[self.owner().expect("it has caught up")];
-        let revision = history.model.revision;
+        let revision = history.entry(history.last_index()).revision;
         self.record_status(history.leader);
         let catalog = self.repository().catalog().expect("no faults");
         let latest = self.restore(&catalog, RecoveryTarget::Latest);

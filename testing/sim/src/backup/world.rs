@@ -10,6 +10,7 @@ use super::history::History;
 use super::member::BackupMember;
 use super::plan::BackupPlan;
 use super::stats::BackupStats;
+use crate::cluster::Cluster;
 use crate::rng::Rng;
 use crate::trace::Trace;
 
@@ -21,6 +22,8 @@ pub(super) struct BackupWorld {
     pub(super) bucket: Rc<RefCell<Bucket>>,
     /// One for each cluster.
     pub(super) histories: Vec<History>,
+    /// The only cluster, in a run with Raft. `histories` and `members` then follow it.
+    pub(super) raft: Option<Cluster>,
     /// The members of all clusters.
     pub(super) members: Vec<BackupMember>,
     /// The periods that were called restorable: from the index of a full copy to the last index,
@@ -37,9 +40,12 @@ pub(super) struct BackupWorld {
 }
 
 impl BackupWorld {
-    pub(super) fn new(seed: u64, trace: Trace) -> Self {
+    pub(super) fn draw(seed: u64, trace: Trace) -> Self {
         let mut rng = Rng::new(seed);
-        let plan = BackupPlan::draw(&mut rng);
+        Self::new(BackupPlan::draw(&mut rng), rng, trace)
+    }
+
+    pub(super) fn new(plan: BackupPlan, mut rng: Rng, trace: Trace) -> Self {
         let directories = Vec::from_iter((0..plan.members).map(|_| u128::from(rng.next())));
         let mut members = Vec::from_iter((0..plan.members).map(|_| BackupMember::new(0, &plan, 0)));
         let mut histories = vec![History::new(1, directories.clone(), 0)];
@@ -58,6 +64,7 @@ impl BackupWorld {
             rng,
             now: 0,
             histories,
+            raft: None,
             members,
             promises: BTreeMap::new(),
             is_damaged: false,

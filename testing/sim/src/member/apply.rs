@@ -73,6 +73,10 @@ impl Applying<'_> {
 impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         let applied = self.member.apply(std::mem::take(&mut self.entries))?;
+        if let Some(backlog) = &self.member.backlog {
+            backlog.add(&applied.entries);
+            backlog.add(&applied.located);
+        }
         self.outcomes = Some(Vec::new());
         Ok(applied)
     }

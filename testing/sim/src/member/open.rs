@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorate_backup::Backlog;
 use quorate_driver::{Chunks, Driver, Turn};
 use quorate_log::{Config, DirectoryId, Identity, Reserve};
 use quorate_member::handshake::{Force, ForceFlag};
@@ -125,6 +126,8 @@ impl SimMember {
             let (disk, recent) = (disk.clone(), plan.recent_bytes);
             Opened::read(disk, directory, config, recent, &values, &mut note)?
         };
+        let backlog = plan.backlog_entries.map(Backlog::new);
+        backlog.iter().for_each(|backlog| backlog.add(&entries));
         let is_forced = ForceFlag::check(disk, force.is_some(), has_state)? == ForceFlag::Acts;
         if let Some(request) = force.filter(|_| is_forced) {
             let force = Force::new(&opened, identity.member, request.despite_leader)?;
@@ -184,6 +187,7 @@ impl SimMember {
             id: identity.member,
             state_machine: opened.state_machine,
             values,
+            backlog,
             member: own_member,
             driver: Some(Box::new(driver)),
             now,

@@ -1,6 +1,6 @@
 //! Backups against a simulated object store.
 
-use quorate_sim::{BackupStats, Trace, backup};
+use quorate_sim::{BackupStats, Trace, backup, backup_on_raft};
 
 /// BACKUP-4, BACKUP-5, BACKUP-6, BACKUP-7, BACKUP-8, BACKUP-9, BACKUP-10, BACKUP-11
 #[test]
@@ -31,4 +31,13 @@ fn every_promised_moment_is_restored_despite_faults() {
     check("a cluster that has lost writes", |run| {
         run.refused_rollbacks
     });
+}
+
+/// BACKUP-8, BACKUP-9, BACKUP-12
+#[test]
+fn the_backup_of_a_cluster_with_faults_is_restored() {
+    let runs = (0..6).map(|nth| backup_on_raft(8 * nth + 2, Trace::Silent));
+    let runs: Vec<_> = runs.collect();
+    assert!(runs.iter().all(|run| run.revision_restores > 0));
+    assert!(runs.iter().any(|run| run.replaced_copies > 0));
 }

@@ -1,0 +1,84 @@
+//! What the backup of a simulated cluster needs from it. `crate::backup::raft` runs the writers.
+
+use quorate_store::command::{Operation, RequestId};
+use quorate_store::{Requester, StoreId};
+
+use super::{Cluster, ClusterStats};
+use crate::ledger::Ledger;
+use crate::member::SimMember;
+use crate::node::SimNode;
+use crate::requests::ReadKey;
+
+/// A request after which a member has applied all entries that were committed before.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Barrier {
+    /// A linearizable read.
+    Read,
+    /// An empty command.
+    Write,
+}
+
+/// A [`Barrier`] that was sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ticket {
+    Read(ReadKey),
+    Write(RequestId),
+}
+
+impl Cluster {
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (u64, &SimNode)> {
+        self.nodes.iter().map(|(id, node)| (*id, node))
+    }
+
+    /// # Panics
+    /// If the member is down.
+    pub(crate) fn member_mut(&mut self, id: u64) -> &mut SimMember {
+        self.running(id)
+    }
+
+    /// Takes one step: with clients and faults, until their time is over.
+    pub(crate) fn step_by_plan(&mut self) {
+        if self.now_ms >= self.plan.faults_ms {
+            return self.go_on_quietly();
+        }
+        self.step();
+        if self.now_ms >= self.plan.faults_ms {
+            self.end_faults();
+            self.nodes.values_mut().for_each(|node| node.jump_wall(0));
+        }
+    }
+
+    /// Returns `None` if the member refuses the request.
+    pub(crate) fn send_barrier(&mut self, id: u64, barrier: Barrier) -> Option<Ticket> {
+        match barrier {
+            Barrier::Read => self.start_read(id).map(Ticket::Read),
+            Barrier::Write => {
+                let tick = Operation::Tick;
+                let request = self.propose_as(&Requester::Member, id, StoreId::DEFAULT, &tick);
+                request.map(Ticket::Write)
+            }
+        }
+    }
+
+    /// Whether the request has succeeded; `None` while it waits.
+    pub(crate) fn has_passed(&self, ticket: Ticket) -> Option<bool> {
+        match ticket {
+            Ticket::Read(key) => (!self.requests.is_reading(&key)).then_some(true),
+            Ticket::Write(id) if self.requests.is_pending(&id) => None,
+            Ticket::Write(id) => Some(self.requests.acknowledged_index(&id).is_some()),
+        }
+    }
+
+    /// Checks that the cluster comes to rest (P10), and ends the run.
+    pub(crate) fn finish(self) -> ClusterStats {
+        self.settle_and_end().1
+    }
+}
