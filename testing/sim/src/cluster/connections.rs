@@ -1,6 +1,7 @@
 //! Dials between the members of a cluster. There is no handshake: `crate::admission` has that.
 
 use quorate_driver::{CONNECT_TIMEOUT_MS, Peer};
+use quorate_member::Input;
 use quorate_store::command::{FORMAT, Operation};
 
 use super::{Cluster, ClusterPlan, ClusterStats, stalls};
@@ -33,6 +34,27 @@ pub fn forgotten_connections(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
     cluster.run_until(cluster.now_ms + outage_ms);
     cluster.network.heal();
     cluster.write_within(RESUME_MS);
+    cluster.settle_and_end()
+}
+
+/// A follower's write is delayed on its way to the leader, which meanwhile loses its leadership and
+/// gets it back.
+///
+/// # Panics
+/// If the write is executed although its client was told that it was not (FORWARD-1).
+pub fn late_forward(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    plan.is_duplex = false;
+    let mut cluster = stalls::calm(plan, trace);
+    let leader = cluster.leader().expect("nothing went wrong");
+    let (follower, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.stats.tally.add(Fault::Partition, 1);
+    cluster.network.cut((follower, leader), true);
+    cluster.propose(follower, &Operation::Put(workload::simple_put()));
+    for (from, to) in [(leader, third), (third, leader)] {
+        cluster.rest_for(400);
+        cluster.input(from, Input::Transfer { member: to });
+    }
+    cluster.rest_for(400);
     cluster.settle_and_end()
 }
 

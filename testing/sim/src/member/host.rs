@@ -11,8 +11,8 @@ use quorate_driver::{
 };
 use quorate_log::ReserveState;
 use quorate_member::{
-    Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Resources, Space,
-    StateMachine,
+    Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Quarantine,
+    Resources, Space, StateMachine,
 };
 use quorate_store::{Store, StoreId, Value, ValueAt, ValueError, Values};
 
@@ -185,6 +185,14 @@ impl Host for SimHost<'_> {
         assert!(
             !saves_state || !works.any(|work| work == Work::Checkpoint),
             "two checkpoints are written at once"
+        );
+        let has_lost_log = matches!(
+            self.member.consensus().quarantine(),
+            Some(Quarantine::Lost { .. })
+        );
+        assert!(
+            !has_lost_log || job.work() != Work::Checkpoint,
+            "MEMBER-3: a member that has lost entries takes a checkpoint"
         );
         self.member.jobs.push(job);
     }
