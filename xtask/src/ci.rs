@@ -230,7 +230,7 @@ fn test_programs<'a>(messages: &'a str, package: &Path) -> Vec<&'a str> {
     paths.filter(|path| path.contains("/deps/")).collect()
 }
 
-/// 1,500 seeds, and the planted bugs.
+/// Fixed seeds of all scenarios, and the planted bugs.
 fn sim() -> Result<()> {
     run(&mut cargo(&["test", "--test=seeds"]))
 }

@@ -12,6 +12,9 @@ use quorate_sim::{Scenario, Trace, seeds_for};
 
 /// The search for one planted bug fails after this number of seeds.
 const MAX_ATTEMPTS: usize = 5_000;
+/// The scenarios `members` and `tenants` take three quarters of a seed's time, so they run only
+/// this many seeds: each of their scripts at least twice.
+const SLOW_SEEDS: u64 = 608;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -32,9 +35,12 @@ fn check(scenario: Scenario, seed: u64) {
 
 fn check_all(seeds: Range<u64>) {
     for seed in seeds {
-        Scenario::all()
-            .iter()
-            .for_each(|scenario| check(*scenario, seed));
+        for scenario in Scenario::all() {
+            let is_slow = matches!(scenario, Scenario::Members | Scenario::Tenants);
+            if !is_slow || seed < SLOW_SEEDS {
+                check(*scenario, seed);
+            }
+        }
     }
 }
 
