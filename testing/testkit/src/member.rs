@@ -9,10 +9,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::process::{Output, Process, program, run, server, tail};
+use crate::rest::wait_for_final_rest;
 use crate::stream::{Response, request};
 use crate::{Port, base64, bytes, http, int, scratch, wait_until};
 
 /// A member with its ports and data directory. It can be started and stopped repeatedly.
+///
+/// If it is healthy when it is dropped, it must come to rest ([`crate::wait_for_rest`]).
 pub struct Member {
     /// Declared first, so that it is killed before its directory is deleted.
     process: Option<Process>,
@@ -344,5 +347,14 @@ impl Member {
         run(program("quoratectl")
             .args(["--endpoints", &self.url()])
             .args(args))
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let is_running = self.process.as_mut().is_some_and(Process::is_running);
+        if is_running && !self.is_etcd() && !std::thread::panicking() {
+            wait_for_final_rest(self).expect("a healthy member comes to rest");
+        }
     }
 }

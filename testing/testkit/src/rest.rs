@@ -1,10 +1,16 @@
 //! Checks that members return to rest (promise P10).
+//!
+//! Each [`Member`] that is healthy at the end of its test is checked when it is dropped. A test
+//! calls [`wait_for_rest`] only if it must reach rest at an earlier point.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::http;
+use crate::http::{self, HttpResponse};
 use crate::member::Member;
 use crate::wait::{TIMEOUT, try_wait_for};
 
@@ -16,6 +22,22 @@ const ZERO_AT_REST: [&str; 5] = [
     "quorate_work_failures",
     "etcd_server_proposals_pending",
 ];
+/// Members of one cluster that agree on these metrics have the same state.
+const POSITION: [&str; 2] = [
+    "etcd_server_proposals_applied_total",
+    "etcd_debugging_mvcc_current_revision",
+];
+const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
+/// A member that is silent for this long at the end of its test is not checked: it may be paused.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// The database size at each position.
+type Sizes = BTreeMap<[String; 2], String>;
+
+thread_local! {
+    /// The sizes of the members that this test has dropped, by their cluster.
+    static FINAL_SIZES: RefCell<BTreeMap<String, Sizes>> = RefCell::default();
+}
 
 /// Waits until no member has background work, holds or queued writes, and those that have applied
 /// the same entries report the same database size. Servers without these metrics are skipped.
@@ -24,41 +46,84 @@ const ZERO_AT_REST: [&str; 5] = [
 /// After [`TIMEOUT`], with what is left.
 pub fn wait_for_rest<'a>(members: impl IntoIterator<Item = &'a Member>) -> Result<()> {
     let members: Vec<&Member> = members.into_iter().collect();
-    let is_at_rest = || Ok(check_rest(&members).ok());
-    try_wait_for("rest", TIMEOUT, is_at_rest).or_else(|_| check_rest(&members))
+    retry(|| {
+        let mut sizes = Sizes::new();
+        members.iter().try_for_each(|member| {
+            let metrics = http::read(member.client.number, "/metrics")?;
+            check(&member.name, &metrics, &mut sizes)
+        })
+    })
 }
 
-fn check_rest(members: &[&Member]) -> Result<()> {
-    let mut sizes = BTreeMap::new();
-    for member in members {
-        let (name, text) = (&member.name, http::read(member.client.number, "/metrics")?);
-        if !text.contains(ZERO_AT_REST[0]) {
-            continue;
-        }
-        for line in text.lines() {
-            let is_checked = ZERO_AT_REST.iter().any(|metric| line.starts_with(metric));
-            ensure!(
-                !is_checked || line.ends_with(" 0"),
-                "P10: {name} has {line}"
-            );
-        }
-        let line = |metric| {
-            text.lines()
-                .find(|line| line.starts_with(metric))
-                .map(str::to_owned)
-        };
-        let size = line("etcd_mvcc_db_total_size_in_bytes");
-        let position = [
-            "etcd_server_proposals_applied_total",
-            "etcd_debugging_mvcc_current_revision",
-        ];
-        let first = sizes
-            .entry(position.map(line))
-            .or_insert_with(|| size.clone());
+/// Waits until a member that is being dropped is at rest, unless it is not healthy.
+pub(crate) fn wait_for_final_rest(member: &Member) -> Result<()> {
+    let join = member.flags.iter().find(|flag| flag.starts_with("--join="));
+    let cluster = match join.unwrap_or(&member.initial_cluster) {
+        none if none.is_empty() => member.url(),
+        cluster => cluster.clone(),
+    };
+    let read = |path| probe(member, path).ok().filter(|page| page.status == 200);
+    FINAL_SIZES.with_borrow_mut(|clusters| {
+        let sizes = clusters.entry(cluster).or_default();
+        retry(|| {
+            let metrics = read("/metrics").map(|page| page.body).unwrap_or_default();
+            let result = check(&member.name, &metrics, sizes);
+            result.or_else(|error| read("/health").map_or(Ok(()), |_| Err(error)))
+        })
+    })
+}
+
+fn retry(mut check: impl FnMut() -> Result<()>) -> Result<()> {
+    try_wait_for("rest", TIMEOUT, || Ok(check().ok())).or_else(|_| check())
+}
+
+fn probe(member: &Member, path: &str) -> Result<HttpResponse> {
+    let mut stream = http::connect(member.client.number)?;
+    stream.set_read_timeout(Some(SILENCE))?;
+    let head = "HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close";
+    stream.write_all(format!("GET {path} {head}\r\n\r\n").as_bytes())?;
+    http::parse(&http::to_end(&mut stream)?)
+}
+
+fn check(name: &str, metrics: &str, sizes: &mut Sizes) -> Result<()> {
+    if !metrics.contains(ZERO_AT_REST[0]) {
+        return Ok(());
+    }
+    // A join waits for another server, which a test need not start.
+    for line in metrics.lines().filter(|line| !line.contains("\"join\"")) {
+        let is_checked = ZERO_AT_REST.iter().any(|metric| line.starts_with(metric));
         ensure!(
-            *first == size,
-            "P10: {name} has {size:?}, another member {first:?}"
+            !is_checked || line.ends_with(" 0"),
+            "P10: {name} has {line}"
         );
     }
+    let line = |metric| {
+        let found = metrics.lines().find(|line| line.starts_with(metric));
+        found.unwrap_or_default().to_owned()
+    };
+    let size = line(SIZE);
+    let first = sizes.entry(POSITION.map(line)).or_insert(size.clone());
+    ensure!(
+        *first == size,
+        "P10: {name} has {size}, but another member has {first}"
+    );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hold_or_another_size_at_the_same_position_is_not_rest() {
+        let mut sizes = Sizes::new();
+        let mut is_at_rest = |holds: u64, index: u64, size: u64| {
+            let (hold, applied) = (ZERO_AT_REST[0], POSITION[0]);
+            let metrics = format!("{hold} {holds}\n{applied} {index}\n{SIZE} {size}\n");
+            check("m0", &metrics, &mut sizes).is_ok()
+        };
+        assert!(!is_at_rest(1, 5, 100));
+        assert!(is_at_rest(0, 5, 100) && is_at_rest(0, 6, 200));
+        assert!(!is_at_rest(0, 5, 200));
+    }
 }
