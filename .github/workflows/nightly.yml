@@ -25,6 +25,7 @@ jobs:
           - soak fuzz --minutes 30
           - soak cluster --minutes 30
           - soak kill
+          - soak lifetime --minutes 60
           - advisories
     runs-on: ubuntu-24.04
     timeout-minutes: 150

@@ -13,8 +13,8 @@ use crate::{fuzz, sim};
 pub(crate) struct Soak {
     /// Run only this part. Some need root, and `cargo xtask setup`.
     part: Option<Part>,
-    /// Minutes for the simulation, for random faults in each kind of network, and for all fuzzers
-    /// together.
+    /// Minutes for the simulation, for random faults in each kind of network, for all fuzzers
+    /// together, and at least for the lifetime.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// Seed of the loads, the faults and the simulation; random by default.
@@ -36,6 +36,8 @@ enum Part {
     Damage,
     /// Clusters under load and faults.
     Cluster,
+    /// A cluster on small machines that goes through years of operations, and must not leak.
+    Lifetime,
     /// A backup that is restored to 100 random revisions.
     Backup,
     /// Machines that reboot under a lock, and machines that share work, for five minutes each.
@@ -67,6 +69,7 @@ impl Soak {
             Part::Kill => ("full", "killed_repeatedly"),
             Part::Damage => ("quick", "damage::"),
             Part::Cluster => ("full", "random_faults packets_are_dropped cluster::grow::"),
+            Part::Lifetime => ("full", "lifetime::"),
             Part::Backup => ("interop", "backup::"),
             Part::Applications => ("full", "applications::"),
             Part::Systems => ("interop", "systems::"),

@@ -29,6 +29,7 @@ use fastrand::Rng;
 pub use clients::Load;
 pub use fault::{Fault, Target};
 pub use members::{Cluster, Setup};
+pub use namespaces::Namespaces;
 pub use network::NetworkKind;
 pub use round::{Busy, check_history, same_hash};
 pub use stall::delay_syncs;

@@ -10,6 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use quorate_tools::output;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::net::TcpSocket;
 
 const HAS_PROC: bool = cfg!(target_os = "linux");
 
@@ -40,6 +41,11 @@ pub fn open_files(pid: u32) -> Result<usize> {
         return portable::open_files(pid);
     }
     Ok(fs::read_dir(format!("/proc/{pid}/fd"))?.count())
+}
+
+/// Returns the number of threads of a process. Needs Linux.
+pub fn threads(pid: u32) -> Result<usize> {
+    Ok(fs::read_dir(format!("/proc/{pid}/task"))?.count())
 }
 
 /// Lets this program open thousands of files. The usual soft limit is 1,024 or less.
@@ -149,6 +155,28 @@ pub fn use_own_mounts() {
     crate::run(Command::new("mount").args(["--make-rprivate", "/"])).success();
 }
 
+/// Creates a TCP socket in the network namespace of this file. Needs root on Linux.
+pub(crate) fn socket_in(namespace: &Path) -> Result<TcpSocket> {
+    let create = || {
+        enter_network(fs::File::open(namespace)?)?;
+        Ok(TcpSocket::new_v4()?)
+    };
+    std::thread::scope(|scope| scope.spawn(create).join().expect("it does not panic"))
+}
+
+#[cfg(target_os = "linux")]
+fn enter_network(namespace: fs::File) -> Result<()> {
+    Ok(nix::sched::setns(
+        namespace,
+        nix::sched::CloneFlags::CLONE_NEWNET,
+    )?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enter_network(_: fs::File) -> Result<()> {
+    anyhow::bail!("this test needs Linux")
+}
+
 enum Namespace {
     Network,
     Mounts,
@@ -187,6 +215,22 @@ impl Mount {
         )
     }
 
+    /// Mounts an empty ext4 on a directory, which is created. Unlike a tmpfs, it does not count as
+    /// memory. Call [`use_own_mounts`] first.
+    pub fn ext4(dir: &Path, mib: u64) -> Result<Self> {
+        fs::create_dir_all(dir)?;
+        let image = dir.with_extension("image");
+        fs::File::create(&image)?.set_len(mib << 20)?;
+        output(Command::new("mkfs.ext4").args(["-q", "-m0"]).arg(&image))?;
+        Self::new(dir, &["-o", "loop", &image.to_string_lossy()])
+    }
+
+    /// Returns the bytes that are in use on this file system.
+    pub fn used_bytes(&self) -> Result<u64> {
+        let usage = rustix::fs::statvfs(&self.0)?;
+        Ok((usage.f_blocks - usage.f_bfree) * usage.f_frsize)
+    }
+
     /// Runs `mount ARGUMENTS PATH`. Call [`use_own_mounts`] first.
     pub fn new(path: &Path, arguments: &[&str]) -> Result<Self> {
         output(Command::new("mount").args(arguments).arg(path))?;
@@ -203,6 +247,39 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         let _ = output(Command::new("umount").arg("--lazy").arg(&self.0));
+    }
+}
+
+/// A control group in which the kernel enforces a memory limit. Drop it after its processes.
+pub struct MemoryLimit(PathBuf);
+
+impl MemoryLimit {
+    /// Creates the group. Needs root on Linux, with either version of control groups.
+    pub fn new(mib: u64) -> Result<Self> {
+        let name = format!("quorate-{}-{}", std::process::id(), fastrand::u32(..));
+        let groups = fs::read_to_string("/proc/self/cgroup")?;
+        let (dir, file) = match groups.lines().find_map(|line| line.split_once(":memory:")) {
+            Some((_, parent)) => (format!("memory{parent}/{name}"), "memory.limit_in_bytes"),
+            // In version 2, a group that has processes cannot limit its children.
+            None => (name, "memory.max"),
+        };
+        let group = Self(Path::new("/sys/fs/cgroup").join(dir));
+        fs::create_dir(&group.0).context("a control group")?;
+        fs::write(group.0.join(file), (mib << 20).to_string())?;
+        Ok(group)
+    }
+
+    /// Returns the command that runs a program in this group.
+    pub fn wrapper(&self) -> Vec<String> {
+        let processes = self.0.join("cgroup.procs").display().to_string();
+        let script = r#"echo $$ > "$0" && exec "$@""#;
+        vec!["sh".into(), "-c".into(), script.into(), processes]
+    }
+}
+
+impl Drop for MemoryLimit {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests that need root on Linux, for mounts and network namespaces.
 
 mod full_disk;
+mod lifetime;
 mod srv;
 
 use std::fs;

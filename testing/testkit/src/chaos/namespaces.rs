@@ -4,16 +4,16 @@
 //! Connections stay open, and TCP retransmits what was lost, as on a real network. Clients reach
 //! members through a forwarder on loopback. Needs root. Dropping it removes everything.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use quorate_model::history::Member;
 use quorate_tools::needs::{IP, needs};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 /// The namespaces of the members and the router.
-pub(super) struct Namespaces {
+pub struct Namespaces {
     /// Common prefix of all names.
     prefix: String,
     /// The second octet of all addresses, 10.NET.MEMBER.2.
@@ -25,8 +25,9 @@ pub(super) struct Namespaces {
 const ROOT: usize = 99;
 
 impl Namespaces {
-    /// Creates the namespaces, and a forwarder from each client port on loopback.
-    pub(super) async fn start(client_ports: &[u16]) -> Result<Self> {
+    /// Creates the namespaces, and a forwarder from each client port on loopback to the same port
+    /// on the loopback of its member.
+    pub async fn start(client_ports: &[u16]) -> Result<Self> {
         crate::os::needs_root();
         needs([IP]);
         let namespaces = Self {
@@ -38,7 +39,7 @@ impl Namespaces {
         namespaces.make()?;
         for (member, port) in client_ports.iter().enumerate() {
             let listener = TcpListener::bind(("127.0.0.1", *port)).await?;
-            tokio::spawn(forward(listener, namespaces.address(member), *port));
+            tokio::spawn(forward(listener, namespaces.file(member), *port));
         }
         Ok(namespaces)
     }
@@ -77,22 +78,34 @@ impl Namespaces {
         format!("{}-router", self.prefix)
     }
 
-    pub(super) fn name(&self, member: Member) -> String {
+    fn name(&self, member: Member) -> String {
         format!("{}-{member}", self.prefix)
     }
 
-    pub(super) fn address(&self, member: Member) -> String {
+    fn file(&self, member: Member) -> PathBuf {
+        Path::new("/run/netns").join(self.name(member))
+    }
+
+    /// The command that runs a program in a member's namespace. Unlike `ip netns exec`, it does not
+    /// hide the control groups.
+    pub fn wrapper(&self, member: Member) -> Vec<String> {
+        let namespace = format!("--net={}", self.file(member).display());
+        vec!["nsenter".to_owned(), namespace]
+    }
+
+    /// A member's IP address.
+    pub fn address(&self, member: Member) -> String {
         format!("10.{}.{member}.2", self.net)
     }
 
     /// Drops packets from one member to another.
-    pub(super) fn shut(&self, from: Member, to: Member) -> Result<()> {
+    pub fn shut(&self, from: Member, to: Member) -> Result<()> {
         self.open(from, to);
         ip(&self.rule("add", from, to))
     }
 
     /// Stops dropping packets from one member to another.
-    pub(super) fn open(&self, from: Member, to: Member) {
+    pub fn open(&self, from: Member, to: Member) {
         // Fails if there is no such rule.
         let _ = ip(&self.rule("del", from, to));
     }
@@ -140,11 +153,14 @@ fn ip(script: &str) -> Result<()> {
 }
 
 /// Forwards client connections to a member.
-async fn forward(listener: TcpListener, address: String, port: u16) {
+async fn forward(listener: TcpListener, namespace: PathBuf, port: u16) {
     while let Ok((mut near, _)) = listener.accept().await {
-        let address = address.clone();
+        let Ok(socket) = crate::os::socket_in(&namespace) else {
+            // The namespace was deleted.
+            return;
+        };
         tokio::spawn(async move {
-            if let Ok(mut far) = TcpStream::connect((address.as_str(), port)).await {
+            if let Ok(mut far) = socket.connect(([127, 0, 0, 1], port).into()).await {
                 // After an error on one side, dropping both closes the other.
                 let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
             }

@@ -66,12 +66,10 @@ impl Network {
                 peer_url: url("127.0.0.1", ports.dialled),
             },
             Self::Namespaces(namespaces) => {
-                let name = namespaces.name(member);
                 let address = namespaces.address(member);
-                let wrapper = ["ip", "netns", "exec", &name];
                 Addresses {
-                    wrapper: wrapper.map(String::from).to_vec(),
-                    client_url: url(&address, ports.client),
+                    wrapper: namespaces.wrapper(member),
+                    client_url: url("127.0.0.1", ports.client),
                     listen_peer_url: url(&address, ports.dialled),
                     peer_url: url(&address, ports.dialled),
                 }
