@@ -42,10 +42,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub use member::{Member, cluster, etcd_cluster, single, start_all, three};
+pub use member::{Member, cluster, etcd_cluster, single, start_all, three, wait_for_rest};
 pub use port::{Port, url};
 pub use process::{Output, Process, ProcessGroup, program, program_path, run, server, tail};
-pub use rest::wait_for_rest;
 pub use rustix::process::Signal;
 pub use stream::{Response, request};
 pub use wait::{TIMEOUT, try_wait_for, wait_for, wait_until};

@@ -9,13 +9,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::process::{Output, Process, program, run, server, tail};
-use crate::rest::wait_for_final_rest;
 use crate::stream::{Response, request};
-use crate::{Port, base64, bytes, http, int, scratch, wait_until};
+use crate::{Port, base64, bytes, http, int, rest, scratch, wait_until};
 
 /// A member with its ports and data directory. It can be started and stopped repeatedly.
 ///
-/// If it is healthy when it is dropped, it must come to rest ([`crate::wait_for_rest`]).
+/// If it is healthy when it is dropped, it must come to rest ([`wait_for_rest`]).
 pub struct Member {
     /// Declared first, so that it is killed before its directory is deleted.
     process: Option<Process>,
@@ -77,6 +76,17 @@ pub fn start_all<T: AsMut<[Member]>>(mut members: T, flags: &[&str]) -> T {
         .for_each(|member| member.start(flags));
     members.as_mut().iter_mut().for_each(Member::wait_ready);
     members
+}
+
+/// Waits until no member has background work, holds or queued writes, and those that have applied
+/// the same entries report the same database size. Servers without these metrics are skipped.
+///
+/// # Errors
+/// After [`crate::TIMEOUT`], with what is left.
+pub fn wait_for_rest<'a>(members: impl IntoIterator<Item = &'a Member>) -> anyhow::Result<()> {
+    let members = members.into_iter();
+    let ports = members.map(|member| (&member.name[..], member.client.number));
+    rest::wait(&ports.collect::<Vec<_>>())
 }
 
 impl Member {
@@ -354,7 +364,13 @@ impl Drop for Member {
     fn drop(&mut self) {
         let is_running = self.process.as_mut().is_some_and(Process::is_running);
         if is_running && !self.is_etcd() && !std::thread::panicking() {
-            wait_for_final_rest(self).expect("a healthy member comes to rest");
+            let join = self.flags.iter().find(|flag| flag.starts_with("--join="));
+            let cluster = match join.unwrap_or(&self.initial_cluster) {
+                none if none.is_empty() => self.url(),
+                cluster => cluster.clone(),
+            };
+            let result = rest::wait_if_healthy(cluster, &self.name, self.client.number);
+            result.expect("a healthy member comes to rest");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that members return to rest (promise P10).
 //!
-//! Each [`Member`] that is healthy at the end of its test is checked when it is dropped. A test
-//! calls [`wait_for_rest`] only if it must reach rest at an earlier point.
+//! Each member that is healthy at the end of its test is checked when it is dropped. A test calls
+//! [`crate::wait_for_rest`] only if it must reach rest at an earlier point.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +11,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::http::{self, HttpResponse};
-use crate::member::Member;
 use crate::wait::{TIMEOUT, try_wait_for};
 
 /// Metrics that are zero on a member at rest.
@@ -39,35 +38,25 @@ thread_local! {
     static FINAL_SIZES: RefCell<BTreeMap<String, Sizes>> = RefCell::default();
 }
 
-/// Waits until no member has background work, holds or queued writes, and those that have applied
-/// the same entries report the same database size. Servers without these metrics are skipped.
-///
-/// # Errors
-/// After [`TIMEOUT`], with what is left.
-pub fn wait_for_rest<'a>(members: impl IntoIterator<Item = &'a Member>) -> Result<()> {
-    let members: Vec<&Member> = members.into_iter().collect();
+/// Waits until the members with these names and client ports are at rest.
+pub(crate) fn wait(members: &[(&str, u16)]) -> Result<()> {
     retry(|| {
         let mut sizes = Sizes::new();
-        members.iter().try_for_each(|member| {
-            let metrics = http::read(member.client.number, "/metrics")?;
-            check(&member.name, &metrics, &mut sizes)
-        })
+        let mut members = members.iter();
+        members
+            .try_for_each(|(name, port)| check(name, &http::read(*port, "/metrics")?, &mut sizes))
     })
 }
 
-/// Waits until a member that is being dropped is at rest, unless it is not healthy.
-pub(crate) fn wait_for_final_rest(member: &Member) -> Result<()> {
-    let join = member.flags.iter().find(|flag| flag.starts_with("--join="));
-    let cluster = match join.unwrap_or(&member.initial_cluster) {
-        none if none.is_empty() => member.url(),
-        cluster => cluster.clone(),
-    };
-    let read = |path| probe(member, path).ok().filter(|page| page.status == 200);
+/// Waits until a member that is being dropped is at rest, unless it is not healthy. `cluster` must
+/// be the same for all members of a cluster.
+pub(crate) fn wait_if_healthy(cluster: String, name: &str, port: u16) -> Result<()> {
+    let read = |path| probe(port, path).ok().filter(|page| page.status == 200);
     FINAL_SIZES.with_borrow_mut(|clusters| {
         let sizes = clusters.entry(cluster).or_default();
         retry(|| {
             let metrics = read("/metrics").map(|page| page.body).unwrap_or_default();
-            let result = check(&member.name, &metrics, sizes);
+            let result = check(name, &metrics, sizes);
             result.or_else(|error| read("/health").map_or(Ok(()), |_| Err(error)))
         })
     })
@@ -77,8 +66,8 @@ fn retry(mut check: impl FnMut() -> Result<()>) -> Result<()> {
     try_wait_for("rest", TIMEOUT, || Ok(check().ok())).or_else(|_| check())
 }
 
-fn probe(member: &Member, path: &str) -> Result<HttpResponse> {
-    let mut stream = http::connect(member.client.number)?;
+fn probe(port: u16, path: &str) -> Result<HttpResponse> {
+    let mut stream = http::connect(port)?;
     stream.set_read_timeout(Some(SILENCE))?;
     let head = "HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close";
     stream.write_all(format!("GET {path} {head}\r\n\r\n").as_bytes())?;

@@ -4,8 +4,18 @@ use std::time::Duration;
 
 use super::*;
 
-/// Runs the round of a leader at a time, and returns its error. Full copies never end.
+/// Runs a round of a leader that has one entry, and returns its error. Full copies never end.
 fn round(source: &Source, writer: &mut BackupWriter, second: u64, directories: &[u128]) -> String {
+    let backlog = Backlog::new(1);
+    backlog.add(&[Committed {
+        index: 2,
+        term: 1,
+        data: source.log.0[2].clone(),
+        location: Some(EntryAt {
+            segment: 2,
+            offset: 0,
+        }),
+    }]);
     let member = MemberView {
         now: Duration::from_secs(second),
         role: MemberRole::Leader,
@@ -14,7 +24,7 @@ fn round(source: &Source, writer: &mut BackupWriter, second: u64, directories: &
         cluster_time: source.state_machine.time(),
         cluster_id: 1,
         directories: directories.to_vec(),
-        backlog: &Backlog::new(1),
+        backlog: &backlog,
         log: &source.log,
     };
     let mut input = Input::Tick;
@@ -32,7 +42,8 @@ fn round(source: &Source, writer: &mut BackupWriter, second: u64, directories: &
 /// BACKUP-4
 #[test]
 fn a_cluster_that_replaces_all_members_between_two_checks_keeps_its_backup() {
-    let (source, new_writer) = (Source::new(), || BackupWriter::new(WriterConfig::default()));
+    let (mut source, new_writer) = (Source::new(), || BackupWriter::new(WriterConfig::default()));
+    source.write_up_to(2, 0);
     let mut first_leader = new_writer();
     for (second, directories) in (0..).zip([[1, 2, 3], [1, 2, 4], [1, 5, 4]]) {
         assert_eq!(round(&source, &mut first_leader, second, &directories), "");
