@@ -152,9 +152,12 @@ impl Driver {
 
     /// Proposes changes of this member's alarm, and compactions.
     fn propose_upkeep(&mut self, host: &mut impl Host) {
-        let Some((space, tenant_refusals)) = host.take_refusals() else {
+        let Some((mut space, tenant_refusals)) = host.take_refusals() else {
             return;
         };
+        let stuck_ticks = self.peers.settings.ticks(STUCK_MS);
+        space.has_hung_checkpoint =
+            (self.checkpoint.as_ref()).is_some_and(|handle| handle.idle.ticks >= stuck_ticks);
         let (upkeep, resources) = (&mut self.upkeep, host.resources());
         let (mut for_stores, compactions, operations) = host.view(|store, member, now| {
             (

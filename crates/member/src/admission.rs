@@ -131,6 +131,7 @@ impl SpaceCheck {
                     is_low_on_space: is_disk_low,
                     refused_for_disk: is_disk_low,
                     refused_for_quota: if is_over_quota { self.growth_bytes } else { 0 },
+                    ..Space::default()
                 };
                 SpaceStep::AwaitAlarm(refusal, ALARM_TIMEOUT)
             }

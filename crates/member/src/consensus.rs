@@ -286,6 +286,12 @@ impl Consensus {
         self.down.contains(&member)
     }
 
+    /// Whether the other voters to which it is connected are a quorum.
+    pub(crate) fn is_dispensable(&self) -> bool {
+        let is_other = |id: &u64| *id != self.member && !self.is_down(*id);
+        self.voters().filter(is_other).count() >= quorum(self.voters().count())
+    }
+
     /// The voters that may take over leadership, most up-to-date first. Members without a
     /// connection are excluded: one that has just stopped was still heard from within the election
     /// timeout.

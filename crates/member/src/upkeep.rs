@@ -8,9 +8,12 @@
 //!     is raised again only after another write was refused, or accepted by another member.
 //! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
 //!     space. A member that returns and still has no space raises its alarm again.
-//! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
+//! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone. The
+//!     disk or memory of any other member without a vote raises no alarm either.
 //! UPKEEP-4: a member's alarm stops the tenants only while its disk or memory is full.
 //! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
+//! UPKEEP-8: a disk that fills up behind a hung checkpoint raises no alarm, unless the quorum needs
+//!     its member.
 
 mod disk;
 mod memory;
@@ -122,6 +125,8 @@ pub struct Space {
     pub is_low_on_space: bool,
     /// A write was refused because the disk is low on space, or the memory is full.
     pub refused_for_disk: bool,
+    /// A checkpoint makes no progress, so nothing can be freed.
+    pub has_hung_checkpoint: bool,
     /// The size of the largest write that was refused because of the quota, in bytes; 0 for none.
     pub refused_for_quota: u64,
 }
@@ -185,10 +190,10 @@ impl Upkeep {
         for_memory.into_iter().chain(for_disk).flatten().collect()
     }
 
-    /// UPKEEP-3. A member that does not vote only reports that its keys do not fit. That includes
-    /// learners, because a replica joins as one.
+    /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
+    /// because a replica joins as one, and members that have not received a state yet.
     fn limits_cluster(&self, default: &Store) -> bool {
-        !default.learners().any(|id| id == self.default.own.member)
+        default.voters().any(|id| id == self.default.own.member)
     }
 
     /// The result of the last [`Self::check_resources`].
@@ -204,8 +209,13 @@ impl Upkeep {
         own_member: &Member,
         mut space: Space,
     ) -> Vec<Operation> {
+        // UPKEEP-8. The member stops when its reserve is used up.
+        if space.has_hung_checkpoint && own_member.consensus().is_dispensable() {
+            space.is_low_on_space = false;
+        }
         // UPKEEP-7: a full memory has the same effects as a full disk.
-        space.is_low_on_space |= self.memory.usage.is_full && self.limits_cluster(store);
+        space.is_low_on_space |= self.memory.usage.is_full;
+        space.is_low_on_space &= self.limits_cluster(store);
         self.default.decide(now, (store, store), own_member, space)
     }
 

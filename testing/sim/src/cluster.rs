@@ -32,7 +32,7 @@ use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Command, MemberChange, Outcome, Requester, StoreId};
 
-pub use alarms::orphaned_alarm;
+pub use alarms::{hung_checkpoint_on_small_disk, newcomer_with_small_disk, orphaned_alarm};
 pub(crate) use backups::{Barrier, Ticket};
 pub use connections::{forgotten_connections, late_forward};
 pub use faults::{last_of_two, third_of_three};

@@ -1,11 +1,13 @@
-//! The NOSPACE alarm of a member that cannot clear it (UPKEEP-2).
+//! NOSPACE alarms of one member that must not stop the others.
 
-use quorate_store::command::{DeleteRange, Operation};
+use quorate_store::command::{Blob, DeleteRange, Operation};
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome, Requester, StoreId,
 };
 
+use super::transfers::{NEWCOMER, with_newcomer};
 use super::{Cluster, ClusterPlan, ClusterStats};
+use crate::member::SimMember;
 use crate::trace::Trace;
 use crate::workload;
 
@@ -46,7 +48,62 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     cluster.settle_and_end()
 }
 
+/// A member's disk fills up behind a checkpoint that hangs.
+///
+/// # Panics
+/// If its alarm stays (UPKEEP-8).
+pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    cluster.run_until(3_000);
+    cluster.hang_checkpoint(1);
+    cluster.shrink_disk(1);
+    let mut put = workload::simple_put();
+    put.value = Blob::new(vec![7; 500].into());
+    while !cluster.member(1).is_some_and(SimMember::is_low_on_space) {
+        cluster.execute(&Operation::Put(put.clone()));
+    }
+    cluster.rest_for(15_000);
+    assert!(!cluster.has_alarm_of(1), "UPKEEP-8: the alarm stays");
+    cluster.running(1).hung_work = None;
+    cluster.node(1).disk.set_capacity(u64::MAX);
+    cluster.settle_and_end()
+}
+
+/// The disk of a new member is too small for the state.
+///
+/// # Panics
+/// If it raises an alarm (UPKEEP-3).
+pub fn newcomer_with_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = with_newcomer(plan, trace);
+    cluster.wait("a start", |cluster| cluster.member(NEWCOMER).is_some());
+    cluster.shrink_disk(NEWCOMER);
+    cluster.wait("a full disk", |cluster| {
+        (cluster.member(NEWCOMER)).is_some_and(SimMember::is_low_on_space)
+    });
+    for _ in 0..100 {
+        cluster.rest_for(100);
+        assert!(!cluster.has_alarm_of(NEWCOMER), "UPKEEP-3");
+    }
+    cluster.node(NEWCOMER).disk.set_capacity(u64::MAX);
+    cluster.settle_and_end()
+}
+
 impl Cluster {
+    /// Leaves room for three more segments.
+    fn shrink_disk(&mut self, id: u64) {
+        let free_bytes = 3 * u64::from(self.plan.sizes.segment_bytes);
+        let node = self.node(id);
+        node.may_lack_space = true;
+        node.disk.set_capacity(node.disk.used_bytes() + free_bytes);
+    }
+
+    /// Whether a member has raised NOSPACE by itself.
+    fn has_alarm_of(&self, member: u64) -> bool {
+        let kind = AlarmKind::NoSpace;
+        let by = self.ledger.model.alarms.get(&Alarm { member, kind });
+        by.is_some_and(|by| *by != AlarmBy::Client)
+    }
+
     fn remove_with_late_alarm(&mut self, alarm: Alarm) {
         assert_eq!(alarm.kind, AlarmKind::NoSpace);
         let (id, change) = (alarm.member, MemberChange::Remove);

@@ -159,7 +159,7 @@ pub fn unsynced_term(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
 
 impl Cluster {
     /// Waits until a member begins a checkpoint, and lets that hang.
-    fn hang_checkpoint(&mut self, id: u64) {
+    pub(super) fn hang_checkpoint(&mut self, id: u64) {
         let is_checkpoint = |hold| hold == HoldPurpose::Checkpoint;
         while !self.running(id).state_machine.holds().any(is_checkpoint) {
             self.step();

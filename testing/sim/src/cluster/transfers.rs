@@ -13,7 +13,7 @@ use crate::trace::Trace;
 use crate::workload;
 
 /// The member that needs a state.
-const NEWCOMER: u64 = 4;
+pub(super) const NEWCOMER: u64 = 4;
 /// Length of the values in that state, in segments.
 const STATE_SEGMENTS: u64 = 8;
 
@@ -126,7 +126,7 @@ pub fn late_newcomer(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
 }
 
 /// Three members with a large state, and a fourth that was just added.
-fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
+pub(super) fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
     let mut cluster = Cluster::new(plan.quiet(), trace);
     cluster.wait("a leader", |cluster| cluster.leader().is_some());
     cluster.rest_for(2_000);

@@ -6,9 +6,10 @@ use std::ops::Range;
 
 use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
-    corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint, hung_receiver,
-    late_newcomer, lost_sender, missed_put, orphaned_alarm, quarantined_successor, shared_lock,
-    slow_disk, slow_disks, stopped_leader,
+    corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint,
+    hung_checkpoint_on_small_disk, hung_receiver, late_newcomer, lost_sender, missed_put,
+    newcomer_with_small_disk, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
+    slow_disks, stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -241,6 +242,13 @@ fn a_join_without_progress_is_reported() {
 #[test]
 fn silent_connections_are_replaced() {
     run_all(forgotten_connections, seeds(8));
+}
+
+/// UPKEEP-3, UPKEEP-8
+#[test]
+fn a_learner_or_a_hung_checkpoint_on_a_full_disk_stops_no_other_member() {
+    run_all(newcomer_with_small_disk, seeds(8));
+    run_all(hung_checkpoint_on_small_disk, seeds(8));
 }
 
 /// DRIVER-4
