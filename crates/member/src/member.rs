@@ -431,7 +431,9 @@ impl Member {
                 self.schedule.is_overdue() || self.is_low_on_space
             }
         };
-        if self.is_checkpointing || !is_needed || !is_useful {
+        // On a full disk, only a checkpoint lets writes resume.
+        let is_pausing = self.retry_ticks > 0 && !self.is_low_on_space;
+        if self.is_checkpointing || is_pausing || !is_needed || !is_useful {
             return;
         }
         // CONSENSUS-4. Under a steady load of reads, some entries would always be unsynced.
