@@ -15,7 +15,7 @@ use quorate_net::Scheme;
 use quorate_net::limits;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> ExitCode {
     let read = |path: &std::path::Path| std::fs::read_to_string(path);
@@ -45,7 +45,7 @@ fn demo(flags: &[String]) -> util::Done {
 
 fn serve(config: Config, warnings: &[String]) -> ExitCode {
     demo::end_with_parent();
-    memory::delay_huge_pages(quorate_node::MemoryBudget::of(&config.member).bytes);
+    memory::configure(quorate_node::MemoryBudget::of(&config.member).bytes);
     if let Err(error) = logging::init(&config) {
         return util::finish(Err(error.into()));
     }

@@ -1,9 +1,12 @@
 //! Keeps the memory of the process small: no huge pages while it needs little, and unused memory is
 //! returned.
 
+use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use mimalloc as _;
+use mimalloc::MiMalloc;
 use quorate_os::{anonymous_bytes, set_huge_pages};
 
 /// How often unused memory is returned to the system.
@@ -12,12 +15,98 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 const LARGE_BYTES: u64 = 48 << 20;
 /// Below this memory limit, huge pages are never used: partly used ones would take much of it.
 const MIN_LIMIT_BYTES: u64 = 1 << 30;
+/// Smaller allocations share their pages, so few of those pile up.
+const BUFFER_BYTES: usize = 8 << 10;
+/// The buffers that pile up for one thread may take this fraction of the memory limit.
+const PILE_DIVISOR: u64 = 128;
+
+/// A thread collects its freed buffers after it has allocated this many bytes in new ones.
+static PILE_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+thread_local! {
+    /// The bytes of the buffers that this thread has allocated since it last collected.
+    static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
     /// A function of mimalloc: frees the unused memory of this thread, and returns that of all
     /// threads to the system.
     safe fn mi_collect(force: bool);
+}
+
+/// mimalloc, with a bound on the buffers that are free, but cannot be used again yet.
+///
+/// If another thread frees a buffer, mimalloc leaves it to the thread that has allocated it, which
+/// looks only at every 100th new page. With values of 1 MiB, that is 100 MiB for each thread that
+/// reads them from the disk or the network.
+pub struct Allocator;
+
+// SAFETY: each call is passed to mimalloc unchanged. `note_allocation` neither allocates nor
+// unwinds.
+#[allow(unsafe_code)]
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        note_allocation(layout.size());
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        note_allocation(layout.size());
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        note_allocation(new_size);
+        unsafe { MiMalloc.realloc(pointer, layout, new_size) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(pointer, layout) }
+    }
+}
+
+#[inline]
+fn note_allocation(bytes: usize) {
+    if bytes >= BUFFER_BYTES {
+        let total = ALLOCATED_BYTES.get().saturating_add(bytes);
+        let is_due = total > PILE_BYTES.load(Relaxed);
+        ALLOCATED_BYTES.set(if is_due { 0 } else { total });
+        if is_due {
+            mi_collect(false);
+        }
+    }
+}
+
+/// Adapts the allocators to the member's memory limit.
+pub fn configure(limit_bytes: u64) {
+    let pile_bytes = usize::try_from(limit_bytes / PILE_DIVISOR).unwrap_or(usize::MAX);
+    PILE_BYTES.store(pile_bytes.max(1 << 20), Relaxed);
+    return_buffers_of_c();
+    delay_huge_pages(limit_bytes);
+}
+
+/// Makes the C library return large buffers to the system when they are freed.
+///
+/// Libraries in C do not use our allocator, and zstd needs megabytes for each call. By default,
+/// glibc keeps such a buffer in the arena of each thread that has compressed a backup.
+fn return_buffers_of_c() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        use std::ffi::c_int;
+        /// The size from which an allocation gets a mapping of its own. Once it is set, glibc no
+        /// longer raises it.
+        const M_MMAP_THRESHOLD: c_int = -3;
+        #[allow(unsafe_code)]
+        unsafe extern "C" {
+            safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        }
+        mallopt(M_MMAP_THRESHOLD, 128 << 10);
+    }
 }
 
 /// Returns the memory of large responses to the system, which the allocator itself does only when
@@ -31,7 +120,7 @@ pub async fn return_unused() {
 
 /// Disables transparent huge pages until the process is large. They make a search in many keys
 /// faster, but a small member would need three times the memory.
-pub fn delay_huge_pages(limit_bytes: u64) {
+fn delay_huge_pages(limit_bytes: u64) {
     if !set_huge_pages(false) || limit_bytes < MIN_LIMIT_BYTES {
         return;
     }
