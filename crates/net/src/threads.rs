@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use quorate_metrics::Counter;
 use tokio::net::TcpStream;
@@ -59,6 +60,8 @@ pub fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread()
         .enable_all()
         .global_queue_interval(1)
+        // Idle threads take turns, so with tokio's 10 s, one task per second would keep ten alive.
+        .thread_keep_alive(Duration::from_secs(2))
         .build()
 }
 
