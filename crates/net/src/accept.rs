@@ -122,7 +122,7 @@ impl<H: Handler> Port<H> {
                     limit = self.counters.connections_bound.get(),
                     remote_addr = open.address_text(),
                     "too many client connections: closing some for new ones; find their owner \
-                     with `quoratectl clients`, or raise the limit on open files"
+                     with `quoratectl clients`, or raise the limits on open files and memory"
                 );
             }
         }

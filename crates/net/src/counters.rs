@@ -33,6 +33,8 @@ pub struct Counters {
     pub panics: Counter,
     /// Lower limits on arriving and on unread bytes.
     limits: OnceLock<(u64, u64)>,
+    /// A limit on the connections of clients, beside that on open files.
+    pub(crate) max_connections: OnceLock<usize>,
 }
 
 impl Counters {
@@ -43,6 +45,11 @@ impl Counters {
             unread_bytes.min(MAX_UNREAD_BYTES),
         );
         self.limits.get_or_init(|| limits);
+    }
+
+    /// Limits the connections of client ports that are created later, once.
+    pub fn limit_connections(&self, count: usize) {
+        self.max_connections.get_or_init(|| count);
     }
 
     /// The limit on `arriving_bytes`.

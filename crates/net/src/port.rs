@@ -129,6 +129,7 @@ impl<H: Handler> Port<H> {
         max_streams: u32,
     ) -> Arc<Self> {
         let limit = limits::max_connections(role, limits::max_open_files());
+        let limit = limit.min(*counters.max_connections.get().unwrap_or(&usize::MAX));
         let connections = match role {
             Role::Client => {
                 counters.connections_bound.set(limit as u64);

@@ -13,6 +13,9 @@ use crate::config::Config;
 const PROCESS_BYTES: u64 = 16 << 20;
 /// The memory of a waiting request without its command, in bytes.
 const REQUEST_BYTES: u64 = 2 << 10;
+/// The memory for which a member may have one more client, in bytes. An idle connection takes far
+/// less, but one with an unfinished head of a request takes up to half of it.
+const CONNECTION_BYTES: u64 = 128 << 10;
 /// The memory of an entry in the backlog of the backup, with unused capacity, in bytes.
 const BACKLOG_ENTRY_BYTES: u64 = 48;
 
@@ -47,13 +50,17 @@ impl MemoryBudget {
         count((self.bytes / 16).max(5 * self.max_request_bytes))
     }
 
-    /// For responses that clients have not read, in bytes.
+    /// For responses that clients have not read, and for one that is built at once, in bytes.
     pub(crate) fn unread_bytes(self) -> u64 {
         2 * self.queue_bytes() as u64
     }
 
     pub(crate) fn waiting_requests(self) -> usize {
         count(self.queue_bytes() as u64 / REQUEST_BYTES)
+    }
+
+    pub(crate) fn connections(self) -> usize {
+        count(self.bytes / CONNECTION_BYTES).max(64)
     }
 
     pub(crate) fn backlog_entries(self) -> usize {

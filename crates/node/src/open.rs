@@ -225,6 +225,7 @@ impl Running {
         let process = Arc::new(Process::new(config, identity, times, audit_log));
         let network = &process.metrics().network;
         network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
+        network.limit_connections(budget.connections());
         let (queue, requests) = LogQueue::new();
         let state = Arc::new(State::new(
             state_machine,

@@ -72,10 +72,11 @@ impl Reader {
 
     /// Length of the longest response that is built under the state's lock, in bytes.
     pub fn max_response_bytes(&self) -> u64 {
-        match self.is_limited() {
+        let max_bytes = match self.is_limited() {
             true => MAX_TENANT_RESPONSE_BYTES.max(2 * self.process.config().max_request_bytes),
             false => MAX_RESPONSE_BYTES,
-        }
+        };
+        max_bytes.min(self.space.shortages.budget.unread_bytes())
     }
 
     /// Whether a txn would hold the state's lock for too long.

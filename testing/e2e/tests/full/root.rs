@@ -2,6 +2,7 @@
 
 mod full_disk;
 mod lifetime;
+mod memory;
 mod srv;
 
 use std::fs;

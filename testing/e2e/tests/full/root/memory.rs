@@ -1,0 +1,95 @@
+//! A member under a memory limit that the kernel enforces.
+
+use std::io::Write as _;
+use std::thread;
+
+use anyhow::Result;
+use quorate_proto::etcdserverpb::range_request::SortTarget;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use quorate_testkit::os::{MemoryLimit, raise_open_files_limit};
+use quorate_testkit::{Member, grpc, http, start_all};
+
+const LIMIT_MIB: u64 = 96;
+
+fn start(limit: &MemoryLimit) -> Member {
+    let [mut member] = Member::group();
+    member.wrapper = limit.wrapper();
+    let [member] = start_all([member], &[]);
+    member
+}
+
+/// The values do not fit into the page cache, so the member reads them from the disk.
+#[test]
+fn large_reads_and_deletions_stay_within_the_limit() -> Result<()> {
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    let (member, count) = (start(&limit), 3 * LIMIT_MIB / 2);
+    let (runtime, port) = (grpc::runtime()?, member.client.number);
+    let kv = runtime.block_on(async { grpc::kv(port) })?;
+    for number in 0..count {
+        let put = grpc::put(format!("k{number}"), vec![number as u8; 1 << 20]);
+        runtime.block_on(kv.clone().put(put))?;
+    }
+    thread::scope(|scope| {
+        for target in [SortTarget::Key, SortTarget::Key, SortTarget::Value] {
+            let range = RangeRequest {
+                range_end: "l".into(),
+                sort_target: target.into(),
+                ..grpc::range("k")
+            };
+            let read = async move { anyhow::Ok(grpc::kv(port)?.range(range).await?) };
+            let runtime = &runtime;
+            scope.spawn(move || {
+                let response = runtime.block_on(read).expect("all values");
+                assert_eq!(response.into_inner().kvs.len() as u64, count);
+            });
+        }
+    });
+    let delete = DeleteRangeRequest {
+        range_end: "l".into(),
+        prev_kv: true,
+        ..grpc::delete("k")
+    };
+    let refusal = runtime.block_on(kv.clone().delete_range(delete));
+    let refusal = refusal.expect_err("the response is too long");
+    assert!(refusal.message().contains("fewer keys"), "{refusal}");
+    member.put("key", "value");
+    Ok(())
+}
+
+#[test]
+fn a_leader_stays_within_the_limit_while_a_follower_catches_up() -> Result<()> {
+    let limits = [(); 3].map(|()| MemoryLimit::new(LIMIT_MIB).expect("a control group"));
+    let mut members = Member::group::<3>();
+    for (member, limit) in members.iter_mut().zip(&limits) {
+        member.wrapper = limit.wrapper();
+    }
+    let mut members = start_all(members, &[]);
+    members.sort_by_cached_key(Member::is_leader);
+    let [follower, _, leader] = &mut members;
+    follower.stop();
+    let value = "v".repeat(1 << 20);
+    (0..5 * LIMIT_MIB / 4).for_each(|_| _ = leader.put("key", &value));
+    follower.restart();
+    follower.wait_ready();
+    assert!(follower.get("key") == Some(value));
+    assert!(members.iter_mut().all(|one| one.process().is_running()));
+    Ok(())
+}
+
+#[test]
+fn unfinished_requests_stay_within_the_limit() -> Result<()> {
+    raise_open_files_limit()?;
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    let member = start(&limit);
+    let head = format!("GET /version HTTP/1.1\r\nX-Long: {}", "a".repeat(60_000));
+    let mut connections = Vec::new();
+    // Their heads alone would take twice the limit.
+    for _ in 0..2 * (LIMIT_MIB << 20) / 60_000 {
+        let mut connection = http::connect(member.client.number)?;
+        // The member may have closed it for a newer one.
+        let _ = connection.write_all(head.as_bytes());
+        connections.push(connection);
+    }
+    member.put("key", "value");
+    Ok(())
+}
