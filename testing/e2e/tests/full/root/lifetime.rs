@@ -27,7 +27,7 @@ use self::site::{Site, VOTERS};
 use self::traffic::Traffic;
 use self::usage::Usage;
 
-/// How long the members are observed at rest. An idle thread ends after 10 s.
+/// How long the members are observed at rest. Their idle threads and connections end meanwhile.
 fn idle_time() -> Duration {
     Duration::from_secs(size(2, 15))
 }

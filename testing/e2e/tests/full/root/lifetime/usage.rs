@@ -7,7 +7,8 @@ use anyhow::{Result, ensure};
 /// The name of each resource, and the growth that is always allowed.
 const RESOURCES: [(&str, f64); 4] = [
     ("anonymous memory, MiB", 8.0),
-    ("disk, MiB", 8.0),
+    // The log grows and shrinks by segments of 16 MiB, and a checkpoint has less than 1 MiB.
+    ("disk, MiB", 17.0),
     ("file descriptors", 0.0),
     ("threads", 0.0),
 ];
