@@ -205,7 +205,7 @@ pub use quarantine::{Quarantine, StateUse};
 pub use quorate_store::Purged;
 pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::CheckpointSchedule;
-pub use state_machine::{Applied, LeaseEvent, Notice, StateMachine, StoreNotice};
+pub use state_machine::{Applied, LeaseEvent, Notice, Recipients, StateMachine, StoreNotice};
 pub use upkeep::{
     AutoCompaction, DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage, Space, StateLimits,
     Upkeep,

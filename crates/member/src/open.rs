@@ -20,7 +20,7 @@ use crate::effect::Committed;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, log_bytes};
-use crate::state_machine::{FIRST_FORMAT, StateMachine};
+use crate::state_machine::{FIRST_FORMAT, Recipients, StateMachine};
 use crate::storage::RaftStorage;
 use crate::timers::Timers;
 
@@ -419,7 +419,7 @@ fn apply(
     seen: &mut dyn FnMut(&[Committed]),
 ) -> Result<(), Halt> {
     let committed: Vec<Committed> = entries.iter().cloned().map(Committed::from).collect();
-    state_machine.apply(&committed, values)?;
+    state_machine.apply_slice(committed.clone(), values, usize::MAX, Recipients::Nobody)?;
     seen(&committed);
     Ok(())
 }

@@ -4,6 +4,8 @@
 //!
 //! APPLY-1: a change of the members never waits in that queue. Raft would continue with a
 //!     configuration that is several committed changes old (RAFT-4).
+//! APPLY-2: a batch keeps the keys and values of a reply only for a client of this member. They can
+//!     be far longer than their command, and only the member that proposes it reserves the memory.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +16,7 @@ use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId, TENANT_F
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused, Purged,
-    Revision, Sliced, Store, StoreId, ValueAt, Values,
+    Reply, Revision, Sliced, Store, StoreId, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -59,6 +61,46 @@ struct Started {
     /// The store's oldest revision before it.
     oldest: Revision,
     changes_tenants: bool,
+}
+
+/// The requests whose replies keep their keys and values (APPLY-2).
+#[derive(Clone, Copy, Debug)]
+pub enum Recipients {
+    /// All requests.
+    All,
+    /// Those that the member with this id has proposed.
+    Member(u64),
+    /// None, as in a replay.
+    Nobody,
+}
+
+impl Recipients {
+    fn include(self, id: &RequestId) -> bool {
+        match self {
+            Self::All => true,
+            Self::Member(member) => id.member == member,
+            Self::Nobody => false,
+        }
+    }
+}
+
+/// Keeps only what the metrics count.
+fn drop_rows(reply: &mut Reply) {
+    match reply {
+        Reply::Put { prev } => *prev = None,
+        Reply::Deleted { prev, .. } => *prev = Vec::new(),
+        Reply::Range(range) => range.kvs = Vec::new(),
+        Reply::Txn(txn) => (txn.responses.iter_mut()).for_each(|(_, reply)| drop_rows(reply)),
+        Reply::Compacted
+        | Reply::LeaseGranted { .. }
+        | Reply::LeaseRevoked
+        | Reply::LeaseRenewed { .. }
+        | Reply::LeasesRenewed(_)
+        | Reply::Alarm(_)
+        | Reply::Tree(_)
+        | Reply::Auth(_)
+        | Reply::Done => {}
+    }
 }
 
 /// The result of applying a batch of entries.
@@ -235,7 +277,7 @@ impl StateMachine {
     /// [`Halt`]: this member cannot apply an entry that others can. No more entries can be applied
     /// to this state.
     pub fn apply(&mut self, batch: &[Committed], values: &dyn Values) -> Result<Applied, Halt> {
-        self.apply_slice(batch.to_vec(), values, usize::MAX)
+        self.apply_slice(batch.to_vec(), values, usize::MAX, Recipients::All)
     }
 
     /// As [`Self::apply`], but pauses once deletions have visited `max_keys` keys (at least 1).
@@ -249,6 +291,7 @@ impl StateMachine {
         batch: Vec<Committed>,
         values: &dyn Values,
         max_keys: usize,
+        recipients: Recipients,
     ) -> Result<Applied, Halt> {
         // A failed entry may have changed the store in part, so every later call fails, too.
         if let Some(halt) = &self.failed {
@@ -266,12 +309,17 @@ impl StateMachine {
             true => self.queue = batch.into(),
             false => self.queue.extend(batch),
         }
-        let applied = self.apply_queue(values, budget);
+        let applied = self.apply_queue(values, budget, recipients);
         self.failed = applied.as_ref().err().cloned();
         applied
     }
 
-    fn apply_queue(&mut self, values: &dyn Values, mut budget: usize) -> Result<Applied, Halt> {
+    fn apply_queue(
+        &mut self,
+        values: &dyn Values,
+        mut budget: usize,
+        recipients: Recipients,
+    ) -> Result<Applied, Halt> {
         let mut applied = Applied {
             entries: Vec::with_capacity(self.queue.len().min(budget)),
             located: Vec::new(),
@@ -296,6 +344,12 @@ impl StateMachine {
             {
                 self.queue.push_front(entry);
                 break;
+            }
+            if let Some((id, outcome)) = applied.outcomes.last_mut()
+                && let Ok(reply) = &mut outcome.result
+                && !recipients.include(id)
+            {
+                drop_rows(reply);
             }
             self.applied = (entry.index, entry.term);
             self.unsynced += u64::from(entry.location.is_none());

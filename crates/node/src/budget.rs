@@ -50,7 +50,8 @@ impl MemoryBudget {
         count((self.bytes / 16).max(5 * self.max_request_bytes))
     }
 
-    /// For responses that clients have not read, and for one that is built at once, in bytes.
+    /// For responses that clients have not read, and again for those that are being built, in
+    /// bytes.
     pub(crate) fn unread_bytes(self) -> u64 {
         2 * self.queue_bytes() as u64
     }

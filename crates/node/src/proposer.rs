@@ -11,7 +11,7 @@ use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Refusal, Requester, Store, StoreId, tenant};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
@@ -29,6 +29,9 @@ use crate::scope::{NoSpace, Scope};
 use crate::space::Space;
 use crate::state::State;
 use crate::waiters::{ProposalResult, WaitingWrite};
+
+/// A write with a longer response waits until there is memory for it.
+const SHORT_RESPONSE_BYTES: u64 = 16 << 10;
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -195,24 +198,46 @@ impl Proposer {
                 operation,
             )
         });
-        let keys = match checked.await? {
-            Ok(keys) => keys,
+        let (keys, response_bytes) = match checked.await? {
+            Ok(sizes) => sizes,
             Err(outcome) => return Ok(Submitted::Refused(outcome)),
         };
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
-        self.queue(requester, operation, keys.saturating_add(lease_checks))
+        // A tenant's lane limits its writes instead, so that it cannot delay those of others.
+        let room = if response_bytes > SHORT_RESPONSE_BYTES && !self.reader.is_limited() {
+            // Boxed to keep the future of other writes small.
+            Some(Box::pin(self.reserve_response(response_bytes)).await?)
+        } else {
+            None
+        };
+        self.queue(
+            requester,
+            operation,
+            keys.saturating_add(lease_checks),
+            room,
+        )
+    }
+
+    /// Waits until the responses of earlier writes leave room for one of this length (APPLY-2).
+    async fn reserve_response(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Unavailable> {
+        let kib = u32::try_from(bytes >> 10).expect("`check_size` has limited it");
+        let room = self.space.response_room.clone().acquire_many_owned(kib);
+        let room = timeout(self.process.request_timeout(), room).await;
+        let room = room.map_err(|_| self.too_many_requests())?;
+        Ok(room.expect("it is never closed"))
     }
 
     /// Refuses a command that would take too long to apply, or whose response would be too long.
-    /// Returns [`cost::keys`] for a tenant, or the outcome if its limits refuse the command.
+    /// Returns [`cost::keys`] for a tenant and the bytes of the response, or the outcome if the
+    /// tenant's limits refuse the command.
     fn check_size(
         &self,
         store: &Store,
         requester: &Requester,
         operation: &Operation,
-    ) -> Result<Result<u64, Outcome>, Unavailable> {
+    ) -> Result<Result<(u64, u64), Outcome>, Unavailable> {
         match store.check_tenant(requester, operation) {
             Ok(()) => {}
             Err(tenant::Refusal::Closed) => return Err(Unavailable::TenantClosed),
@@ -225,13 +250,14 @@ impl Proposer {
             return Err(Unavailable::TooMuchWork);
         }
         let max_bytes = self.reader.max_response_bytes();
-        if store.response_bytes(operation, max_bytes) > max_bytes {
+        let response_bytes = store.response_bytes(operation, max_bytes);
+        if response_bytes > max_bytes {
             return Err(Unavailable::ResponseTooLong(max_bytes));
         }
         if !self.reader.is_limited() {
-            return Ok(Ok(0));
+            return Ok(Ok((0, response_bytes)));
         }
-        Ok(Ok(cost::keys(store, operation)))
+        Ok(Ok((cost::keys(store, operation), response_bytes)))
     }
 
     /// Queues a write for the driver, or in its tenant's lane.
@@ -240,6 +266,7 @@ impl Proposer {
         requester: &Requester,
         operation: &Operation,
         keys: u64,
+        response_room: Option<OwnedSemaphorePermit>,
     ) -> Result<Submitted, Unavailable> {
         let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
         let (sender, receiver) = oneshot::channel();
@@ -272,6 +299,9 @@ impl Proposer {
             }
         }
         inbox.waiters.add(sender, proposal.len(), lane, deadline);
+        if let Some(room) = response_room {
+            inbox.waiters.reserve_for_last(room);
+        }
         let is_first = !inbox.arrived.has_requests();
         inbox.arrived.proposals.push(proposal);
         drop(inbox);

@@ -1,14 +1,14 @@
 //! The disk's reserve and the limits on writes, for [`quorate_member::admission`].
 
 use std::collections::BTreeMap;
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, MutexGuard};
 
 use quorate_log::{Config, ReserveState};
 use quorate_member::StateLimits;
 use quorate_member::admission::QueueLimits;
 use quorate_store::{Store, StoreId};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::disk::FsDisk;
 use crate::inbox::MAX_WAITING;
@@ -26,6 +26,8 @@ pub(super) struct Space {
     /// The disk's reserve, once it is known.
     pub(super) reserve: watch::Receiver<Option<ReserveState>>,
     pub(super) shortages: Shortages,
+    /// A permit for each KiB that the long responses of waiting writes may have together.
+    pub(super) response_room: Arc<Semaphore>,
     refusals: Mutex<quorate_member::Space>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
@@ -45,6 +47,7 @@ impl Space {
         let budget = shortages.budget;
         let max_requests = MAX_WAITING.min(budget.waiting_requests());
         let max_bytes = budget.queue_bytes().min(log.segment_bytes as usize);
+        let response_kib = (budget.unread_bytes() >> 10).min(u32::MAX.into());
         Self {
             disk,
             limits,
@@ -52,6 +55,7 @@ impl Space {
             longest_entry: log.longest_entry(),
             reserve,
             shortages,
+            response_room: Arc::new(Semaphore::new(response_kib as usize)),
             refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
             tenant_refusals: Mutex::default(),

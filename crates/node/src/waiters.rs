@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use quorate_member::NotDone;
 use quorate_store::{Operation, Outcome, Requester};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -32,6 +32,8 @@ struct Slot {
     bytes: usize,
     /// The lane of a tenant's write, and its weight there.
     lane: Option<(LaneId, Weight)>,
+    /// The memory of its response, if that is long.
+    response_room: Option<OwnedSemaphorePermit>,
     deadline: Instant,
 }
 
@@ -85,10 +87,17 @@ impl Waiters {
             sender: Some(sender),
             bytes,
             lane,
+            response_room: None,
             deadline,
         });
         self.bytes += bytes;
         self.open += 1;
+    }
+
+    /// Keeps the room for the response of the last write, until that write is complete.
+    pub(super) fn reserve_for_last(&mut self, room: OwnedSemaphorePermit) {
+        let slot = self.slots.back_mut().expect("a write was added");
+        slot.response_room = Some(room);
     }
 
     pub(super) fn complete(&mut self, counter: u64, result: ProposalResult) {
@@ -100,6 +109,7 @@ impl Waiters {
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
+            slot.response_room = None;
             if let Some((lane, weight)) = slot.lane {
                 self.lanes.end(lane, weight);
             }

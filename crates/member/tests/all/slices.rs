@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
-use quorate_member::{Applied, Committed, DiskValues, StateMachine};
+use quorate_member::{Applied, Committed, DiskValues, Recipients, StateMachine};
 use quorate_store::command::{Blob, DeleteRange, Operation, Proposal, Put, RequestId};
 use quorate_store::{ClusterTime, KeyRange, MemberChange, UnixMs};
 
@@ -36,7 +36,12 @@ fn put_value(index: u64, value: &'static [u8]) -> Committed {
 }
 
 fn apply(state_machine: &mut StateMachine, batch: Vec<Committed>, max_keys: usize) -> Applied {
-    let applied = state_machine.apply_slice(batch, &DiskValues(MemoryDisk::default()), max_keys);
+    let applied = state_machine.apply_slice(
+        batch,
+        &DiskValues(MemoryDisk::default()),
+        max_keys,
+        Recipients::All,
+    );
     applied.expect("no value is read")
 }
 

@@ -4,7 +4,9 @@ use std::mem::take;
 use std::sync::RwLockWriteGuard;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, StateMachine, apply_batch};
+use quorate_member::{
+    Applied, Applier, Committed, Effect, Halt, Input, Recipients, StateMachine, apply_batch,
+};
 use quorate_store::Outcome;
 use quorate_store::command::RequestId;
 
@@ -72,7 +74,9 @@ impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         let state_machine = self.state_machine.as_mut().expect("DRIVER-1");
         let values = self.values.as_ref().expect("DRIVER-1");
-        let applied = state_machine.apply_slice(take(&mut self.batch), values, SLICE_KEYS)?;
+        let recipients = Recipients::Member(self.event_loop.process.member_id());
+        let batch = take(&mut self.batch);
+        let applied = state_machine.apply_slice(batch, values, SLICE_KEYS, recipients)?;
         self.timing.1 = self.timing.0.elapsed();
         if self.event_loop.process.config().backup.is_some() {
             self.event_loop.backups.backlog.add(&applied.entries);

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quorate_driver::Relocation;
 use quorate_log::segment_name;
-use quorate_member::{Applied, Committed, Halt, LiveValue};
+use quorate_member::{Applied, Committed, Halt, LiveValue, Recipients};
 use quorate_store::command::{Operation, Proposal};
 use quorate_store::{Command, StoreId};
 
@@ -116,9 +116,13 @@ impl SimMember {
             self.missed = Some(missed.clone());
             missed.data = without_effect(&missed.data);
         }
-        let mut applied = self
-            .state_machine
-            .apply_slice(batch, &self.values, self.slice_keys)?;
+        // Unlike the server, it keeps all replies: the ledger compares them.
+        let mut applied = self.state_machine.apply_slice(
+            batch,
+            &self.values,
+            self.slice_keys,
+            Recipients::All,
+        )?;
         // The ledger compares the entries with those of the other members.
         for entry in &mut applied.entries {
             if let Some(missed) = self.missed.take_if(|missed| missed.index == entry.index) {

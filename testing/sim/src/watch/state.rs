@@ -9,7 +9,7 @@ use std::task::Wake;
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::{Applied, Committed, Halt, StateMachine};
+use quorate_member::{Applied, Committed, Halt, Recipients, StateMachine};
 use quorate_model::Model;
 use quorate_store::{BytesError, Loader, Requester, Store, ValueAt, ValueError, Values};
 use quorate_stream::Hubs;
@@ -139,7 +139,9 @@ impl State {
             cold_segments: 0,
             loaded: &BTreeSet::new(),
         };
-        let applied = self.state_machine.apply_slice(batch, &values, max_keys)?;
+        let applied = self
+            .state_machine
+            .apply_slice(batch, &values, max_keys, Recipients::All)?;
         if self.plan.is_mirror {
             let mut outcomes = applied.outcomes.iter();
             let refused = outcomes.find(|(_, outcome)| outcome.result.is_err());

@@ -5,9 +5,11 @@ use std::thread;
 
 use anyhow::Result;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_testkit::os::{MemoryLimit, raise_open_files_limit};
 use quorate_testkit::{Member, grpc, http, start_all};
+use tokio::task::JoinSet;
 
 const LIMIT_MIB: u64 = 96;
 
@@ -16,6 +18,46 @@ fn start(limit: &MemoryLimit) -> Member {
     member.wrapper = limit.wrapper();
     let [member] = start_all([member], &[]);
     member
+}
+
+fn three_limits() -> [MemoryLimit; 3] {
+    [(); 3].map(|()| MemoryLimit::new(LIMIT_MIB).expect("a control group"))
+}
+
+fn start_three(limits: &[MemoryLimit; 3]) -> [Member; 3] {
+    let mut members = Member::group();
+    for (member, limit) in members.iter_mut().zip(limits) {
+        member.wrapper = limit.wrapper();
+    }
+    start_all(members, &[])
+}
+
+/// APPLY-2: the responses together have three times the limit.
+#[test]
+fn transactions_with_long_responses_stay_within_the_limit_also_in_a_replay() -> Result<()> {
+    let limits = three_limits();
+    let mut members = start_three(&limits);
+    let value = "v".repeat(100 << 10);
+    (0..30).for_each(|number| _ = members[0].put(&format!("k{number}"), &value));
+    let range = RangeRequest {
+        range_end: "l".into(),
+        ..grpc::range("k")
+    };
+    let txn = grpc::txn([Op::RequestPut(grpc::put("a", "b")), Op::RequestRange(range)]);
+    let results = grpc::runtime()?.block_on(async {
+        let (kv, mut calls) = (grpc::kv(members[0].client.number)?, JoinSet::new());
+        for _ in 0..LIMIT_MIB {
+            let (mut kv, txn) = (kv.clone(), txn.clone());
+            calls.spawn(async move { kv.txn(txn).await.is_ok() });
+        }
+        anyhow::Ok(calls.join_all().await)
+    })?;
+    // The others may have waited for too long.
+    assert!(results.contains(&true));
+    members.iter_mut().for_each(Member::wait_ready);
+    members.iter_mut().for_each(Member::restart);
+    members.iter_mut().for_each(Member::wait_ready);
+    Ok(())
 }
 
 /// The values do not fit into the page cache, so the member reads them from the disk.
@@ -58,12 +100,8 @@ fn large_reads_and_deletions_stay_within_the_limit() -> Result<()> {
 
 #[test]
 fn a_leader_stays_within_the_limit_while_a_follower_catches_up() -> Result<()> {
-    let limits = [(); 3].map(|()| MemoryLimit::new(LIMIT_MIB).expect("a control group"));
-    let mut members = Member::group::<3>();
-    for (member, limit) in members.iter_mut().zip(&limits) {
-        member.wrapper = limit.wrapper();
-    }
-    let mut members = start_all(members, &[]);
+    let limits = three_limits();
+    let mut members = start_three(&limits);
     members.sort_by_cached_key(Member::is_leader);
     let [follower, _, leader] = &mut members;
     follower.stop();
