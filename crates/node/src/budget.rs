@@ -14,8 +14,8 @@ const PROCESS_BYTES: u64 = 16 << 20;
 /// The memory of a waiting request without its command, in bytes.
 const REQUEST_BYTES: u64 = 2 << 10;
 /// The memory for which a member may have one more client, in bytes. An idle connection takes far
-/// less, but one with an unfinished head of a request takes up to half of it.
-const CONNECTION_BYTES: u64 = 128 << 10;
+/// less, but one with the unfinished head of a long request takes over 100 KiB.
+const CONNECTION_BYTES: u64 = 256 << 10;
 /// The memory of an entry in the backlog of the backup, with unused capacity, in bytes.
 const BACKLOG_ENTRY_BYTES: u64 = 48;
 
