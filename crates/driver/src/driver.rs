@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::mpsc::channel;
 
+use quorate_log::{DiskError, DiskErrorKind, LogError};
 use quorate_member::{
     Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, Purged, Quarantine, Reclaim,
     Reclaimed, Task, Upkeep, Walk,
@@ -37,6 +38,8 @@ pub struct Driver {
     checkpoint: Option<JobHandle>,
     /// Checkpoints in a row that were cancelled. Each doubles the time that the next one gets.
     cancelled_checkpoints: u64,
+    /// Whether the last checkpoint that failed had no space.
+    lacked_space: bool,
     reclaim: Option<JobHandle>,
     /// Ticks for which the purge has been blocked; `None` if it is not.
     purge_blocked_ticks: Option<u64>,
@@ -84,6 +87,7 @@ impl Driver {
             joins: Joins::default(),
             checkpoint: None,
             cancelled_checkpoints: 0,
+            lacked_space: false,
             reclaim: None,
             purge_blocked_ticks: None,
             done: Vec::new(),
@@ -155,9 +159,11 @@ impl Driver {
         let Some((mut space, tenant_refusals)) = host.take_refusals() else {
             return;
         };
-        let stuck_ticks = self.peers.settings.ticks(STUCK_MS);
-        space.has_hung_checkpoint =
-            (self.checkpoint.as_ref()).is_some_and(|handle| handle.idle.ticks >= stuck_ticks);
+        space.is_stuck = self.problems.iter().any(|problem| match problem.work {
+            Work::Checkpoint => problem.failures == 0 || !self.lacked_space,
+            Work::ReceiveState => true,
+            Work::Reclaim | Work::Purge | Work::SendState | Work::Join => false,
+        });
         let (upkeep, resources) = (&mut self.upkeep, host.resources());
         let (mut for_stores, compactions, operations) = host.view(|store, member, now| {
             (
@@ -290,6 +296,11 @@ impl Driver {
         incoming.succeed(&mut self.peers.context(host));
         Ok(())
     }
+}
+
+fn is_full(error: &LogError) -> bool {
+    let is_full = |error: &DiskError| error.kind == DiskErrorKind::Full;
+    matches!(error, LogError::Disk(error) | LogError::Full(error) if is_full(error))
 }
 
 /// If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
@@ -468,6 +479,7 @@ impl Driver {
                     }
                     Err(_) if handle.is_cancelled() => self.cancelled_checkpoints += 1,
                     Err(error) => {
+                        self.lacked_space = is_full(error);
                         let reason = error.to_string();
                         self.peers.failures.add(work, peer, reason.clone());
                         host.report(Event::Failed { work, peer, reason });

@@ -12,8 +12,8 @@
 //!     disk or memory of any other member without a vote raises no alarm either.
 //! UPKEEP-4: a member's alarm stops the tenants only while its disk or memory is full.
 //! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
-//! UPKEEP-8: a disk that fills up behind a hung checkpoint raises no alarm, unless the quorum needs
-//!     its member.
+//! UPKEEP-8: a member that is stuck on a full disk clears its alarm again, unless the quorum needs
+//!     it or another member is short of space, too.
 
 mod disk;
 mod memory;
@@ -45,6 +45,10 @@ const FOLLOWER_CHECKS: u32 = 3;
 /// Time after which the leader clears a silent member's alarm, in milliseconds. It begins one
 /// election timeout after that member's last message.
 const SILENCE_MS: u64 = 2000;
+
+/// Time for which a stuck member keeps its alarm, in milliseconds. If all members have the
+/// same fault, each sees the alarms of the others meanwhile.
+const STUCK_ALARM_MS: u64 = 2000;
 
 /// Automatic compaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -125,8 +129,9 @@ pub struct Space {
     pub is_low_on_space: bool,
     /// A write was refused because the disk is low on space, or the memory is full.
     pub refused_for_disk: bool,
-    /// A checkpoint makes no progress, so nothing can be freed.
-    pub has_hung_checkpoint: bool,
+    /// The member cannot free its disk: its checkpoints hang or fail for another reason than space,
+    /// or it cannot receive the state that it needs.
+    pub is_stuck: bool,
     /// The size of the largest write that was refused because of the quota, in bytes; 0 for none.
     pub refused_for_quota: u64,
 }
@@ -153,6 +158,8 @@ pub struct Upkeep {
     next_tenants: Monotonic,
     disk: DiskUpkeep,
     memory: MemoryUpkeep,
+    /// Since when the disk has been low on space.
+    low_since: Option<Monotonic>,
 }
 
 impl Upkeep {
@@ -164,6 +171,7 @@ impl Upkeep {
             next_tenants: now,
             disk: DiskUpkeep::default(),
             memory: MemoryUpkeep::default(),
+            low_since: None,
         }
     }
 
@@ -209,8 +217,16 @@ impl Upkeep {
         own_member: &Member,
         mut space: Space,
     ) -> Vec<Operation> {
+        let since = self.low_since.unwrap_or(now.monotonic);
+        self.low_since = space.is_low_on_space.then_some(since);
+        let is_foreign =
+            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.default.own;
         // UPKEEP-8. The member stops when its reserve is used up.
-        if space.has_hung_checkpoint && own_member.consensus().is_dispensable() {
+        if space.is_stuck
+            && now.monotonic >= after(since, STUCK_ALARM_MS)
+            && own_member.consensus().is_dispensable()
+            && !store.alarms().keys().any(is_foreign)
+        {
             space.is_low_on_space = false;
         }
         // UPKEEP-7: a full memory has the same effects as a full disk.

@@ -62,6 +62,13 @@ pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace,
     while !cluster.member(1).is_some_and(SimMember::is_low_on_space) {
         cluster.execute(&Operation::Put(put.clone()));
     }
+    // The alarm of another member would keep it.
+    for alarm in cluster.ledger.model.alarms.clone().into_keys() {
+        let (raise, by) = (false, AlarmBy::Client);
+        if alarm.member != 1 {
+            cluster.execute(&Operation::Alarm { alarm, raise, by });
+        }
+    }
     cluster.rest_for(15_000);
     assert!(!cluster.has_alarm_of(1), "UPKEEP-8: the alarm stays");
     cluster.running(1).hung_work = None;
