@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
@@ -64,7 +65,11 @@ impl Location {
     }
 
     fn connect(&self, may_compress: Box<dyn Fn() -> bool>) -> Result<Repository, BackupError> {
-        let runtime = Builder::new_current_thread().enable_all().build();
+        // Idle threads take turns, so with tokio's 10 s, the uploads would keep many alive.
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .thread_keep_alive(Duration::from_secs(2))
+            .build();
         Ok(Repository(Rc::new(StoreClient {
             store: self.store()?,
             directory: self.directory()?.map(Path::to_owned),

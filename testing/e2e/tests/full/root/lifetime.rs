@@ -29,7 +29,7 @@ use self::usage::Usage;
 
 /// How long the members are observed at rest. Their idle threads and connections end meanwhile.
 fn idle_time() -> Duration {
-    Duration::from_secs(size(2, 15))
+    Duration::from_secs(size(4, 15))
 }
 
 #[test]
