@@ -6,7 +6,7 @@
 //! with the model. `jobs` hangs a copy or fills the store.
 //!
 //! The writers have two kinds of clusters below them. In `raft`, they run on the members of a
-//! [`crate::cluster`]. Otherwise a cluster is only one committed log (`history`), which its members
+//! `crate::cluster`. Otherwise a cluster is only one committed log (`history`), which its members
 //! apply with any delay, and any of them may believe that it leads (`member`). That is cheap enough
 //! for long runs with several clusters (`clone`, `generations`).
 
