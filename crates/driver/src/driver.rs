@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::mpsc::channel;
 
-use quorate_log::{DiskError, DiskErrorKind, LogError};
 use quorate_member::{
     Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, Purged, Quarantine, Reclaim,
     Reclaimed, Task, Upkeep, Walk,
@@ -200,6 +199,8 @@ impl Driver {
         let conditions = Conditions {
             reserve: host.reserve(),
             is_receiving: self.incoming.is_some(),
+            cannot_receive: (self.problems.iter())
+                .any(|problem| problem.work == Work::ReceiveState),
         };
         host.member(|member, now| {
             let mut results = done.into_iter();
@@ -296,11 +297,6 @@ impl Driver {
         incoming.succeed(&mut self.peers.context(host));
         Ok(())
     }
-}
-
-fn is_full(error: &LogError) -> bool {
-    let is_full = |error: &DiskError| error.kind == DiskErrorKind::Full;
-    matches!(error, LogError::Disk(error) | LogError::Full(error) if is_full(error))
 }
 
 /// If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
@@ -479,7 +475,7 @@ impl Driver {
                     }
                     Err(_) if handle.is_cancelled() => self.cancelled_checkpoints += 1,
                     Err(error) => {
-                        self.lacked_space = is_full(error);
+                        self.lacked_space = error.is_full();
                         let reason = error.to_string();
                         self.peers.failures.add(work, peer, reason.clone());
                         host.report(Event::Failed { work, peer, reason });

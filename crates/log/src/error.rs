@@ -77,6 +77,11 @@ impl LogError {
         }
     }
 
+    /// Whether the cause is a full disk.
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Disk(error) | Self::Full(error) if error.kind == DiskErrorKind::Full)
+    }
+
     pub(crate) fn newer(file: &str, found: u32) -> Self {
         let (file, known) = (file.into(), FORMAT_VERSION);
         Self::Newer { file, found, known }

@@ -18,10 +18,14 @@ pub(crate) struct Agreement {
     applied: u64,
     /// The leader that asked, and the index.
     request: Option<(u64, u64)>,
+    /// This member has applied an index that a leader asked for, or has led a comparison.
+    has_caught_up: bool,
     /// Index and digest of the last answer: the verdict may arrive when `digests` no longer has it.
     last_response: Option<(u64, u64)>,
     /// Index of the comparison that this leader has started, and the answers by member.
     poll: Option<(u64, BTreeMap<u64, u64>)>,
+    /// The voters that did not answer in the last comparison, if a majority agreed without them.
+    absent: Vec<u64>,
 }
 
 /// The result of a comparison.
@@ -61,6 +65,7 @@ impl Agreement {
         self.digests.extend(digests);
         let excess = self.digests.len().saturating_sub(MAX_DIGESTS);
         self.digests.drain(..excess);
+        self.has_caught_up |= self.request.is_some() && !self.is_behind();
     }
 
     /// The digest at an index; `None` if it is no longer kept, or the index is not applied yet.
@@ -74,6 +79,7 @@ impl Agreement {
     /// Notes the leader's request.
     pub(crate) fn note_request(&mut self, leader: u64, index: u64) {
         self.request = Some((leader, index));
+        self.has_caught_up |= !self.is_behind();
     }
 
     /// The answer to send, once its index is applied: leader, index, digest.
@@ -86,6 +92,21 @@ impl Agreement {
         Some((leader, index, digest))
     }
 
+    /// Whether the leader has asked for an index that this member has not applied yet.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.request.is_some_and(|(_, index)| index > self.applied)
+    }
+
+    /// Whether this member has been up to date since it started.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
+    /// Whether a majority agreed without this voter in this leader's last comparison.
+    pub(crate) fn was_absent(&self, member: u64) -> bool {
+        self.absent.contains(&member)
+    }
+
     /// Whether this member answered with another digest at that index.
     pub(crate) fn differs(&self, index: u64, majority: u64) -> bool {
         self.last_response
@@ -94,6 +115,7 @@ impl Agreement {
 
     /// Starts a comparison at the applied index; `None` if nothing was applied yet.
     pub(crate) fn begin(&mut self, own: u64) -> Option<u64> {
+        self.has_caught_up = true;
         let index = self.applied;
         let digest = self.digest_at(index)?;
         self.poll = Some((index, BTreeMap::from([(own, digest)])));
@@ -113,6 +135,7 @@ impl Agreement {
     /// Drops the comparison, because this member no longer leads.
     pub(crate) fn cancel(&mut self) {
         self.poll = None;
+        self.absent.clear();
     }
 
     /// Ends the comparison. `lagging` are members that cannot answer before they receive a state.
@@ -123,7 +146,10 @@ impl Agreement {
         lagging: &[u64],
     ) -> Option<(u64, Comparison)> {
         let (index, responses) = self.poll.take()?;
-        Some((index, compare(&responses, own, voters, lagging)))
+        let comparison = compare(&responses, own, voters, lagging);
+        let is_absent = |id: &u64| comparison.majority.is_some() && !responses.contains_key(id);
+        self.absent = voters.iter().copied().filter(is_absent).collect();
+        Some((index, comparison))
     }
 }
 

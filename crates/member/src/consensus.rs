@@ -292,6 +292,19 @@ impl Consensus {
         self.voters().filter(is_other).count() >= quorum(self.voters().count())
     }
 
+    /// Whether this follower lacks entries that the leader has applied. After a start, it assumes
+    /// so until the first comparison of states, which a new leader begins at once.
+    pub(crate) fn is_behind(&self) -> bool {
+        // A long command delays all members alike.
+        let lags = self.agreement.is_behind() && !self.is_paused;
+        !self.raft.is_leader() && (lags || !self.agreement.has_caught_up())
+    }
+
+    /// Whether this member leads, and `member` is silent or does not apply its entries.
+    pub(crate) fn is_out_of_step(&self, now: Now, member: u64) -> bool {
+        self.leads() && (!self.heard_from(now, member) || self.agreement.was_absent(member))
+    }
+
     /// The voters that may take over leadership, most up-to-date first. Members without a
     /// connection are excluded: one that has just stopped was still heard from within the election
     /// timeout.

@@ -89,6 +89,8 @@ pub struct Conditions {
     pub reserve: ReserveState,
     /// Another member's state is being received.
     pub is_receiving: bool,
+    /// Several attempts to receive one have failed.
+    pub cannot_receive: bool,
 }
 
 /// What decides how much disk space a member needs beside its values.
@@ -399,7 +401,7 @@ impl Member {
             if has_ticked {
                 self.maybe_reclaim(conditions, out);
             }
-            self.maybe_checkpoint(has_ticked, out);
+            self.maybe_checkpoint(has_ticked, conditions, out);
         }
         // Last, so that a checkpoint begins at the index that was decided above.
         if self.is_paused() {
@@ -414,7 +416,12 @@ impl Member {
         self.forced_checkpoints = 2;
     }
 
-    fn maybe_checkpoint(&mut self, has_ticked: bool, out: &mut Vec<Effect>) {
+    fn maybe_checkpoint(
+        &mut self,
+        has_ticked: bool,
+        conditions: Conditions,
+        out: &mut Vec<Effect>,
+    ) {
         // Checkpoints would slow down the copy, and no client waits for a restart yet.
         let is_due = match self.is_incomplete {
             true => self.schedule.is_overdue(),
@@ -441,10 +448,16 @@ impl Member {
             self.consensus.awaits_sync = true;
             return;
         }
-        if !self.schedule.begin(self.applied) {
+        // A member that needs a state gets no further entry, and so no second checkpoint. Its old
+        // log is worth less than the room for that state.
+        let may_repeat = self.is_low_on_space && conditions.cannot_receive;
+        if !self
+            .schedule
+            .begin(self.applied, may_repeat && self.consensus.is_behind())
+        {
             // The newest checkpoint is at this index already. An idle cluster needs another entry
             // before it can take the next one and free segments.
-            if self.forced_checkpoints > 0 && has_ticked {
+            if self.forced_checkpoints > 0 && has_ticked && !conditions.cannot_receive {
                 out.push(Effect::ProposeTick);
             }
             return;

@@ -65,12 +65,13 @@ impl CheckpointSchedule {
         self.grown >= 8 * self.threshold
     }
 
-    /// Begins a checkpoint of the state at `index`. Returns false if there is one already.
+    /// Begins a checkpoint of the state at `index`. Returns false if there is one already, unless
+    /// the caller `may_repeat` it.
     ///
-    /// Two checkpoints at one index would be the same file but count as two, and segments that only
-    /// the previous checkpoint needs would be freed.
-    pub fn begin(&mut self, index: u64) -> bool {
-        let is_new = index > self.newest;
+    /// Two checkpoints at one index are the same file but count as two, so the segments that only
+    /// the previous checkpoint needs are freed: the member gives up its fallback.
+    pub fn begin(&mut self, index: u64, may_repeat: bool) -> bool {
+        let is_new = index > self.newest || may_repeat && index > 0;
         if is_new {
             // Reset now, not when it is durable: a failed checkpoint is retried after a pause.
             self.grown = 0;

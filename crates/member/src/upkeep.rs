@@ -6,8 +6,10 @@
 //!
 //! UPKEEP-1: an alarm that a client has raised is never cleared, and one that a client has cleared
 //!     is raised again only after another write was refused, or accepted by another member.
-//! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
-//!     space. A member that returns and still has no space raises its alarm again.
+//! UPKEEP-2: a member has a say only while it applies entries: otherwise it would not see its own
+//!     alarm. It proposes none while it is behind. The leader clears the alarm of a member that is
+//!     silent or misses the comparisons of states, once the quota has space. A member that catches
+//!     up and still has no space raises its alarm again.
 //! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone. The
 //!     disk or memory of any other member without a vote raises no alarm either.
 //! UPKEEP-4: a member's alarm stops the tenants only while its disk or memory is full.
@@ -42,8 +44,8 @@ const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
 /// first.
 const FOLLOWER_CHECKS: u32 = 3;
 
-/// Time after which the leader clears a silent member's alarm, in milliseconds. It begins one
-/// election timeout after that member's last message.
+/// Time after which the leader clears the alarm of a member that is out of step, in milliseconds.
+/// It begins one election timeout after that member's last message, or its first missed comparison.
 const SILENCE_MS: u64 = 2000;
 
 /// Time for which a stuck member keeps its alarm, in milliseconds. If all members have the
@@ -130,7 +132,7 @@ pub struct Space {
     /// A write was refused because the disk is low on space, or the memory is full.
     pub refused_for_disk: bool,
     /// The member cannot free its disk: its checkpoints hang or fail for another reason than space,
-    /// or it cannot receive the state that it needs.
+    /// or it cannot receive the state that would end its quarantine.
     pub is_stuck: bool,
     /// The size of the largest write that was refused because of the quota, in bytes; 0 for none.
     pub refused_for_quota: u64,
@@ -289,7 +291,7 @@ struct StoreUpkeep {
     /// Whether the alarm shall be raised; `None` once that is applied.
     should_raise: Option<bool>,
     next_alarm: Monotonic,
-    /// Alarms of members that this leader does not hear from, and when it may clear each.
+    /// Alarms of members that are out of step, and when this leader may clear each.
     orphaned_alarms: BTreeMap<Alarm, Monotonic>,
     next_history: Monotonic,
     /// Consecutive checks with too much history.
@@ -337,11 +339,17 @@ impl StoreUpkeep {
         if default.is_replica(self.own.member) {
             return self.clear_alarm_of_replica(now.monotonic, store);
         }
-        let leads = own_member.consensus().leads();
-        let is_silent = |member| leads && !own_member.consensus().heard_from(now, member);
+        let consensus = own_member.consensus();
+        let leads = consensus.leads();
+        let is_out_of_step = |member| consensus.is_out_of_step(now, member);
         let now = now.monotonic;
-        let orphaned = self.clear_orphaned_alarms(now, store, is_silent);
-        let alarm = self.alarm(now, store, space, default.members().len() > 1);
+        let orphaned = self.clear_orphaned_alarms(now, store, is_out_of_step);
+        // UPKEEP-2. A write is refused only after this member has caught up.
+        let alarm = if consensus.is_behind() && !space.has_refused() {
+            None
+        } else {
+            self.alarm(now, store, space, default.members().len() > 1)
+        };
         // Followers take samples, too, so that a new leader can continue the schedule.
         let scheduled = self.scheduled_compaction(now, store.revision().get());
         let scheduled =
@@ -381,14 +389,14 @@ impl StoreUpkeep {
         &mut self,
         now: Monotonic,
         store: &Store,
-        is_silent: impl Fn(u64) -> bool,
+        is_out_of_step: impl Fn(u64) -> bool,
     ) -> Vec<Operation> {
         // Alarms that are not inserted again below, because their member is back, lose their timer.
         let mut previous = std::mem::take(&mut self.orphaned_alarms);
         let mut commands = Vec::new();
         for (&alarm, raised_by) in store.alarms() {
             let may_clear = alarm.kind == AlarmKind::NoSpace && is_automatic(Some(raised_by));
-            if !may_clear || alarm == self.own || !is_silent(alarm.member) {
+            if !may_clear || alarm == self.own || !is_out_of_step(alarm.member) {
                 continue;
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));

@@ -32,7 +32,10 @@ use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Command, MemberChange, Outcome, Requester, StoreId};
 
-pub use alarms::{hung_checkpoint_on_small_disk, newcomer_with_small_disk, orphaned_alarm};
+pub use alarms::{
+    hung_checkpoint_on_small_disk, newcomer_with_small_disk, orphaned_alarm,
+    returning_voter_with_full_disk,
+};
 pub(crate) use backups::{Barrier, Ticket};
 pub use connections::{forgotten_connections, late_forward};
 pub use faults::{last_of_two, third_of_three};
@@ -278,7 +281,7 @@ impl Cluster {
 
     /// # Panics
     /// If the member is down.
-    fn running(&mut self, id: u64) -> &mut SimMember {
+    pub(crate) fn running(&mut self, id: u64) -> &mut SimMember {
         let member = self.node(id).member.as_mut();
         member.expect("a running member")
     }

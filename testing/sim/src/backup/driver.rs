@@ -59,7 +59,7 @@ impl BackupWorld {
         let member = &mut self.members[id];
         match &mut self.raft {
             Some(cluster) => {
-                let real = cluster.member_mut(member_id(id));
+                let real = cluster.running(member_id(id));
                 (&mut real.state_machine, &real.values)
             }
             None => (&mut member.state_machine, &self.histories[member.cluster]),
@@ -68,7 +68,7 @@ impl BackupWorld {
 
     fn step_writer(&mut self, id: usize, input: Input) {
         let (now, member) = (self.now, &mut self.members[id]);
-        let real = (self.raft.as_mut()).map(|cluster| &*cluster.member_mut(member_id(id)));
+        let real = (self.raft.as_mut()).map(|cluster| &*cluster.running(member_id(id)));
         let effect = member.step_writer(input, &self.histories[member.cluster], real, now);
         let wait = Confirmation {
             began_ms: now,

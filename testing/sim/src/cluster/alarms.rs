@@ -26,8 +26,7 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     while cluster.execute(&Operation::Put(put.clone())).result.is_ok() {}
     let (&alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
     let id = alarm.member;
-    cluster.crash(id);
-    cluster.node(id).starts_ms = u64::MAX;
+    cluster.stop_for_long(id);
     if cluster.plan.seed.is_multiple_of(3) {
         cluster.remove_with_late_alarm(alarm);
     }
@@ -51,14 +50,18 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
 /// A member's disk fills up behind a checkpoint that hangs.
 ///
 /// # Panics
-/// If its alarm stays (UPKEEP-8).
+/// Unless its alarm stays exactly if the quorum needs it (UPKEEP-8), as it does with even seeds.
 pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = Cluster::new(plan.quiet(), trace);
     cluster.run_until(3_000);
     cluster.hang_checkpoint(1);
     cluster.shrink_disk(1);
+    let is_needed = cluster.plan.seed.is_multiple_of(2);
     let mut put = workload::simple_put();
     put.value = Blob::new(vec![7; 500].into());
+    if is_needed {
+        cluster.stop_for_long(2);
+    }
     while !cluster.member(1).is_some_and(SimMember::is_low_on_space) {
         cluster.execute(&Operation::Put(put.clone()));
     }
@@ -70,8 +73,41 @@ pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace,
         }
     }
     cluster.rest_for(15_000);
-    assert!(!cluster.has_alarm_of(1), "UPKEEP-8: the alarm stays");
+    assert_eq!(cluster.has_alarm_of(1), is_needed, "UPKEEP-8");
     cluster.running(1).hung_work = None;
+    cluster.node(1).disk.set_capacity(u64::MAX);
+    cluster.settle_and_end()
+}
+
+/// A voter returns with a full disk. Depending on the seed, it has no room for the state, or it
+/// stops after each start because it has no room for the entries that it lacks.
+///
+/// # Panics
+/// If it has an alarm while it cannot catch up (UPKEEP-2).
+pub fn returning_voter_with_full_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    cluster.run_until(3_000);
+    cluster.stop_for_long(1);
+    cluster.write_large_state();
+    // The others then no longer have old entries in memory.
+    for id in [2, 3] {
+        cluster.crash(id);
+    }
+    cluster.execute(&Operation::Tick);
+    let (alarm, raise, by) = (no_space(1), true, AlarmBy::Member);
+    cluster.node(1).starts_ms = 0;
+    cluster.wait("a start", |cluster| cluster.member(1).is_some());
+    cluster.shrink_disk(1);
+    cluster.wait("a full disk", |cluster| {
+        cluster.member(1).is_some_and(SimMember::is_low_on_space)
+    });
+    // It may have raised this before it fell behind.
+    cluster.execute(&Operation::Alarm { alarm, raise, by });
+    cluster.rest_for(8_000);
+    for _ in 0..100 {
+        cluster.rest_for(100);
+        assert!(!cluster.has_alarm_of(1), "UPKEEP-2");
+    }
     cluster.node(1).disk.set_capacity(u64::MAX);
     cluster.settle_and_end()
 }
@@ -95,7 +131,18 @@ pub fn newcomer_with_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, Clus
     cluster.settle_and_end()
 }
 
+fn no_space(member: u64) -> Alarm {
+    let kind = AlarmKind::NoSpace;
+    Alarm { member, kind }
+}
+
 impl Cluster {
+    /// Stops a member until the run settles.
+    fn stop_for_long(&mut self, id: u64) {
+        self.crash(id);
+        self.node(id).starts_ms = u64::MAX;
+    }
+
     /// Leaves room for three more segments.
     fn shrink_disk(&mut self, id: u64) {
         let free_bytes = 3 * u64::from(self.plan.sizes.segment_bytes);
@@ -106,8 +153,7 @@ impl Cluster {
 
     /// Whether a member has raised NOSPACE by itself.
     fn has_alarm_of(&self, member: u64) -> bool {
-        let kind = AlarmKind::NoSpace;
-        let by = self.ledger.model.alarms.get(&Alarm { member, kind });
+        let by = self.ledger.model.alarms.get(&no_space(member));
         by.is_some_and(|by| *by != AlarmBy::Client)
     }
 

@@ -5,7 +5,6 @@ use quorate_store::{Requester, StoreId};
 
 use super::{Cluster, ClusterStats};
 use crate::ledger::Ledger;
-use crate::member::SimMember;
 use crate::node::SimNode;
 use crate::requests::ReadKey;
 
@@ -36,12 +35,6 @@ impl Cluster {
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (u64, &SimNode)> {
         self.nodes.iter().map(|(id, node)| (*id, node))
-    }
-
-    /// # Panics
-    /// If the member is down.
-    pub(crate) fn member_mut(&mut self, id: u64) -> &mut SimMember {
-        self.running(id)
     }
 
     /// Takes one step: with clients and faults, until their time is over.

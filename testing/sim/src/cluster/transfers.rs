@@ -131,15 +131,7 @@ pub(super) fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
     cluster.wait("a leader", |cluster| cluster.leader().is_some());
     cluster.rest_for(2_000);
     let leader = cluster.leader().expect("nothing went wrong");
-    let value = Bytes::from(vec![7; 1 << 10]);
-    for number in 0..STATE_SEGMENTS * u64::from(cluster.plan.sizes.segment_bytes >> 10) {
-        let mut put = workload::simple_put();
-        (put.key, put.value) = (format!("large/{number}").into(), Blob::new(value.clone()));
-        let put = cluster
-            .propose(leader, &Operation::Put(put))
-            .expect("it leads");
-        cluster.wait("a put", |cluster| cluster.outcome_of(&put).is_some());
-    }
+    cluster.write_large_state();
     // The cluster refuses new members until it has been healthy for a while.
     cluster.rest_for(6_000);
     cluster.add_member(leader, NEWCOMER, Role::Learner);
@@ -147,6 +139,16 @@ pub(super) fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
 }
 
 impl Cluster {
+    /// Writes [`STATE_SEGMENTS`] segments of live values.
+    pub(super) fn write_large_state(&mut self) {
+        let value = Bytes::from(vec![7; 1 << 10]);
+        for number in 0..STATE_SEGMENTS * u64::from(self.plan.sizes.segment_bytes >> 10) {
+            let mut put = workload::simple_put();
+            (put.key, put.value) = (format!("large/{number}").into(), Blob::new(value.clone()));
+            self.execute(&Operation::Put(put));
+        }
+    }
+
     /// The position of a connection that has delivered this many frames of a state.
     fn transfer(&self, frames: u64) -> Option<usize> {
         let is_far = |connection: &Connection| {

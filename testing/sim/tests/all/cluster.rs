@@ -8,8 +8,8 @@ use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
     corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint,
     hung_checkpoint_on_small_disk, hung_receiver, late_newcomer, lost_sender, missed_put,
-    newcomer_with_small_disk, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
-    slow_disks, stopped_leader,
+    newcomer_with_small_disk, orphaned_alarm, quarantined_successor,
+    returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks, stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -249,6 +249,12 @@ fn silent_connections_are_replaced() {
 fn a_learner_or_a_hung_checkpoint_on_a_full_disk_stops_no_other_member() {
     run_all(newcomer_with_small_disk, seeds(8));
     run_all(hung_checkpoint_on_small_disk, seeds(8));
+}
+
+/// UPKEEP-2
+#[test]
+fn a_voter_without_room_for_the_state_stops_no_other_member() {
+    run_all(returning_voter_with_full_disk, seeds(8));
 }
 
 /// DRIVER-4
