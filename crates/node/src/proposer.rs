@@ -202,9 +202,6 @@ impl Proposer {
             Ok(sizes) => sizes,
             Err(outcome) => return Ok(Submitted::Refused(outcome)),
         };
-        if let Some(outcome) = self.refuse_for_space(operation).await? {
-            return Ok(Submitted::Refused(outcome));
-        }
         // A tenant's lane limits its writes instead, so that it cannot delay those of others.
         let room = if response_bytes > SHORT_RESPONSE_BYTES && !self.reader.is_limited() {
             // Boxed to keep the future of other writes small.
@@ -212,6 +209,10 @@ impl Proposer {
         } else {
             None
         };
+        // ADMISSION-1: nothing waits between this check and the queue.
+        if let Some(outcome) = self.refuse_for_space(operation).await? {
+            return Ok(Submitted::Refused(outcome));
+        }
         self.queue(
             requester,
             operation,
