@@ -68,8 +68,9 @@ struct Started {
 pub enum Recipients {
     /// All requests.
     All,
-    /// Those that the member with this id has proposed.
-    Member(u64),
+    /// This request, and the later ones of the same incarnation of its member. Nobody waits for
+    /// earlier ones: they have timed out, or their process has ended.
+    From(RequestId),
     /// None, as in a replay.
     Nobody,
 }
@@ -78,7 +79,10 @@ impl Recipients {
     fn include(self, id: &RequestId) -> bool {
         match self {
             Self::All => true,
-            Self::Member(member) => id.member == member,
+            Self::From(first) => {
+                (id.member, id.incarnation) == (first.member, first.incarnation)
+                    && id.counter >= first.counter
+            }
             Self::Nobody => false,
         }
     }

@@ -65,6 +65,11 @@ impl Waiters {
         self.first + self.slots.len() as u64
     }
 
+    /// No proposal with a lower counter is unanswered.
+    pub(super) fn first_counter(&self) -> u64 {
+        self.first
+    }
+
     /// Number of unanswered proposals.
     pub(super) fn len(&self) -> usize {
         self.open

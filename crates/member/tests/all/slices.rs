@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
 use quorate_member::{Applied, Committed, DiskValues, Recipients, StateMachine};
 use quorate_store::command::{Blob, DeleteRange, Operation, Proposal, Put, RequestId};
-use quorate_store::{ClusterTime, KeyRange, MemberChange, UnixMs};
+use quorate_store::{ClusterTime, KeyRange, MemberChange, Reply, UnixMs};
 
 const KEYS: u64 = 1_000;
 const VALUE: &[u8] = b"too long to be kept in the index";
@@ -134,5 +134,40 @@ fn a_value_is_read_from_memory_until_its_entry_is_in_the_log() {
             ),
             (is_synced, is_synced)
         );
+    }
+}
+
+/// APPLY-2.
+#[test]
+fn only_the_reply_to_a_waiting_request_keeps_its_keys() {
+    let id = RequestId::default();
+    for (first, expected_keys) in [
+        (id, KEYS),
+        (RequestId { member: 1, ..id }, 0),
+        (
+            RequestId {
+                incarnation: 1,
+                ..id
+            },
+            0,
+        ),
+        (RequestId { counter: 1, ..id }, 0),
+    ] {
+        let (mut state_machine, _) = before_deletion();
+        let short_values = (1..=KEYS).map(|key| Committed {
+            index: KEYS + key,
+            ..put_value(key, b"v")
+        });
+        apply(&mut state_machine, short_values.collect(), 1);
+        let mut batch = delete_all(true);
+        batch[0].index += KEYS;
+        let values = DiskValues(MemoryDisk::default());
+        let applied =
+            state_machine.apply_slice(batch, &values, usize::MAX, Recipients::From(first));
+        let (_, outcome) = applied.unwrap().outcomes.remove(0);
+        let Ok(Reply::Deleted { prev, .. }) = outcome.result else {
+            panic!("{outcome:?}");
+        };
+        assert_eq!(prev.len() as u64, expected_keys, "{first:?}");
     }
 }

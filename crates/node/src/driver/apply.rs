@@ -22,6 +22,7 @@ struct Applying<'a> {
     event_loop: &'a EventLoop,
     /// Empty once it is applied.
     batch: Vec<Committed>,
+    recipients: Recipients,
     effects: &'a mut Vec<Effect>,
     /// `None` once the state is unlocked.
     state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
@@ -43,10 +44,16 @@ impl EventLoop {
         batch: Vec<Committed>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
+        let recipients = Recipients::From(RequestId {
+            member: self.process.member_id(),
+            incarnation: self.process.incarnation(),
+            counter: self.inbox.lock().waiters.first_counter(),
+        });
         let (state_machine, values) = self.state.write_with_values(unlocked);
         let mut applying = Applying {
             event_loop: self,
             batch,
+            recipients,
             effects,
             state_machine: Some(state_machine),
             values: Some(values),
@@ -74,9 +81,8 @@ impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         let state_machine = self.state_machine.as_mut().expect("DRIVER-1");
         let values = self.values.as_ref().expect("DRIVER-1");
-        let recipients = Recipients::Member(self.event_loop.process.member_id());
         let batch = take(&mut self.batch);
-        let applied = state_machine.apply_slice(batch, values, SLICE_KEYS, recipients)?;
+        let applied = state_machine.apply_slice(batch, values, SLICE_KEYS, self.recipients)?;
         self.timing.1 = self.timing.0.elapsed();
         if self.event_loop.process.config().backup.is_some() {
             self.event_loop.backups.backlog.add(&applied.entries);

@@ -52,8 +52,8 @@ fn transactions_with_long_responses_stay_within_the_limit_also_in_a_replay() -> 
         }
         anyhow::Ok(calls.join_all().await)
     })?;
-    // The others may have waited for too long.
-    assert!(results.contains(&true));
+    // The room has four such responses. The others may have waited for too long.
+    assert!(results.iter().filter(|is_ok| **is_ok).count() >= 4);
     members.iter_mut().for_each(Member::wait_ready);
     members.iter_mut().for_each(Member::restart);
     members.iter_mut().for_each(Member::wait_ready);
