@@ -56,6 +56,9 @@ pub(crate) fn wait_if_healthy(cluster: String, name: &str, port: u16) -> Result<
         let sizes = clusters.entry(cluster).or_default();
         retry(|| {
             let metrics = read("/metrics").map(|page| page.body).unwrap_or_default();
+            // A join waits for another server, which a test need not start.
+            let lines = metrics.split_inclusive('\n');
+            let metrics: String = lines.filter(|line| !line.contains("\"join\"")).collect();
             let result = check(name, &metrics, sizes);
             result.or_else(|error| read("/health").map_or(Ok(()), |_| Err(error)))
         })
@@ -78,8 +81,7 @@ fn check(name: &str, metrics: &str, sizes: &mut Sizes) -> Result<()> {
     if !metrics.contains(ZERO_AT_REST[0]) {
         return Ok(());
     }
-    // A join waits for another server, which a test need not start.
-    for line in metrics.lines().filter(|line| !line.contains("\"join\"")) {
+    for line in metrics.lines() {
         let is_checked = ZERO_AT_REST.iter().any(|metric| line.starts_with(metric));
         ensure!(
             !is_checked || line.ends_with(" 0"),
