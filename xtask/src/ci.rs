@@ -37,17 +37,18 @@ const STEPS: [Step; 12] = [
 
 /// The lanes of a phase run side by side, and the next phase starts when all have ended.
 ///
-/// Only one lane starts clusters, because two would make each other miss timeouts. Clippy is not in
-/// the background, because tests would wait for its lock on `target/debug`.
+/// Only one lane starts clusters, because two would make each other miss timeouts. The first phase
+/// keeps all cores busy, so whatever can wait runs in the second.
 const PHASES: [&[Lane]; 2] = [
     &[
-        Lane::foreground(&["test", "clippy", "doc"]),
+        Lane::foreground(&["test"]),
         Lane::foreground(&["setup", "format", "lint", "book"]),
         Lane::background(&["build"]),
     ],
     &[
         Lane::foreground(&["bench", "e2e", "interop"]),
         Lane::background(&["sim"]),
+        Lane::background(&["clippy", "doc"]),
     ],
 ];
 
@@ -157,6 +158,14 @@ fn format() -> Result<()> {
     run(cargo(&["fmt", "--check"]).current_dir(fuzz::root()))
 }
 
+/// A cargo command that only checks. It has its own build directory, so that tests do not wait for
+/// its lock.
+fn cargo_check(arguments: &[&str]) -> Command {
+    let mut command = cargo(arguments);
+    command.env("CARGO_TARGET_DIR", workspace::target().join("check"));
+    command
+}
+
 fn clippy() -> Result<()> {
     let selections = [
         "--workspace --all-targets",
@@ -166,14 +175,14 @@ fn clippy() -> Result<()> {
         "--package=quorate-planted",
     ];
     selections.into_iter().try_for_each(|selection| {
-        run(cargo(&["clippy"])
+        run(cargo_check(&["clippy"])
             .args(selection.split(' '))
             .args(["--", "-Dwarnings"]))
     })
 }
 
 fn doc() -> Result<()> {
-    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--keep-going"]);
+    let mut doc = cargo_check(&["doc", "--workspace", "--no-deps", "--keep-going"]);
     // There are no examples, but with them, cargo selects the features that clippy has checked. The
     // patterns match all programs but `quorate`, whose pages would overwrite those of its library.
     doc.args(["--examples", "--lib", "--bin=quorate?*", "--bin=[!q]*"]);
