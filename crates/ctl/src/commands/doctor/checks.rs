@@ -436,7 +436,8 @@ fn of_status(name: &str, status: &MemberStatus) -> Vec<Finding> {
         let action = "it recovers from the other members by itself; if this happens again, check its memory and disk";
         findings.push(finding("quarantine", problem, action));
     }
-    if status.is_disk_short || (1..MIN_FREE_BYTES).contains(&status.disk_free) {
+    // A small volume is large enough while the data directory can double.
+    if status.is_disk_short || status.disk_free < MIN_FREE_BYTES.min(status.db_size) {
         let free = size(status.disk_free);
         let problem = format!("the disk of {name} has only {free} left");
         let action = "delete keys and compact, free other space on the disk of its data directory, or enlarge it. On a \
@@ -559,7 +560,7 @@ mod tests {
     #[test]
     fn each_problem_is_detected_independently() {
         type Change = fn(&mut Cluster);
-        let cases: [(Change, &str, &str); 17] = [
+        let cases: [(Change, &str, &str); 18] = [
             (
                 |c| {
                     let text = "quorate_keys_memory_bytes 81\nquorate_keys_memory_bytes_bound 100\n\
@@ -654,9 +655,14 @@ mod tests {
                 "m2 serves no clients",
             ),
             (
-                |c| status(c).disk_free = 1_000_000,
+                |c| (status(c).db_size, status(c).disk_free) = (2_000_000, 1_000_000),
                 "free disk space",
                 "m2 has only 1.0 MB left",
+            ),
+            (
+                |c| (status(c).db_size, status(c).disk_free) = (2_000_000, 0),
+                "free disk space",
+                "m2 has only 0",
             ),
             (
                 |c| status(c).certificates[0].days_left = 29,
