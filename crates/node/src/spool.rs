@@ -30,7 +30,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const MIN_FREE_BYTES: u64 = 128 << 20;
 /// Without disk space for the file, a receiver may delay purging for this long in total.
 const MAX_PURGE_DELAY: Duration = Duration::from_secs(60);
-/// The same once the quota is full. A write waits longer than this before it is refused.
+/// The same once the quota is full, or the disk is filling up. A write waits longer than this
+/// before it is refused.
 const MAX_WRITE_DELAY: Duration = Duration::from_secs(1);
 
 /// Passes the output of a walk to a channel, in order. Its methods block.
@@ -47,6 +48,8 @@ pub struct Spool {
     purge_delay: Duration,
     /// The member's number of writes that waited for purging, before the walk.
     delayed_writes: u64,
+    /// The disk's free space before the walk, in bytes.
+    initial_free_bytes: u64,
     /// The longest wait for the receiver, and when it must have received everything.
     time_limits: Option<(Duration, Option<Instant>)>,
 }
@@ -80,6 +83,7 @@ impl Spool {
             in_flight: Vec::new(),
             purge_delay: Duration::ZERO,
             delayed_writes: reader.space.delayed_writes(),
+            initial_free_bytes: free_bytes(reader),
             time_limits: None,
         }
     }
@@ -108,12 +112,16 @@ impl Spool {
                 continue;
             }
             let is_purge_due = !*self.reader.state.is_purged.borrow();
+            let free_bytes = free_bytes(&self.reader);
+            // No segment is freed meanwhile, and a full disk would stop the writes of all members.
+            let delays_writes = free_bytes <= self.initial_free_bytes.min(2 * MIN_FREE_BYTES) / 2
+                || self.reader.space.delayed_writes() > self.delayed_writes;
             match decide(
                 is_purge_due,
-                self.free_bytes(),
+                free_bytes,
                 self.queue.bytes,
                 self.purge_delay,
-                self.reader.space.delayed_writes() > self.delayed_writes,
+                delays_writes,
             ) {
                 Action::WriteToFile => {
                     return self
@@ -138,7 +146,7 @@ impl Spool {
         while let Some(chunk) = self.queue.pop()?.or_else(|| last.take()) {
             let progress = Instant::now();
             while !self.is_receiver_ready(IDLE_INTERVAL, progress)? {
-                if self.queue.bytes > 0 && self.free_bytes() < MIN_FREE_BYTES {
+                if self.queue.bytes > 0 && free_bytes(&self.reader) < MIN_FREE_BYTES {
                     return Err(no_space());
                 }
             }
@@ -170,13 +178,13 @@ impl Spool {
         let sent = self.sender.try_send(chunk);
         sent.map_err(|_| io::Error::other("the receiver has disconnected"))
     }
+}
 
-    fn free_bytes(&self) -> u64 {
-        match self.reader.space.reserve() {
-            Some(reserve) if reserve.is_low_on_space => 0,
-            Some(_) | None => self.reader.space.free_bytes().unwrap_or(u64::MAX),
-        }
+fn free_bytes(reader: &Reader) -> u64 {
+    if reader.space.is_low_on_space() {
+        return 0;
     }
+    reader.space.free_bytes().unwrap_or(u64::MAX)
 }
 
 fn decide(
