@@ -11,6 +11,8 @@ use crate::{Key, Revision, UnixMs};
 
 /// Changes per piece. The list grows by pieces, so it is never copied as a whole.
 pub(crate) const PIECE: usize = 1024;
+/// A dropped change releases a longer key at once, which costs an allocation.
+const MAX_DROPPED_KEY_BYTES: usize = 256;
 
 /// The two kinds of entries in the key space.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -95,13 +97,15 @@ impl History {
 
     /// Drops the oldest change, if it is before `oldest`.
     pub(crate) fn pop_before(&mut self, oldest: Revision) -> Option<Change> {
-        let first = self.pieces.front()?.get(self.dropped)?;
+        let first = self.pieces.front_mut()?.get_mut(self.dropped)?;
         if first.revision >= oldest {
             return None;
         }
-        // The dropped change stays in the piece, and keeps its key in memory, until the whole piece
-        // is freed.
+        // The dropped change stays in the piece until the whole piece is freed.
         let change = first.clone();
+        if change.key.len() > MAX_DROPPED_KEY_BYTES {
+            first.key = Key::from(&[][..]);
+        }
         self.dropped += 1;
         self.len -= 1;
         if self
@@ -170,6 +174,19 @@ mod tests {
             key: Key::from(&b"k"[..]),
             wall: UnixMs(0),
         }
+    }
+
+    #[test]
+    fn a_dropped_change_does_not_keep_a_long_key() {
+        let key = Key::from(std::vec![b'k'; 1_000 * MAX_DROPPED_KEY_BYTES]);
+        let long = Change {
+            key: key.clone(),
+            ..change(1)
+        };
+        let mut history: History = [long, change(2)].into_iter().collect();
+        let dropped = history.pop_before(Revision::new(2));
+        assert!(dropped.is_some_and(|change| change.key == key));
+        assert!(history.pieces[0][0].key.is_empty());
     }
 
     #[test]

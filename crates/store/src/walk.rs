@@ -233,6 +233,10 @@ impl Store {
     }
 }
 
+/// This many bytes of a key count as another version, so that the rows of a step are short even if
+/// the keys are long.
+const KEY_BYTES_PER_VERSION: usize = 1 << 10;
+
 /// Emits rows of up to `max` versions after `after`. Returns the last one if there may be more. A
 /// key with many versions takes several rows. Omits compacted versions even if they are not purged,
 /// because other members may no longer have their values.
@@ -266,7 +270,7 @@ fn walk_map<V: Versioned>(
             continue;
         }
         // Keys without versions count too: visiting them takes time.
-        left -= versions.len().max(1);
+        left = left.saturating_sub(versions.len().max(1) + key.len() / KEY_BYTES_PER_VERSION);
         if left == 0 {
             // If the key had no versions to emit, continue after all of them.
             let last = versions.last().map_or(revision, |last| last.revision());
