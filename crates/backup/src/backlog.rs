@@ -71,6 +71,18 @@ impl Backlog {
         }
     }
 
+    /// Forgets the entries up to the end of a segment that was freed. The last one stays, because
+    /// the backup may end with it, and then needs its term.
+    pub fn forget_segment(&self, segment: u32) {
+        let mut entries = self.lock();
+        // An entry that is not in the log yet has the segment 0.
+        let is_freed = |(_, at): &(u64, ValueAt)| (1..=segment).contains(&at.segment);
+        while entries.locations.get(1).is_some_and(is_freed) {
+            entries.locations.pop_front();
+            entries.first += 1;
+        }
+    }
+
     /// The term and location of an entry.
     pub(crate) fn get(&self, index: u64) -> Option<(u64, ValueAt)> {
         let entries = self.lock();
@@ -141,6 +153,26 @@ mod tests {
             }
             assert_eq!(backlog.read(7, &Log), Some((1, data[..].into())));
             assert_eq!(backlog.lock().unsynced.is_empty(), location.is_some());
+        }
+    }
+
+    #[test]
+    fn entries_are_forgotten_with_their_segment_except_the_last_one() {
+        let backlog = Backlog::new(100);
+        for (index, segment) in (1..).zip([Some(1), Some(2), Some(2), Some(3), None]) {
+            backlog.add(&[Committed {
+                index,
+                term: 1,
+                data: Bytes::new(),
+                location: segment.map(|segment| quorate_log::EntryAt { segment, offset: 0 }),
+            }]);
+        }
+        for (segment, first) in [(0, 1), (2, 3), (9, 4)] {
+            backlog.forget_segment(segment);
+            assert_eq!(
+                (1..=5).find(|index| backlog.get(*index).is_some()),
+                Some(first)
+            );
         }
     }
 

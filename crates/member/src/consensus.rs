@@ -345,6 +345,11 @@ impl Consensus {
         self.raft.needs_log()
     }
 
+    /// Forgets the entries up to the end of a segment that was freed.
+    pub(crate) fn forget_segment(&mut self, segment: u32) {
+        self.raft.forget_segment(segment);
+    }
+
     /// Renews a lease, if that needs no log entry. Valid only on the leader.
     pub fn renew(&mut self, now: Now, mut store: StoreId, lease: i64) -> Renewal {
         if planted!(RenewsLeaseOfNeighbour) {

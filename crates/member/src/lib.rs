@@ -204,7 +204,7 @@ pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
 pub use quorate_store::Purged;
 pub use reclaim::{LiveValue, Reclaim};
-pub use schedule::CheckpointSchedule;
+pub use schedule::{CheckpointSchedule, last_freed_segment};
 pub use state_machine::{Applied, LeaseEvent, Notice, Recipients, StateMachine, StoreNotice};
 pub use upkeep::{
     AutoCompaction, DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage, Space, StateLimits,

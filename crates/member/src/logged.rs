@@ -21,6 +21,8 @@ pub(crate) const MESSAGE_BYTES: u64 = 1 << 20;
 const MAX_BYTES: usize = 256 << 20;
 /// Bytes counted for each entry besides its data, which limits their number to a million.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// A shorter list takes less than 100 KiB, and is not trimmed when segments are freed.
+const MIN_TRIMMED_ENTRIES: usize = 4_096;
 
 #[derive(Debug)]
 pub(crate) struct LoggedEntries {
@@ -73,6 +75,15 @@ impl LoggedEntries {
         self.entries.push_back((entry.term, at));
         while self.bytes > MAX_BYTES {
             self.pop();
+        }
+    }
+
+    /// Forgets the entries up to the end of a segment that was freed.
+    pub(crate) fn forget_segment(&mut self, segment: u32) {
+        if self.entries.len() >= MIN_TRIMMED_ENTRIES {
+            while (self.entries.front()).is_some_and(|(_, at)| at.segment <= segment) {
+                self.pop();
+            }
         }
     }
 
@@ -184,6 +195,23 @@ impl LoggedEntries {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn entries_are_forgotten_with_their_segment() {
+        let mut logged = LoggedEntries::after((0, 0));
+        for index in 1..=100_000 {
+            let (segment, offset) = (1 + (index as u32 - 1) / 1_000, 0);
+            let entry = Entry {
+                index,
+                ..Entry::default()
+            };
+            logged.push(&entry, EntryAt { segment, offset });
+        }
+        logged.forget_segment(0);
+        assert_eq!(logged.start(), 0);
+        logged.forget_segment(98);
+        assert_eq!((logged.start(), logged.end()), (98_000, 100_000));
+    }
 
     #[test]
     fn oldest_entries_are_forgotten_beyond_the_limit() {

@@ -32,7 +32,7 @@ use crate::effect::Task;
 use crate::input::Input;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
-use crate::schedule::CheckpointSchedule;
+use crate::schedule::{CheckpointSchedule, last_freed_segment};
 use crate::state_machine::StateMachine;
 
 /// How long a removed member keeps running, so that the others learn of its removal, in
@@ -315,6 +315,7 @@ impl Member {
                         // While other members need the log, its segments are kept until a later
                         // checkpoint.
                         if self.is_low_on_space || !self.consensus.needs_log() {
+                            (self.consensus).forget_segment(last_freed_segment(&checkpoints));
                             out.push(Effect::Free(checkpoints));
                         }
                         taken.bytes + self.sizes.checkpoint_growth

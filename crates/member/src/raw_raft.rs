@@ -511,6 +511,11 @@ impl RawRaft {
         self.node.store().is_pinned()
     }
 
+    /// Forgets the entries up to the end of a segment that was freed.
+    pub(crate) fn forget_segment(&mut self, segment: u32) {
+        self.node.mut_store().logged.forget_segment(segment);
+    }
+
     /// Whether all log entries after `index` are in memory.
     pub(crate) fn keeps_entries_after(&self, index: u64) -> bool {
         self.node.store().logged.end() <= index

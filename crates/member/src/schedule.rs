@@ -1,5 +1,7 @@
 //! When a checkpoint is due, and which two are kept.
 
+use std::collections::BTreeSet;
+
 use quorate_log::{Entry, Position};
 
 /// Approximate size of a log record without its data, in bytes.
@@ -102,6 +104,22 @@ impl CheckpointSchedule {
         }
         self.checkpoints.clone()
     }
+}
+
+/// The newest segment that neither of two kept checkpoints needs; 0 if there is none. No member or
+/// backup can continue from an entry in it, or from an older one.
+pub fn last_freed_segment(checkpoints: &[Position]) -> u32 {
+    let [older, newer] = checkpoints else {
+        return 0;
+    };
+    let kept: BTreeSet<u32> = older
+        .value_segments()
+        .chain(newer.value_segments())
+        .collect();
+    let mut candidates = (1..older.segment().min(newer.segment())).rev();
+    candidates
+        .find(|segment| !kept.contains(segment))
+        .unwrap_or(0)
 }
 
 /// Approximate size of an entry in the log, in bytes.

@@ -53,6 +53,10 @@ impl Shared for Server<'_> {
     }
 
     fn log(&mut self, request: LogRequest) {
+        if let LogRequest::Free(checkpoints) = &request {
+            let segment = quorate_member::last_freed_segment(checkpoints);
+            self.parts.backups.backlog.forget_segment(segment);
+        }
         self.parts.state.log.request(request);
     }
 }
