@@ -18,12 +18,15 @@ use crate::joins::Joins;
 use crate::links::Links;
 use crate::network::{ConnectionId, NetworkInput, Peer, Purpose};
 use crate::settings::Settings;
+use crate::throttle::{MAX_THROTTLE_MS, Throttle};
 use crate::transfers::{Context, Incoming, Outgoing};
 use crate::work::{Failures, JobHandle, Problem, STUCK_MS, Work};
 
 /// Time after which a blocked purge or an idle join is a [`Problem`], in milliseconds. Every
 /// checkpoint and snapshot blocks the purge for a while, and a new server needs time to start.
 const LONG_WAIT_MS: u64 = 30_000;
+/// Time for which a checkpoint may be idle while writes wait for it, in milliseconds.
+const URGENT_MS: u64 = 1_000;
 /// How often the time that a checkpoint may be idle is doubled, in case its disk is just slow.
 const MAX_DOUBLINGS: u64 = 4;
 
@@ -42,6 +45,9 @@ pub struct Driver {
     reclaim: Option<JobHandle>,
     /// Ticks for which the purge has been blocked; `None` if it is not.
     purge_blocked_ticks: Option<u64>,
+    throttle: Throttle,
+    /// The length of the entries that were applied since the last decision of `upkeep`.
+    applied_bytes: u64,
     /// Results of tasks that needed no job, for the next turn.
     done: Vec<Done>,
     problems: Vec<Problem>,
@@ -89,6 +95,8 @@ impl Driver {
             lacked_space: false,
             reclaim: None,
             purge_blocked_ticks: None,
+            throttle: Throttle::default(),
+            applied_bytes: 0,
             done: Vec::new(),
             problems: Vec::new(),
         }
@@ -131,10 +139,37 @@ impl Driver {
         if turn.is_tick {
             self.tick(host)?;
         }
-        if turn.is_tick || host.has_refusals() {
+        // Within one tick, fast writes could fill a small memory.
+        let has_grown =
+            (self.throttle.state_bytes).is_some_and(|bytes| self.applied_bytes > bytes / 8);
+        if turn.is_tick || has_grown || host.has_refusals() {
+            self.applied_bytes = 0;
             self.propose_upkeep(host);
         }
-        self.schedule(host, turn.finished)
+        let is_due = self.schedule(host, turn.finished)?;
+        // Whatever waited may be applied now, and then needs a purge.
+        Ok(self.update_throttle(host, turn.is_tick)? || is_due)
+    }
+
+    fn is_throttled(&self) -> bool {
+        let max_ticks = self.peers.settings.ticks(MAX_THROTTLE_MS);
+        self.throttle.ticks().is_some_and(|ticks| ticks < max_ticks)
+    }
+
+    /// DRIVER-5. Returns whether the throttle has begun or ended.
+    fn update_throttle(&mut self, host: &mut impl Host, is_tick: bool) -> Result<bool, Halt> {
+        let was_throttled = self.is_throttled();
+        // A tenant can block its own purge, and must not delay the others that way.
+        if (self.done.iter()).any(|done| matches!(done, Done::Purge(Purged::Blocked))) {
+            host.read(|state| self.throttle.measure(state.store(), is_tick));
+        } else {
+            self.throttle.reset();
+        }
+        let has_changed = self.is_throttled() != was_throttled;
+        if has_changed {
+            self.step(host, Input::Throttle(!was_throttled))?;
+        }
+        Ok(has_changed)
     }
 
     fn tick(&mut self, host: &mut impl Host) -> Result<(), Halt> {
@@ -150,6 +185,9 @@ impl Driver {
         }
         self.update_links(host)?;
         self.supervise(host);
+        if let Some(state_bytes) = self.throttle.state_bytes {
+            self.step(host, Input::Memory(state_bytes))?;
+        }
         self.step(host, Input::Tick)
     }
 
@@ -164,6 +202,7 @@ impl Driver {
             Work::Reclaim | Work::Purge | Work::SendState | Work::Join => false,
         });
         let (upkeep, resources) = (&mut self.upkeep, host.resources());
+        self.throttle.state_bytes = resources.state_bytes;
         let (mut for_stores, compactions, operations) = host.view(|store, member, now| {
             (
                 upkeep.decide_for_tenants(now, store, member, &tenant_refusals),
@@ -251,7 +290,13 @@ impl Driver {
     ) -> Result<(), Halt> {
         match effect {
             Effect::Persist(persist) => host.log(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => host.apply(batch, out)?,
+            Effect::Apply(batch) => {
+                self.applied_bytes += batch
+                    .iter()
+                    .map(|entry| entry.data.len() as u64)
+                    .sum::<u64>();
+                host.apply(batch, out)?;
+            }
             Effect::Send { member, frame } => host.send(member, frame),
             Effect::Fetch { first, locations } => host.fetch(first, locations),
             Effect::SendState { member } => {
@@ -536,8 +581,10 @@ impl Driver {
         }
         self.purge_blocked_ticks = self.purge_blocked_ticks.map(|ticks| ticks + 1);
         // DRIVER-4. A slow checkpoint may as well finish, unless memory fills up behind it.
+        let max_idle_ticks =
+            (self.throttle.ticks()).map_or(stuck_ticks, |_| settings.ticks(URGENT_MS));
         if let Some(handle) = &self.checkpoint
-            && handle.idle.ticks >= stuck_ticks << self.cancelled_checkpoints.min(MAX_DOUBLINGS)
+            && handle.idle.ticks >= max_idle_ticks << self.cancelled_checkpoints.min(MAX_DOUBLINGS)
             && self.purge_blocked_ticks.is_some()
             && !planted!(StuckCheckpointBlocksPurge)
         {

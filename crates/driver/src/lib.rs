@@ -38,6 +38,8 @@
 //!     peer sends keepalives.
 //! DRIVER-3: the values of a received state leave the log again unless that state is installed.
 //! DRIVER-4: work that was given up does not block the purge, even if its thread hangs.
+//! DRIVER-5: while the purge is blocked, a state that exceeds its memory by half stops growing, for
+//!     up to five seconds.
 //!
 //! The limits are in docs/limits.md, and the reasons in docs/decisions/021-driver.md.
 
@@ -49,6 +51,7 @@ mod joins;
 mod links;
 mod network;
 mod settings;
+mod throttle;
 mod transfers;
 mod work;
 mod worker;

@@ -13,6 +13,7 @@ mod commands;
 mod duties;
 mod hand_over;
 mod membership;
+mod memory;
 mod reads;
 mod repair;
 mod replica;
@@ -29,6 +30,7 @@ use quorate_store::command::{Operation, Proposal};
 use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 
 use self::hand_over::HandOver;
+use self::memory::PeerMemory;
 use self::reads::{Reads, Round};
 use self::replica::Lag;
 use self::stall::Stall;
@@ -86,6 +88,7 @@ pub struct Consensus {
     timers: Timers,
     stall: Stall,
     lag: Lag,
+    memory: PeerMemory,
     hand_over: Option<HandOver>,
     stop: Option<Stop>,
     members: Vec<MemberInfo>,
@@ -159,6 +162,7 @@ impl Consensus {
             timers: std::mem::take(&mut boot.timers),
             stall: Stall::default(),
             lag: Lag::default(),
+            memory: PeerMemory::default(),
             hand_over: None,
             stop: None,
             members: boot.members.clone(),
@@ -389,6 +393,7 @@ impl Consensus {
             self.down.insert(member);
             // It may return with another version of the program.
             self.formats.remove(&member);
+            self.memory.informed_peers.remove(&member);
         } else if let Input::Reachable { member, format } = input {
             self.down.remove(&member);
             self.formats.insert(member, format);
@@ -429,6 +434,8 @@ impl Consensus {
             }
             Input::Fetched { first, entries } => self.raft.fetched(first, entries),
             Input::Installing(installing) => self.raft.set_installing(installing),
+            Input::Memory(state_bytes) => self.exchange_memory(state_bytes, out),
+            Input::Throttle(is_throttled) => self.raft.is_throttled = is_throttled,
             Input::Stuck => self.apply_failed(),
             Input::Forget { counter } => self.forget(counter),
         }
@@ -568,6 +575,8 @@ impl Consensus {
                     self.clock = ClusterClock::new(time, now.monotonic);
                 }
             }
+            // A peer sends this once, perhaps before this member has applied its addition.
+            Frame::Memory(bytes) => _ = self.memory.state_bytes.insert(from, bytes),
             // Frames from non-members are ignored, unless the sender leads.
             _ if !is_member && self.raft.leader() != Some(from) => {}
             Frame::Forward(term, commands) => self.receive_forwarded(from, term, &commands, out),

@@ -25,6 +25,7 @@ const DIGEST: u8 = 11;
 const DIFFERS: u8 = 12;
 const STOP_REQUEST: u8 = 13;
 const STOP_RESPONSE: u8 = 14;
+const MEMORY: u8 = 15;
 
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Frame {
@@ -52,6 +53,8 @@ pub(crate) enum Frame {
     StopRequest(u64),
     /// Whether the sender can take the receiver's part in the quorum.
     StopResponse(Presence),
+    /// The sender's memory for its state, in bytes.
+    Memory(u64),
 }
 
 /// What a member tells another one that wants to stop.
@@ -106,6 +109,7 @@ impl Frame {
             Self::StateRequest(term, index) => numbers(&mut out, STATE_REQUEST, &[*term, *index]),
             Self::StopRequest(index) => numbers(&mut out, STOP_REQUEST, &[*index]),
             Self::StopResponse(presence) => out.extend([STOP_RESPONSE, *presence as u8]),
+            Self::Memory(bytes) => numbers(&mut out, MEMORY, &[*bytes]),
         }
         Bytes::from(out)
     }
@@ -139,6 +143,7 @@ impl Frame {
                 3 => Presence::Leaving,
                 _ => Presence::Behind,
             }),
+            MEMORY => Self::Memory(read.u64()?),
             _ => return Err(DecodeError::Bad("kind of frame")),
         };
         read.finish()?;

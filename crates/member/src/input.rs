@@ -62,6 +62,10 @@ pub enum Input {
     /// Whether a received state is being installed. Until the consensus layer restarts from it, the
     /// log takes no entries and no election starts.
     Installing(bool),
+    /// This member's memory for its state, in bytes. Repeat it at each tick.
+    Memory(u64),
+    /// Whether the log must take no new commands, because the state would outgrow the memory.
+    Throttle(bool),
     /// The result of a [`crate::Effect::Fetch`].
     Fetched {
         /// Index of the first entry.

@@ -42,6 +42,9 @@ use crate::storage::RaftStorage;
 /// exhausting the terms takes 2^38 such messages.
 const MAX_TERM_STEP: u64 = 1 << 24;
 
+/// Messages with entries that a leader sends to a follower without an acknowledgement.
+pub(crate) const MAX_IN_FLIGHT: usize = 32;
+
 /// Failed elections that a non-electable member waits for before it campaigns.
 const FAILED_ELECTIONS: u32 = 3;
 
@@ -62,6 +65,8 @@ pub(crate) struct RawRaft {
     role: (u64, StateRole),
     /// A received state is about to replace this member's.
     installing: bool,
+    /// See [`crate::Input::Throttle`]. The leader sends the dropped entries again.
+    pub(crate) is_throttled: bool,
     /// This member is non-electable: it leads only if no other member wins an election, and only
     /// until another member has its log.
     non_electable: bool,
@@ -78,7 +83,7 @@ impl RawRaft {
             heartbeat_tick: 1,
             applied: boot.applied,
             max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: 32,
+            max_inflight_msgs: MAX_IN_FLIGHT,
             // A leader that does not hear from a quorum steps down. Leases rely on that.
             check_quorum: true,
             // A member that was partitioned does not depose a working leader when it returns.
@@ -111,6 +116,7 @@ impl RawRaft {
             random: boot.settings.seed,
             role,
             installing: false,
+            is_throttled: false,
             non_electable: false,
             skipped_elections: 0,
             batching: Batching::new(boot.settings.replication_delay_ms),
@@ -362,7 +368,7 @@ impl RawRaft {
                 | MessageType::MsgRequestPreVoteResponse
                 | MessageType::MsgRequestVoteResponse
         );
-        if self.installing && appends {
+        if self.installing && appends || self.is_throttled && !message.entries.is_empty() {
             return Ok(None);
         }
         // The library panics if a candidate wins after it has applied its own removal.
@@ -469,6 +475,11 @@ impl RawRaft {
             }),
             _ => Ok(()),
         }
+    }
+
+    /// Limits the unacknowledged messages with entries to a member, if this one leads.
+    pub(crate) fn limit_in_flight(&mut self, member: u64, messages: usize) {
+        self.node.raft.adjust_max_inflight_msgs(member, messages);
     }
 
     /// Reports that a member is unreachable.

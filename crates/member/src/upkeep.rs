@@ -187,10 +187,14 @@ impl Upkeep {
         resources: Resources,
     ) -> Vec<EarlyCompaction> {
         let (now, usage) = (now.monotonic, own_member.disk_use());
-        let leads = own_member.consensus().leads();
-        let for_memory = resources
-            .state_bytes
-            .map(|bytes| self.memory.decide(now, default, bytes, leads));
+        let (consensus, own_bytes) = (own_member.consensus(), resources.state_bytes);
+        let leads = consensus.leads();
+        let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
+        let for_memory = own_bytes.map(|own_bytes| {
+            let min_bytes = peer_bytes.map_or(own_bytes, |bytes| bytes.min(own_bytes));
+            self.memory
+                .decide(now, default, (own_bytes, min_bytes), leads)
+        });
         if !self.limits_cluster(default) {
             return Vec::new();
         }

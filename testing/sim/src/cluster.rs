@@ -49,7 +49,8 @@ pub use repair::{
     corrupt_disks, corrupt_leader, diverged_leader, missed_put, quarantined_successor,
 };
 pub use stalls::{
-    hung_checkpoint, slow_disk, slow_disks, state_during_checkpoint, stopped_leader, unsynced_term,
+    hung_checkpoint, hung_checkpoint_with_little_memory, slow_disk, slow_disks,
+    state_during_checkpoint, stopped_leader, unsynced_term,
 };
 pub use tenant_space::{full_default_store, full_disks, full_tenant};
 pub use tenants::short_suspensions;

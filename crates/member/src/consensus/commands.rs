@@ -88,7 +88,7 @@ impl Consensus {
             return Ok(());
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
-        while !self.pending.is_empty() && !self.raft.is_transferring() {
+        while !self.pending.is_empty() && !self.raft.is_transferring() && !self.raft.is_throttled {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);

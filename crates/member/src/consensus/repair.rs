@@ -78,6 +78,7 @@ impl Consensus {
         restarted.last_contact = std::mem::take(&mut self.last_contact);
         restarted.down = std::mem::take(&mut self.down);
         restarted.formats = std::mem::take(&mut self.formats);
+        restarted.memory = std::mem::take(&mut self.memory);
         restarted.stop = self.stop.take();
         *self = restarted;
         Ok(())

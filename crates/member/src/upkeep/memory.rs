@@ -2,7 +2,8 @@
 //!
 //! The live keys may take seven eighths of the memory for the state, and the history takes what
 //! they leave. Members may have different limits, and `apply` knows none of them: like a full disk,
-//! a full memory only makes its member propose compactions and its alarm.
+//! a full memory only makes its member propose compactions and its alarm. The leader also compacts
+//! for the voter with the least memory (`consensus::memory`).
 //!
 //! UPKEEP-7: history that does not fit into the memory is compacted, that of the largest stores
 //!     first. Only live keys that do not fit raise the alarm, and a large excess of history that
@@ -10,7 +11,7 @@
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
-use quorate_store::{Store, StoreId};
+use quorate_store::{Revision, Store, StoreId};
 
 use super::shortage::{APPLY_MS, EarlyCompaction, Shortage, can_compact, previous};
 use crate::clocks::Monotonic;
@@ -22,6 +23,8 @@ const STORES_PER_MS: u64 = 10;
 pub(super) struct MemoryUpkeep {
     pub(super) usage: MemoryUse,
     next_check_ms: u64,
+    /// The default store's oldest revision when compactions were proposed, until the next check.
+    proposed_at: Option<Revision>,
 }
 
 /// The approximate memory of all stores at the last check, in bytes.
@@ -36,16 +39,22 @@ pub struct MemoryUse {
 }
 
 impl MemoryUpkeep {
+    /// `state_bytes` is this member's memory for the state. The history must fit into `min_bytes`.
     pub(super) fn decide(
         &mut self,
         now: Monotonic,
         default: &Store,
-        state_bytes: u64,
+        (state_bytes, min_bytes): (u64, u64),
         leads: bool,
     ) -> Vec<EarlyCompaction> {
-        if now.0 < self.next_check_ms {
+        // Fast writes can fill the memory again before the time for a compaction is over.
+        let is_applied = self
+            .proposed_at
+            .is_some_and(|oldest| oldest < default.oldest());
+        if now.0 < self.next_check_ms && !is_applied {
             return Vec::new();
         }
+        self.proposed_at = None;
         self.next_check_ms = now.0 + default.tenant_count() as u64 / STORES_PER_MS;
         let (mut keys_bytes, mut pinned_bytes, mut histories) = (0, 0, Vec::new());
         for (id, store) in default.stores(StoreId::DEFAULT) {
@@ -61,7 +70,7 @@ impl MemoryUpkeep {
             }
         }
         let max_keys_bytes = state_bytes - state_bytes / 8;
-        let max_bytes = state_bytes - (keys_bytes + pinned_bytes).min(max_keys_bytes);
+        let max_bytes = min_bytes - (keys_bytes + pinned_bytes).min(min_bytes - min_bytes / 8);
         // History that cannot be compacted displaces other history. It raises the alarm only if the
         // state exceeds its memory by a quarter, so that suspending a tenant does not stop others.
         keys_bytes += pinned_bytes.saturating_sub(state_bytes / 8 * 3);
@@ -82,6 +91,7 @@ impl MemoryUpkeep {
             return Vec::new();
         }
         self.next_check_ms += APPLY_MS;
+        self.proposed_at = Some(default.oldest());
         shorten(histories, max_bytes / 4 * 3)
     }
 }

@@ -266,7 +266,12 @@ fn write_within_memory(
 ) {
     for key in keys {
         apply(store, put(&key.to_string(), 1));
-        for compaction in upkeep.decide(at(store.revision().get()), store, STATE_BYTES, true) {
+        for compaction in upkeep.decide(
+            at(store.revision().get()),
+            store,
+            (STATE_BYTES, STATE_BYTES),
+            true,
+        ) {
             apply(store, Some(compaction.operation()));
             while store.purge(100) {}
             assert!(
@@ -308,7 +313,7 @@ fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
             &mut store,
             Some(Operation::DeleteRange(DeleteRange { range, prev_kv })),
         );
-        upkeep.decide(at(minute), &store, STATE_BYTES, true);
+        upkeep.decide(at(minute), &store, (STATE_BYTES, STATE_BYTES), true);
         assert_eq!(upkeep.usage.is_full, is_full);
     }
 }

@@ -115,6 +115,33 @@ pub fn hung_checkpoint(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
     cluster.settle_and_end()
 }
 
+/// The checkpoint of a member with little memory hangs, while clients write without a pause.
+///
+/// # Panics
+/// If its state outgrows twice that memory (DRIVER-5).
+pub fn hung_checkpoint_with_little_memory(
+    plan: ClusterPlan,
+    trace: Trace,
+) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    cluster.run_until(3_000);
+    cluster.hang_checkpoint(1);
+    let used_bytes = |cluster: &mut Cluster| {
+        let store = cluster.running(1).state_machine.store();
+        store.live_memory_bytes() + store.history_memory_bytes()
+    };
+    let state_bytes = 2 * used_bytes(&mut cluster) + (32 << 10);
+    cluster.running(1).resources.state_bytes = Some(state_bytes);
+    let mut put = workload::simple_put();
+    put.key = vec![b'k'; 1_000].into();
+    for _ in 0..4 * state_bytes / 1_000 {
+        cluster.execute(&Operation::Put(put.clone()));
+        assert!(used_bytes(&mut cluster) < 2 * state_bytes, "DRIVER-5");
+    }
+    cluster.running(1).hung_work = None;
+    cluster.settle_and_end()
+}
+
 /// A member needs a state while its checkpoint hangs.
 ///
 /// # Panics

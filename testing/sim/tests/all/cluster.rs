@@ -7,9 +7,10 @@ use std::ops::Range;
 use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
     corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint,
-    hung_checkpoint_on_small_disk, hung_receiver, late_newcomer, lost_sender, missed_put,
-    newcomer_with_small_disk, orphaned_alarm, quarantined_successor,
-    returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks, stopped_leader,
+    hung_checkpoint_on_small_disk, hung_checkpoint_with_little_memory, hung_receiver,
+    late_newcomer, lost_sender, missed_put, newcomer_with_small_disk, orphaned_alarm,
+    quarantined_successor, returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks,
+    stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -255,6 +256,12 @@ fn a_learner_or_a_hung_checkpoint_on_a_full_disk_stops_no_other_member() {
 #[test]
 fn a_voter_without_room_for_the_state_stops_no_other_member() {
     run_all(returning_voter_with_full_disk, seeds(8));
+}
+
+/// DRIVER-5
+#[test]
+fn writes_do_not_fill_the_memory_behind_a_blocked_purge() {
+    run_all(hung_checkpoint_with_little_memory, seeds(8));
 }
 
 /// DRIVER-4

@@ -8,7 +8,8 @@ use quorate_proto::etcdserverpb::range_request::SortTarget;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_testkit::os::{MemoryLimit, raise_open_files_limit};
-use quorate_testkit::{Member, grpc, http, start_all};
+use quorate_testkit::{Member, base64, grpc, http, start_all, wait_until};
+use serde_json::json;
 use tokio::task::JoinSet;
 
 const LIMIT_MIB: u64 = 96;
@@ -111,6 +112,52 @@ fn a_leader_stays_within_the_limit_while_a_follower_catches_up() -> Result<()> {
     follower.wait_ready();
     assert!(follower.get("key") == Some(value));
     assert!(members.iter_mut().all(|one| one.process().is_running()));
+    Ok(())
+}
+
+/// Replaces the keys with `count` new ones of `bytes` bytes, until twice the limit is written.
+fn replace_keys(member: &Member, count: u64, bytes: u64) -> Result<()> {
+    let (runtime, port) = (grpc::runtime()?, member.client.number);
+    let mut kv = runtime.block_on(async { grpc::kv(port) })?;
+    let padding = "k".repeat(bytes as usize);
+    for round in 1..2 * (LIMIT_MIB << 20) / (count * bytes) {
+        let delete = DeleteRangeRequest {
+            range_end: format!("{round:05}").into(),
+            ..grpc::delete("0")
+        };
+        let put = |key| Op::RequestPut(grpc::put(format!("{round:05}/{key}{padding}"), "v"));
+        let ops = (0..count).map(put).chain([Op::RequestDeleteRange(delete)]);
+        runtime.block_on(kv.txn(grpc::txn(ops)))?;
+    }
+    Ok(())
+}
+
+/// DRIVER-5
+#[test]
+fn a_history_of_very_long_keys_stays_within_the_limit() -> Result<()> {
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    replace_keys(&start(&limit), 1, 500_000)
+}
+
+/// UPKEEP-7
+#[test]
+fn a_small_member_catches_up_with_members_that_have_more_memory() -> Result<()> {
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    let mut members: [Member; 3] = Member::group();
+    members[0].wrapper = limit.wrapper();
+    let [mut small, large, _other] = start_all(members, &[]);
+    // It tells the others its limit at a tick, and the shortest lease lasts for many ticks.
+    let lease = large.call("lease/grant", json!({"TTL": 1}));
+    large.call(
+        "kv/put",
+        json!({"key": base64("timer"), "lease": lease["ID"]}),
+    );
+    wait_until("the end of the lease", || small.get("timer").is_none());
+    small.stop();
+    replace_keys(&large, 100, 2_000)?;
+    small.restart();
+    small.wait_ready();
+    assert_eq!(small.revision(), large.revision());
     Ok(())
 }
 
