@@ -315,7 +315,14 @@ impl Driver {
                 reason,
             }),
             Effect::ReadReady { last } => host.report(Event::ReadReady { last }),
-            Effect::Quarantine(reason) => host.report(Event::Quarantine(reason)),
+            Effect::Quarantine(reason) => {
+                host.report(Event::Quarantine(reason));
+                // REPAIR-1.
+                if reason.is_some() {
+                    let context = &mut self.peers.context(host);
+                    (self.outgoing).abort_all(context, "this member is in quarantine");
+                }
+            }
             Effect::Start(task) => self.start(host, task),
             Effect::CancelTasks => {
                 let handles = self.checkpoint.iter().chain(&self.reclaim);

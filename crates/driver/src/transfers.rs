@@ -155,6 +155,15 @@ impl Outgoing {
         }
     }
 
+    /// Fails all transfers that are in progress.
+    pub(crate) fn abort_all(&mut self, context: &mut Context<impl Host>, reason: &str) {
+        let attempts = self.0.iter();
+        let running = attempts.filter(|(_, attempt)| !matches!(attempt.stage, Stage::Failed(_)));
+        for peer in running.map(|(peer, _)| *peer).collect::<Vec<_>>() {
+            self.fail(context, peer, reason.into());
+        }
+    }
+
     pub(crate) fn tick(&mut self, context: &mut Context<impl Host>) {
         let (settings, mut failed) = (context.settings, Vec::new());
         self.0.retain(|&member, attempt| {

@@ -6,6 +6,8 @@
 //!     configuration that is several committed changes old (RAFT-4).
 //! APPLY-2: a batch keeps the keys and values of a reply only for a client of this member. They can
 //!     be far longer than their command, and only the member that proposes it reserves the memory.
+//! APPLY-3: an entry that fails may have changed the store in part, so no walk that begins after it
+//!     succeeds. Such a state reaches no peer, checkpoint or backup.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -536,9 +538,14 @@ impl StateMachine {
         })
     }
 
-    /// Takes a hold on this state. There may be several at once.
+    /// Takes a hold on this state. There may be several at once. After an entry has failed, a new
+    /// hold is revoked from the start (APPLY-3).
     pub fn hold(&mut self, purpose: HoldPurpose) -> Hold {
-        self.holds.add(purpose)
+        let hold = self.holds.add(purpose);
+        if self.failed.is_some() {
+            hold.revoker().revoke();
+        }
+        hold
     }
 
     /// The purposes of the open holds.

@@ -1,7 +1,7 @@
 //! A member whose state or log cannot be trusted: what it must not do, and how it gets a new state.
 //!
-//! REPAIR-1: Its state is not shown to clients, and it leads only until another member has its log.
-//!     The owner enforces the first part, with [`Consensus::quarantine`].
+//! REPAIR-1: Its state reaches no client or peer, and it leads only until another member has its
+//!     log. The owner enforces the first part, with [`Consensus::quarantine`].
 //! REPAIR-2: If its log can be applied, it still votes and acknowledges. If not, it does neither
 //!     until it has installed a state at least as new as its last entry, by term and index: such a
 //!     state has every entry that it may have helped to commit.

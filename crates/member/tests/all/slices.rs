@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
-use quorate_member::{Applied, Committed, DiskValues, Recipients, StateMachine};
+use quorate_member::transfer::Sending;
+use quorate_member::{Applied, Committed, DiskValues, HoldPurpose, Recipients, StateMachine};
 use quorate_store::command::{Blob, DeleteRange, Operation, Proposal, Put, RequestId};
 use quorate_store::{ClusterTime, KeyRange, MemberChange, Reply, UnixMs};
 
@@ -170,4 +171,16 @@ fn only_the_reply_to_a_waiting_request_keeps_its_keys() {
         };
         assert_eq!(prev.len() as u64, expected_keys, "{first:?}");
     }
+}
+
+/// APPLY-3
+#[test]
+fn a_state_cannot_be_sent_after_an_entry_has_failed() {
+    let (mut state_machine, _) = before_deletion();
+    let earlier = Sending::begin(&mut state_machine, HoldPurpose::Transfer);
+    // The disk is empty, so the previous values cannot be read.
+    let values = DiskValues(MemoryDisk::default());
+    assert!(state_machine.apply(&delete_all(true), &values).is_err());
+    let later = Sending::begin(&mut state_machine, HoldPurpose::Transfer);
+    assert!(earlier.end().is_some() && later.end().is_none());
 }
