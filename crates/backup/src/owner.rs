@@ -114,6 +114,8 @@ pub(crate) struct Claim {
     is_conditional: Option<bool>,
     /// The numbers of the claims that are left to read, highest first.
     unread_claims: Vec<[u64; 1]>,
+    /// The names of this cluster's earlier claims, which it made with other members.
+    earlier_claims: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -144,6 +146,7 @@ impl Claim {
             own,
             is_conditional: (writes != ConditionalWrites::Unknown).then_some(is_conditional),
             unread_claims: Vec::new(),
+            earlier_claims: Vec::new(),
         }
     }
 
@@ -188,7 +191,11 @@ impl Claim {
             (GetOwnerAgain, Ok(Response::Object(None))) => {
                 (PutOwner, Request::Put(NAME.into(), content))
             }
-            (GetOwnerAgain | PutOwner, _) => (DeleteClaim, self.delete_claim()),
+            (GetOwnerAgain | PutOwner, _) => {
+                let mut names = std::mem::take(&mut self.earlier_claims);
+                names.push(self.claim_name());
+                (DeleteClaim, Request::Delete(names))
+            }
         };
         Ok(Step::Send(request))
     }
@@ -214,22 +221,23 @@ impl Claim {
     ) -> Result<(ClaimState, Request), BackupError> {
         // An unreadable claim counts as that of another cluster, and a deleted one does not count.
         let claim = if_readable(response)?.map(Response::object);
-        if claim.is_some_and(|claim| claim.is_none_or(|owner| self.own.matches(&owner))) {
+        let is_own = matches!(&claim, Some(Some(owner)) if self.own.matches(owner));
+        if is_own || matches!(claim, Some(None)) {
+            if is_own && number != self.own.number() {
+                self.earlier_claims.push(claim_name(number));
+            }
             return Ok(self.get_next_claim());
         }
         // The cluster with the lowest number keeps its claim, so a later attempt of it wins.
-        match number < self.own.number() {
-            true => Ok((ClaimState::Yield(number), self.delete_claim())),
-            false => Err(BackupError::Contested(claim_name(number))),
+        if number >= self.own.number() {
+            return Err(BackupError::Contested(claim_name(number)));
         }
+        let delete = Request::Delete(vec![self.claim_name()]);
+        Ok((ClaimState::Yield(number), delete))
     }
 
     fn claim_name(&self) -> String {
         claim_name(self.own.number())
-    }
-
-    fn delete_claim(&self) -> Request {
-        Request::Delete(vec![self.claim_name()])
     }
 }
 

@@ -3,6 +3,8 @@
 //! The cluster's steps advance the time. After each, the history and the members of the run are
 //! updated from it, so that the driver and the audit are the same as without Raft.
 
+use sha2::{Digest as _, Sha256};
+
 use super::history::EPOCH_MS;
 use super::member::{BackupMember, Confirmation, JobStage};
 use super::plan::{BackupFault, BackupPlan, StoreFaults};
@@ -154,19 +156,33 @@ impl BackupWorld {
                 return self.restore_latest();
             }
             assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {status:?}");
-            if status.error.contains("backups of another cluster") {
-                self.delete_outdated_owner();
-            }
+            self.delete_outdated_owner(&status.error);
         }
     }
 
-    /// Does what the guide advises if all members that `owner` names were removed before a leader
-    /// could update it.
-    fn delete_outdated_owner(&mut self) {
+    /// Does what the guide advises if the error names an owner or a claim whose members were all
+    /// removed before a leader could update it. The writer cannot tell that from another cluster.
+    fn delete_outdated_owner(&mut self, error: &str) {
+        let claim = error.split(' ').find(|word| word.starts_with("claims/"));
+        let owner = error.contains("backups of another cluster");
+        let Some(name) = claim.or(owner.then_some("owner")) else {
+            return;
+        };
+        let mut bucket = self.bucket.borrow_mut();
+        let object = bucket.objects.get(name);
+        let Some(content) = object.and_then(|object| object.content.clone()) else {
+            return;
+        };
         let cluster = self.raft.as_ref().expect("the run has Raft");
-        let has_removed = !cluster.ledger().store().removed().is_empty();
-        assert!(has_removed, "BACKUP-4: the owner is refused");
-        self.bucket.borrow_mut().objects.remove("owner");
+        for member in cluster.ledger().store().members().values() {
+            let hash = Sha256::digest(member.storage.directory.to_le_bytes());
+            let is_named = content.chunks(hash.len()).any(|other| *other == hash[..]);
+            // The error may be older than the object. If it is not, the backup never catches up.
+            if is_named {
+                return;
+            }
+        }
+        bucket.objects.remove(name);
     }
 
     /// Stops the next full copy while it has its hold, and waits until a later one is listed.
