@@ -398,8 +398,10 @@ impl Consensus {
             self.down.remove(&member);
             self.formats.insert(member, format);
         }
-        if let Input::Stopping = input {
-            self.begin_stop(now, out);
+        match input {
+            Input::Stopping => self.begin_stop(now, out),
+            Input::Throttle(is_throttled) => self.raft.is_throttled = is_throttled,
+            _ => {}
         }
         // REPAIR-2: such a member neither votes nor acknowledges.
         if let Some(Quarantine::Lost { .. }) = self.quarantine {
@@ -422,7 +424,7 @@ impl Consensus {
             Input::Applied(notice) => self.applied(now, &notice, out)?,
             Input::Peer { from, frame } => self.receive(now, from, frame, out)?,
             Input::Unreachable { member } => self.raft.unreachable(member),
-            Input::Reachable { .. } | Input::Stopping => {}
+            Input::Reachable { .. } | Input::Stopping | Input::Throttle(_) => {}
             Input::StateSent { member, ok } => {
                 self.sending.remove(&member);
                 self.raft.state_sent(member, ok);
@@ -435,7 +437,6 @@ impl Consensus {
             Input::Fetched { first, entries } => self.raft.fetched(first, entries),
             Input::Installing(installing) => self.raft.set_installing(installing),
             Input::Memory(state_bytes) => self.exchange_memory(state_bytes, out),
-            Input::Throttle(is_throttled) => self.raft.is_throttled = is_throttled,
             Input::Stuck => self.apply_failed(),
             Input::Forget { counter } => self.forget(counter),
         }

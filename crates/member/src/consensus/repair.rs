@@ -80,6 +80,7 @@ impl Consensus {
         restarted.formats = std::mem::take(&mut self.formats);
         restarted.memory = std::mem::take(&mut self.memory);
         restarted.stop = self.stop.take();
+        restarted.raft.is_throttled = self.raft.is_throttled;
         *self = restarted;
         Ok(())
     }
@@ -124,6 +125,12 @@ impl Consensus {
             Input::Tick => self.request_state(now, out),
             // The read round starts once another state is installed.
             Input::Read(id) => self.reads.own = Some(*id),
+            // A peer sends this only once.
+            Input::Peer { from, frame } => {
+                if let Ok(Frame::Memory(bytes)) = Frame::decode(frame.clone()) {
+                    self.memory.state_bytes.insert(*from, bytes);
+                }
+            }
             _ => {}
         }
     }
