@@ -168,6 +168,9 @@ impl Driver {
         let has_changed = self.is_throttled() != was_throttled;
         if has_changed {
             self.step(host, Input::Throttle(!was_throttled))?;
+            if !was_throttled {
+                host.report(Event::Throttled);
+            }
         }
         Ok(has_changed)
     }

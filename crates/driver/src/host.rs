@@ -123,6 +123,8 @@ pub enum Event {
         memory: MemoryUse,
         compactions: Vec<EarlyCompaction>,
     },
+    /// The log takes no new commands for now, because a blocked purge fills the memory (DRIVER-5).
+    Throttled,
     /// A checkpoint is durable.
     CheckpointTaken(Checkpoint),
     /// Some segments no longer have live values.

@@ -61,6 +61,9 @@ impl EventLoop {
                     self.space.shortages.report(compaction);
                 }
             }
+            Event::Throttled => tracing::warn!(
+                "writes wait for up to 5 s: the history fills the memory, and cannot be purged yet"
+            ),
             Event::CheckpointTaken(checkpoint) => {
                 tracing::info!(bytes = checkpoint.bytes, "checkpoint taken");
                 self.process.metrics().took_checkpoint(checkpoint.bytes);

@@ -270,7 +270,10 @@ impl Host for SimHost<'_> {
             | Event::Stuck(_)
             | Event::Sent { .. }
             | Event::Disconnected { .. } => MemberEvent::Logs(event),
-            Event::Quarantine(None) | Event::DialFailed { .. } | Event::Resources { .. } => return,
+            Event::Quarantine(None)
+            | Event::DialFailed { .. }
+            | Event::Resources { .. }
+            | Event::Throttled => return,
         };
         self.out.push(event);
     }
