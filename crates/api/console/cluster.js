@@ -125,7 +125,7 @@ export function memberProblems(member, alarms) {
   // The alarm says more about a full disk.
   const hasAlarm = alarms.some((alarm) => alarm.member_id === member.id && alarm.name === "NOSPACE");
   if (status.is_disk_short && !hasAlarm) add("has no disk space left, so it refuses writes.", freeSpace);
-  else if (member.status && !status.is_disk_short && free < MIN_FREE_BYTES) add(`has only ${size(free)} of disk space left.`, freeSpace);
+  else if (member.status && !status.is_disk_short && free < Math.min(MIN_FREE_BYTES, Number(status.db_size ?? 0))) add(`has only ${size(free)} of disk space left.`, freeSpace);
   for (const { file, days_left: days = 0 } of status.certificates ?? []) {
     if (days >= CERTIFICATE_DAYS) continue;
     const when = days < 0 ? "has expired" : `expires in ${plural(days, "day")}`;
