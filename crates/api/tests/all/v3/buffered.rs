@@ -1,6 +1,7 @@
 //! Responses to clients that do not read are limited, and arrive once they read.
 
 use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::http::Request;
@@ -25,8 +26,8 @@ use quorate_embedded::{Member, block_on};
 const VALUE_BYTES: usize = 1_000_000;
 const CALLS: usize = 40;
 
-/// A connection with unlimited flow control, but only 4 kB per stream until `widen` is sent.
-async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender<()>) {
+/// A connection with a window of 1 GiB, but only 4 kB per stream until `widen` gets a new size.
+async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender<u32>) {
     let address = member.url.trim_start_matches("http://");
     let socket = TcpStream::connect(address).await.expect("it listens");
     let (sender, connection) = Builder::new()
@@ -40,9 +41,9 @@ async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender
         let (mut connection, mut widened) = (pin!(connection), pin!(widened));
         let mut is_narrow = true;
         std::future::poll_fn(|context| {
-            if is_narrow && widened.as_mut().poll(context).is_ready() {
+            if is_narrow && let Poll::Ready(bytes) = widened.as_mut().poll(context) {
                 is_narrow = false;
-                let set = connection.set_initial_window_size(2 << 20);
+                let set = connection.set_initial_window_size(bytes.unwrap_or(2 << 20));
                 set.expect("no other change is under way");
             }
             connection.as_mut().poll(context)
@@ -131,7 +132,7 @@ fn unread_responses_delay_calls_but_not_watches() {
             "{bytes}"
         );
 
-        widen.send(()).expect("it is connected");
+        widen.send(2 << 20).expect("it is connected");
         for response in responses {
             begun.push(response.await.expect("an answer").into_body());
         }
@@ -213,7 +214,8 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
         let max_bytes = (3 << 20) + 2 * (value_bytes + 1_000);
         assert!(bytes < max_bytes, "{bytes} bytes are buffered");
 
-        widen.send(()).expect("it is connected");
+        // The streams that stay unread must not be able to fill the connection's window.
+        widen.send(128 << 10).expect("it is connected");
         for response in unread.into_iter().take(8) {
             assert!(receive(response).await.len() > keys * value_bytes);
         }
