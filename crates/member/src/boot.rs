@@ -20,9 +20,6 @@ pub struct Settings {
     pub election_ticks: usize,
     /// Milliseconds between ticks.
     pub tick_ms: u64,
-    /// How long a leader may delay entries for followers that no request waits for, in
-    /// milliseconds; 0 for no delay.
-    pub replication_delay_ms: u64,
     /// Applied entries to keep in memory if there are other members, in bytes.
     pub recent_bytes: usize,
     /// Log before its checkpoint that a starting member reads again, to send it to other members,

@@ -204,11 +204,6 @@ impl Consensus {
         }
     }
 
-    /// When the owner must send [`Input::Flush`]; `None` if no append is delayed.
-    pub fn flush_due(&self) -> Option<Monotonic> {
-        self.raft.batching.due()
-    }
-
     /// The cluster time as this member knows it.
     pub fn time(&self, now: Now) -> ClusterTime {
         self.clock.at(now.monotonic)
@@ -410,8 +405,6 @@ impl Consensus {
         }
         match input {
             Input::Tick => self.tick(now, out)?,
-            // `process_ready` below sends the appends that are due.
-            Input::Flush => {}
             Input::Propose(proposals) => self.enqueue(proposals, out),
             // Read ids ascend, so the last one covers all reads that wait.
             Input::Read(id) => self.reads.own = Some(id),
@@ -590,9 +583,6 @@ impl Consensus {
             // round.
             Frame::ReadIndexRequest(round) if self.raft.is_leader() => {
                 self.reads.foreign.push((from, round));
-                // The follower can sync these entries during the round.
-                let committed = self.raft.committed();
-                self.raft.batching.await_commit(from, committed);
             }
             Frame::ReadIndexResponse(number, index) => {
                 // A response to an abandoned round, or from another leader, is ignored.
@@ -647,9 +637,6 @@ impl Consensus {
         loop {
             self.start_round(out);
             let Some(ready) = self.raft.ready() else {
-                // Only now is it known which of the delayed appends a request waits for.
-                let delayed = self.raft.release_delayed(now.monotonic);
-                self.send(now, delayed, out);
                 let fetches = std::iter::from_fn(|| self.raft.next_fetch());
                 out.extend(fetches.map(|(first, locations)| Effect::Fetch { first, locations }));
                 return Ok(());

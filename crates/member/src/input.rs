@@ -12,9 +12,6 @@ use crate::state_machine::Notice;
 pub enum Input {
     /// Time has passed. Sent at least once per tick.
     Tick,
-    /// The time of [`crate::Consensus::flush_due`] has come. Any other input has the same effect
-    /// then.
-    Flush,
     /// Commands from this member's clients, to be proposed.
     Propose(Vec<Proposal>),
     /// A client waits for a linearizable read. Read ids must ascend.

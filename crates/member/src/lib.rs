@@ -91,7 +91,6 @@
 //! #     strict_reconfig: true,
 //! #     election_ticks: 10,
 //! #     tick_ms: 100,
-//! #     replication_delay_ms: 0,
 //! #     recent_bytes: 0,
 //! #     replay_bytes: 0,
 //! #     seed: 1,

@@ -11,7 +11,6 @@
 //! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a
 //!     time (`consensus::commands`), and the library is informed when it is applied.
 
-mod batching;
 mod codec;
 mod ready;
 
@@ -29,7 +28,6 @@ use raft::eraftpb::{
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
-use self::batching::Batching;
 pub(crate) use self::ready::Outgoing;
 use self::ready::Outstanding;
 use crate::Halt;
@@ -72,7 +70,6 @@ pub(crate) struct RawRaft {
     non_electable: bool,
     /// Elections that it has skipped since it last knew a leader.
     skipped_elections: u32,
-    pub(crate) batching: Batching,
 }
 
 impl RawRaft {
@@ -119,7 +116,6 @@ impl RawRaft {
             is_throttled: false,
             non_electable: false,
             skipped_elections: 0,
-            batching: Batching::new(boot.settings.replication_delay_ms),
         };
         raft.draw_election_timeout();
         Ok(raft)
@@ -317,8 +313,6 @@ impl RawRaft {
 
     /// Transfers leadership to `to`, if it is a voter.
     pub(crate) fn transfer(&mut self, to: u64) {
-        // Writes wait until it has all entries.
-        self.batching.end_delays();
         self.node.transfer_leader(to);
         self.note_role();
     }
@@ -484,8 +478,6 @@ impl RawRaft {
 
     /// Reports that a member is unreachable.
     pub(crate) fn unreachable(&mut self, member: u64) {
-        // A quorum may have included it.
-        self.batching.end_delays();
         self.node.report_unreachable(member);
     }
 

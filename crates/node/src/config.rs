@@ -48,9 +48,6 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// Time without a leader before an election: 5 heartbeats to 50 s.
     pub election_timeout: Duration,
-    /// How long a leader may delay entries for followers that no request waits for: zero to one
-    /// heartbeat interval.
-    pub replication_delay: Duration,
     /// Maximum length of new log segments. It is raised to 4 MiB, or to fit the longest request.
     pub max_segment_bytes: u32,
     /// Size of the data above which writes are refused; `None` for no quota.

@@ -12,17 +12,15 @@ mod report;
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_driver::{Chunks, Driver, NetworkInput, Turn};
-use quorate_member::{Committed, Halt, Input, Member};
+use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::RequestId;
 use quorate_store::{Command, Outcome, Reply, Role, auth};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
 
 use crate::backup::Backups;
 use crate::cluster::Cluster;
@@ -90,26 +88,12 @@ impl EventLoop {
         let inbox = self.inbox.clone();
         let mut tick = tokio::time::interval(self.process.config().heartbeat_interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut flush, mut awaits_flush) = (pin!(sleep(Duration::ZERO)), false);
         loop {
-            // Not moved when its append is sent early: setting a timer costs more than a needless
-            // turn.
-            let flush_due = |member: &mut Member| member.consensus().flush_due();
-            if !awaits_flush && let Some(due) = self.cluster.member.with(flush_due) {
-                let due = self.process.started + Duration::from_millis(due.0);
-                flush.as_mut().reset(due.into());
-                awaits_flush = true;
-            }
             let is_tick = tokio::select! {
                 biased;
                 _ = &mut stop => break,
                 // Before other work, so that a busy member still ticks.
                 _ = tick.tick() => true,
-                () = &mut flush, if awaits_flush => {
-                    awaits_flush = false;
-                    self.inbox.lock().arrived.inputs.push(Input::Flush);
-                    false
-                }
                 () = inbox.woken() => false,
             };
             if inbox.lock().closed {

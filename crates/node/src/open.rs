@@ -375,7 +375,6 @@ fn settings(config: &Config, identity: &Identity) -> Settings {
         strict_reconfig: config.strict_reconfig_check,
         election_ticks: usize::try_from(ticks).unwrap_or(usize::MAX).max(2),
         tick_ms: tick as u64,
-        replication_delay_ms: config.replication_delay.as_millis() as u64,
         recent_bytes: RECENT_BYTES,
         replay_bytes: REPLAY_BYTES,
         seed: u64::from_le_bytes(random()),

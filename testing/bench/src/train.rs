@@ -32,9 +32,7 @@ use quorate_tools::needs::ETCD;
 const KEYS: u32 = 3_000;
 
 pub(super) fn run(server: &Path) -> Result<()> {
-    for delay_ms in ["0", "10"] {
-        cluster(server, delay_ms)?;
-    }
+    cluster(server)?;
     let etcd = Side::start("etcd", &ETCD.install()?, 1)?;
     fill_all(&etcd, put_random(VALUE_BYTES))?;
     let quorate = Side::start(TRAINED, server, 1)?;
@@ -42,16 +40,13 @@ pub(super) fn run(server: &Path) -> Result<()> {
 }
 
 /// Each of three members has a watcher and two clients, over TLS.
-fn cluster(server: &Path, delay_ms: &str) -> Result<()> {
+fn cluster(server: &Path) -> Result<()> {
     let mut side = Side::start(TRAINED, server, 3)?;
     let dir = scratch();
     let authority = Authority::new(dir.path(), "authority")?;
-    let ports = side.members_mut().map(|member| {
-        member
-            .variables
-            .insert("ETCD_REPLICATION_DELAY", delay_ms.to_owned());
-        add_tls_port(member, &authority)
-    });
+    let ports = side
+        .members_mut()
+        .map(|member| add_tls_port(member, &authority));
     let ports = ports.collect::<Result<Vec<_>>>()?;
     let mut config = super::logins::config(&authority)?;
     config.alpn_protocols = vec![b"h2".to_vec()];

@@ -1,7 +1,5 @@
 //! How a command gets from a client into the leader's log, and how its failure is reported.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::ClusterTime;
@@ -12,7 +10,6 @@ use super::{Consensus, Effect, NotDone};
 use crate::Halt;
 use crate::clocks::Now;
 use crate::frame::Frame;
-use crate::progress::quorum;
 use crate::raw_raft::Dropped;
 
 /// Maximum bytes proposed at once; less than half of what may be uncommitted.
@@ -149,8 +146,6 @@ impl Consensus {
         let mut last_own = 0;
         let mut foreign = 0;
         let mut leases = Vec::new();
-        // The last index of each member's commands.
-        let mut origins = BTreeMap::new();
         for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
             leases.extend(
                 proposal
@@ -158,9 +153,6 @@ impl Consensus {
                     .iter()
                     .map(|id| (proposal.store(), *id, index)),
             );
-            if self.raft.batching.is_enabled() {
-                origins.insert(proposal.id().member, index);
-            }
             if self.is_own(proposal) {
                 last_own = proposal.id().counter.max(last_own);
             } else {
@@ -189,35 +181,12 @@ impl Consensus {
                 self.timers.entry(store).leases.note_in_flight(id, index);
             }
         }
-        for (origin, index) in origins {
-            self.choose_quorum(origin, index);
-        }
         // CONSENSUS-2.
         assert!(time >= self.last_stamp, "CONSENSUS-2");
         self.last_stamp = time;
         self.foreign_bytes = self.foreign_bytes.saturating_sub(foreign);
         self.note_sent(last_own);
         Ok(true)
-    }
-
-    /// Chooses the followers that receive the entry at `index` without delay: `origin`, whose
-    /// client waits for it anyway, and for the rest of a quorum those that have acknowledged most.
-    fn choose_quorum(&mut self, origin: u64, index: u64) {
-        let mut voters = self.raft.progress();
-        voters.retain(|peer| self.voters().any(|id| id == peer.member));
-        // The best candidates sort last. The id only makes the order deterministic.
-        voters.sort_by_key(|peer| {
-            let is_up = !self.down.contains(&peer.member);
-            (peer.member == origin, is_up, peer.matched, peer.member)
-        });
-        // The leader itself is one member of the quorum.
-        let others = quorum(self.voters().count()) - 1;
-        for peer in voters.iter().rev().take(others) {
-            self.raft.batching.need(peer.member, index);
-        }
-        if origin != self.member {
-            self.raft.batching.await_commit(origin, index);
-        }
     }
 
     fn is_own(&self, proposal: &Proposal) -> bool {

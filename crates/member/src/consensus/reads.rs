@@ -119,9 +119,6 @@ impl Consensus {
         };
         self.reads.confirm(round.own, index);
         for (member, number) in round.foreign {
-            // The follower's read waits until it has applied this index, so do not delay its
-            // appends.
-            self.raft.batching.await_commit(member, index);
             out.push(Frame::ReadIndexResponse(number, index).send_to(member));
         }
     }

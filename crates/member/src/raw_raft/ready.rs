@@ -4,11 +4,9 @@
 use quorate_log::EntryAt;
 use quorate_planted::planted;
 use quorate_store::Command;
-use raft::ProgressState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::{RawRaft, codec, from_raft};
-use crate::clocks::Monotonic;
 use crate::effect::Committed;
 use crate::frame::HEAD;
 use crate::log_writer::Persist;
@@ -129,14 +127,6 @@ impl RawRaft {
         })
     }
 
-    /// Returns the delayed appends that must be sent now.
-    pub(crate) fn release_delayed(&mut self, now: Monotonic) -> Vec<Outgoing> {
-        let appends = self.batching.release(now, self.is_leader());
-        let frame =
-            |append: &Message| Some(Outgoing::Frame(append.to, codec::encode(append, HEAD)?));
-        appends.iter().filter_map(frame).collect()
-    }
-
     /// Makes new entries readable through [`crate::storage::RaftStorage`].
     fn store_entries(&mut self, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
@@ -165,16 +155,11 @@ impl RawRaft {
     }
 
     /// RAFT-3: returns the messages to send now. The others wait for the disk.
-    fn release(&mut self, mut at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
+    fn release(&mut self, at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
         // If a message of a new term left before the term is durable, the member could crash,
         // forget the term, and act in it a second time.
         let mut is_term_durable = !self.outstanding.iter().any(|it| it.changes_term_or_vote);
         is_term_durable |= planted!(LeadsBeforeSync);
-        if is_term_durable {
-            let progress = |member| self.node.raft.prs().get(member).map(|it| it.state);
-            let is_up_to_date = |member| progress(member) == Some(ProgressState::Replicate);
-            at_once = self.batching.filter(at_once, is_up_to_date);
-        }
         let mut out = Vec::new();
         let at_once = at_once.into_iter().map(|message| (message, true));
         let in_order = in_order.into_iter().map(|message| (message, false));

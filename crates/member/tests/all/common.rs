@@ -33,7 +33,6 @@ pub(crate) fn settings() -> Settings {
         strict_reconfig: true,
         election_ticks: 10,
         tick_ms: 100,
-        replication_delay_ms: 10,
         recent_bytes: 0,
         replay_bytes: 0,
         seed: 1,

@@ -1,5 +1,5 @@
 //! When a member may lead, to which members it may transfer leadership when it stops, and which
-//! appends it delays.
+//! appends it sends.
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
@@ -114,8 +114,7 @@ fn a_member_whose_connection_is_closed_does_not_take_over() {
     assert_eq!(consensus.successors(now), [2]);
 }
 
-/// A leader that has committed its first entry, 2, and told all followers. They delay appends by 10
-/// ms.
+/// A leader that has committed its first entry, 2, and told all followers.
 fn leading(voters: u64) -> (Consensus, Now) {
     let (mut consensus, now) = campaigning(voters);
     for (kind, index) in [
@@ -127,8 +126,6 @@ fn leading(voters: u64) -> (Consensus, Now) {
             step(&mut consensus, now, response(from, kind, index));
         }
     }
-    let now = after(now, 10);
-    step(&mut consensus, now, Input::Flush);
     (consensus, now)
 }
 
@@ -161,71 +158,6 @@ fn write(member: u64) -> Input {
     Input::Peer { from, frame }
 }
 
-const NOTHING: [&str; 0] = [];
-
-// BATCHING-1.
-#[test]
-fn a_follower_outside_the_quorum_gets_one_append_after_the_delay() {
-    let (mut consensus, now) = leading(3);
-    let mut at = |ms, input| step(&mut consensus, after(now, ms), input);
-    assert_eq!(at(0, write(1)), ["to 3: [3], commit 2"]);
-    assert_eq!(at(1, response(3, APPEND_RESPONSE, 3)), NOTHING);
-    assert_eq!(at(2, write(1)), ["to 3: [4], commit 3"]);
-    assert_eq!(at(9, Input::Flush), NOTHING);
-    assert_eq!(at(10, Input::Flush), ["to 2: [3, 4], commit 3"]);
-    // Member 3 is slow, so the quorum changes.
-    at(11, response(2, APPEND_RESPONSE, 4));
-    assert_eq!(at(12, write(1)), ["to 2: [5], commit 4"]);
-    assert_eq!(consensus.flush_due(), Some(after(now, 21).monotonic));
-}
-
-// BATCHING-2.
-#[test]
-fn a_follower_gets_the_writes_of_its_clients_and_their_commit_at_once() {
-    let (mut consensus, now) = leading(3);
-    let mut at_once = |input| step(&mut consensus, now, input);
-    assert_eq!(at_once(write(2)), ["to 2: [3], commit 2"]);
-    assert_eq!(at_once(write(3)), ["to 3: [3, 4], commit 2"]);
-    assert_eq!(
-        at_once(response(3, APPEND_RESPONSE, 4)),
-        ["to 2: [], commit 3", "to 3: [], commit 4"]
-    );
-    assert_eq!(at_once(write(2)), ["to 2: [4, 5], commit 4"]);
-}
-
-#[test]
-fn a_linearizable_read_ends_the_delay() {
-    let (mut consensus, now) = leading(3);
-    step(&mut consensus, now, write(3));
-    step(&mut consensus, now, response(3, APPEND_RESPONSE, 3));
-    let mut frame = vec![4];
-    frame.u64(1);
-    let (from, frame) = (2, frame.into());
-    let sent = step(&mut consensus, now, Input::Peer { from, frame });
-    assert_eq!(sent, ["to 2: [3], commit 3"]);
-}
-
-#[test]
-fn disconnected_follower_is_not_chosen_for_the_quorum() {
-    let (mut consensus, now) = leading(5);
-    step(&mut consensus, now, Input::Unreachable { member: 5 });
-    let mut sent = step(&mut consensus, now, write(2));
-    sent.retain(|append| !append.starts_with("to 5"));
-    assert_eq!(sent, ["to 2: [3], commit 2", "to 4: [3], commit 2"]);
-}
-
-#[test]
-fn a_lost_connection_and_a_leader_transfer_end_the_delay() {
-    for input in [
-        Input::Unreachable { member: 3 },
-        Input::Transfer { member: 2 },
-    ] {
-        let (mut consensus, now) = leading(3);
-        step(&mut consensus, now, write(1));
-        assert_eq!(step(&mut consensus, now, input), ["to 2: [3], commit 2"]);
-    }
-}
-
 /// A put of about 1 MiB by a client of `member`.
 fn large_put(member: u64, counter: u64) -> Proposal {
     let put = Put {
@@ -247,32 +179,6 @@ fn large_put(member: u64, counter: u64) -> Proposal {
         Now::default().wall,
         &Operation::Put(put),
     )
-}
-
-#[test]
-fn delayed_appends_stay_complete_and_in_order_under_load() {
-    let (mut consensus, now) = leading(3);
-    let (mut sent, last) = (Vec::new(), 1_602);
-    for index in 3..=last {
-        let mut appends = step(&mut consensus, now, write(1));
-        appends.extend(step(
-            &mut consensus,
-            now,
-            response(3, APPEND_RESPONSE, index),
-        ));
-        for append in appends.iter().filter(|append| append.starts_with("to 2")) {
-            let indexes = append.split(['[', ']']).nth(1).expect("a list");
-            sent.extend(indexes.split(", ").flat_map(str::parse::<u64>));
-            let newest = sent.last().copied().unwrap_or(2);
-            step(&mut consensus, now, response(2, APPEND_RESPONSE, newest));
-        }
-    }
-    assert!(sent.iter().copied().eq(3..3 + sent.len() as u64));
-    assert!(
-        sent.len() as u64 + 16 >= last - 2,
-        "{} are sent",
-        sent.len()
-    );
 }
 
 #[test]

@@ -86,7 +86,6 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         initial_election_tick_advance: settings.get("initial-election-tick-advance"),
         heartbeat_interval,
         election_timeout,
-        replication_delay: replication_delay(settings, heartbeat_interval)?,
         max_segment_bytes: quorate_log::Config::default().segment_bytes,
         quota_bytes: match settings.get::<i64>("quota-backend-bytes") {
             0 => Some(DEFAULT_QUOTA_BYTES),
@@ -274,16 +273,6 @@ fn timing(settings: &Settings) -> Result<(Duration, Duration), SettingError> {
         Duration::from_millis(heartbeat),
         Duration::from_millis(election),
     ))
-}
-
-fn replication_delay(settings: &Settings, heartbeat: Duration) -> Result<Duration, SettingError> {
-    let delay = Duration::from_millis(settings.get("replication-delay"));
-    if delay > heartbeat {
-        return invalid(format!(
-            "--replication-delay[{delay:?}] must not be longer than --heartbeat-interval[{heartbeat:?}]"
-        ));
-    }
-    Ok(delay)
 }
 
 /// The source of the initial members: one of four flags, or only this member. `bootstrap` checks

@@ -105,9 +105,6 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
         flag("heartbeat-interval", Uint, "100", "Time between heartbeats, in milliseconds."),
         flag("election-timeout", Uint, "1000",
             "Time without a leader before an election, in milliseconds: at least 5 heartbeats, at most 50000."),
-        flag("replication-delay", Uint, "0",
-            "Time for which a leader collects writes for followers that the quorum does not need, in milliseconds: at most one \
-             heartbeat. Saves CPU time and syncs, but these followers show a write later in watches, serializable reads and member lists."),
         flag("initial-election-tick-advance", Bool, "true",
             "Start the first election soon after the start, instead of after a full election timeout."),
     ]),
@@ -398,6 +395,7 @@ pub(super) const INERT: &[Flag] = &[
     inert("snapshot", Legacy, "", ANCIENT),
     inert("v", Legacy, "", ANCIENT),
     inert("vv", Legacy, "", ANCIENT),
+    inert("replication-delay", Uint, "0", "the leader sends every write at once, and Quorate no longer has this setting"),
 ];
 
 /// Defaults of other releases of etcd, which cause no warning either.

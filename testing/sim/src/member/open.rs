@@ -153,7 +153,6 @@ impl SimMember {
             strict_reconfig: true,
             election_ticks: ELECTION_TICKS,
             tick_ms: TICK_MS,
-            replication_delay_ms: plan.replication_delay_ms,
             recent_bytes: plan.recent_bytes,
             replay_bytes: plan.recent_bytes as u64,
             seed: plan.seed,

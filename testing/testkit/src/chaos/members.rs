@@ -201,11 +201,6 @@ impl Cluster {
             "--enable-v2".to_owned(),
             "--pre-vote=true".to_owned(),
         ];
-        // A variable, which etcd ignores.
-        let delay_ms = [0, election / 20][turn % 2];
-        server
-            .variables
-            .insert("ETCD_REPLICATION_DELAY", delay_ms.to_string());
         if self.setup.can_stall {
             stall::preload(self.scratch.path(), server);
         }

@@ -27,20 +27,14 @@ const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 pub(crate) struct Cluster {
     pub(crate) peers: Vec<ReservedUrl>,
     pub(crate) members: Vec<Member>,
-    pub(crate) replication_delay: Duration,
 }
 
 impl Cluster {
     pub(crate) async fn start(count: usize) -> Self {
-        Self::with_delay(count, Duration::ZERO).await
-    }
-
-    pub(crate) async fn with_delay(count: usize, replication_delay: Duration) -> Self {
         let peers: Vec<_> = (0..count).map(|_| ReservedUrl::new()).collect();
         let mut cluster = Self {
             peers,
             members: Vec::new(),
-            replication_delay,
         };
         let members = (0..count).map(|at| cluster.start_member(at, ClusterState::New));
         cluster.members = join_all(members).await;
@@ -59,7 +53,6 @@ impl Cluster {
             config.initial_cluster_state = state;
             config.member.heartbeat_interval = Duration::from_millis(50);
             config.member.election_timeout = Duration::from_millis(500);
-            config.member.replication_delay = self.replication_delay;
         })
         .await
     }

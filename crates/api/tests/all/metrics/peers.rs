@@ -43,7 +43,6 @@ async fn start_first() -> (Cluster, Member) {
     let cluster = Cluster {
         peers: vec![ReservedUrl::new(), ReservedUrl::new()],
         members: Vec::new(),
-        replication_delay: Default::default(),
     };
     let first = cluster.start_member(0, ClusterState::New).await;
     (cluster, first)

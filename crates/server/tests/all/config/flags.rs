@@ -42,7 +42,7 @@ fn sample(flag: &Flag) -> &'static str {
         "listen-peer-urls" => "http://127.0.0.1:7002",
         "initial-advertise-peer-urls" => "http://b.example:7002",
         "initial-cluster" => "default=http://localhost:2380,b=http://b.example:2380",
-        "heartbeat-interval" | "replication-delay" => "50",
+        "heartbeat-interval" => "50",
         "client-threads" => "3",
         "tenant-domain" => "etcd.example",
         "log-level" => "warn",

@@ -188,16 +188,6 @@ fn listening_for_clients_needs_an_advertised_url() {
 }
 
 #[test]
-fn the_replication_delay_is_at_most_one_heartbeat() {
-    let delay = |line| served(line).member.replication_delay.as_millis();
-    assert_eq!((delay(""), delay("--replication-delay 100")), (0, 100));
-    assert_refused(
-        "--replication-delay 101",
-        "--replication-delay[101ms] must not be longer than --heartbeat-interval[100ms]",
-    );
-}
-
-#[test]
 fn the_election_timeout_is_between_five_heartbeats_and_fifty_seconds() {
     let config = served("--heartbeat-interval 200 --election-timeout 1000");
     assert_eq!(config.member.heartbeat_interval, Duration::from_millis(200));
