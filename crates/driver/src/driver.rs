@@ -123,12 +123,19 @@ impl Driver {
             self.step(host, Input::Persisted(persisted))?;
         }
         // Connections come first, so that the response to a new peer's first frame is not dropped.
+        let has_network = !turn.network.is_empty();
         for input in turn.network {
             self.handle_network(host, input);
             self.update_links(host)?;
         }
         for input in turn.inputs {
             self.step(host, input)?;
+        }
+        // After the frames: the last ones of a dead leader would make it the leader again.
+        if has_network {
+            let peers = &mut self.peers;
+            peers.links.find_gone(&peers.connections, &mut peers.inputs);
+            self.update_links(host)?;
         }
         if !turn.proposals.is_empty() {
             self.step(host, Input::Propose(turn.proposals))?;
@@ -407,7 +414,10 @@ impl Driver {
         let peers = &mut self.peers;
         match (purpose, &mut self.incoming) {
             (Purpose::Link, _) => {
-                for (outdated, reason) in peers.links.opened(id, peer, &peers.connections) {
+                let links = &mut peers.links;
+                for (outdated, reason) in
+                    links.opened(&peers.settings, (id, peer), &peers.connections)
+                {
                     self.close(host, outdated, reason.into());
                 }
             }

@@ -3,11 +3,15 @@
 //! A member writes to the connection that it has dialled. With `--join`, its peer may write to that
 //! connection, too, so that one direction is enough: a new address need not be in DNS yet. A link
 //! then uses whichever connection was there first, until that one ends.
+//!
+//! DRIVER-6: a peer is reported as gone when it has no connection left and a dial has failed. If
+//!     the same process returns, it is not reported again for [`DISTRUST_ELECTIONS`].
 
 use std::collections::BTreeMap;
 
 use quorate_member::Input;
 use quorate_member::handshake::PeerUrls;
+use quorate_planted::planted;
 
 use crate::connections::{Connection, Connections};
 use crate::host::{Event, Host};
@@ -17,6 +21,8 @@ use crate::settings::Settings;
 /// Pause after a failed dial, in milliseconds. It doubles up to [`MAX_PAUSE_MS`].
 const FIRST_PAUSE_MS: u64 = 50;
 const MAX_PAUSE_MS: u64 = 500;
+/// Election timeouts for which the closed connections of a flapping link are no sign of a death.
+const DISTRUST_ELECTIONS: u64 = 60;
 
 #[derive(Debug, Default)]
 pub(crate) struct Links(BTreeMap<u64, Link>);
@@ -32,6 +38,18 @@ struct Link {
     pause_ticks: u64,
     /// The last reported error for each URL: the peer may be away for days.
     errors: BTreeMap<String, String>,
+    /// Ticks since the last dial began.
+    dial_ticks: u64,
+    liveness: Liveness,
+}
+
+/// What the connections say about the peer's process (DRIVER-6).
+#[derive(Clone, Copy, Debug, Default)]
+struct Liveness {
+    /// That of the last connection; `None` before the first.
+    incarnation: Option<u64>,
+    is_gone: bool,
+    distrust_ticks: u64,
 }
 
 impl Links {
@@ -59,6 +77,7 @@ impl Links {
                 link = Link {
                     urls,
                     writer: link.writer,
+                    liveness: link.liveness,
                     ..Link::default()
                 };
             }
@@ -80,8 +99,8 @@ impl Links {
     /// Notes a new connection of a link. Returns the connections that are outdated now, and why.
     pub(crate) fn opened(
         &mut self,
-        id: ConnectionId,
-        peer: Peer,
+        settings: &Settings,
+        (id, peer): (ConnectionId, Peer),
         connections: &Connections,
     ) -> Vec<(ConnectionId, &'static str)> {
         let is_accepted = connections.get(id).is_some_and(|new| new.url.is_none());
@@ -93,6 +112,13 @@ impl Links {
                 link.failures = 0;
                 link.errors.clear();
             }
+            let liveness = &mut link.liveness;
+            if liveness.incarnation.replace(peer.incarnation) != Some(peer.incarnation) {
+                liveness.distrust_ticks = 0;
+            } else if liveness.is_gone && !planted!(TrustsFlappingLink) {
+                liveness.distrust_ticks = settings.ticks(DISTRUST_ELECTIONS * settings.election_ms);
+            }
+            liveness.is_gone = false;
         }
         let outdated = |(other_id, other): (ConnectionId, &Connection)| {
             let incarnation = other.peer.filter(|_| other_id != id)?.incarnation;
@@ -135,7 +161,10 @@ impl Links {
         };
         let pause_ms = (FIRST_PAUSE_MS << link.failures.min(8)).min(MAX_PAUSE_MS);
         link.pause_ticks = settings.ticks(pause_ms);
-        if connection.peer.is_none() {
+        if connection.peer.is_some() && link.dial_ticks > 1 {
+            // Find out at once whether the peer has died.
+            link.pause_ticks = 0;
+        } else if connection.peer.is_none() {
             link.failures += 1;
             if link.errors.insert(url.clone(), reason.clone()).as_ref() != Some(&reason) {
                 let peer = member;
@@ -147,6 +176,21 @@ impl Links {
     pub(crate) fn tick(&mut self) {
         for link in self.0.values_mut() {
             link.pause_ticks = link.pause_ticks.saturating_sub(1);
+            link.dial_ticks += 1;
+            link.liveness.distrust_ticks = link.liveness.distrust_ticks.saturating_sub(1);
+        }
+    }
+
+    /// Reports the peers that are newly gone (DRIVER-6).
+    pub(crate) fn find_gone(&mut self, connections: &Connections, inputs: &mut Vec<Input>) {
+        for (&member, link) in &mut self.0 {
+            let mut open = connections.with(member, Purpose::Link);
+            let is_gone = link.failures > 0 && open.all(|(_, open)| open.peer.is_none());
+            let liveness = &mut link.liveness;
+            if is_gone && !liveness.is_gone && liveness.incarnation.is_some() {
+                liveness.is_gone = true;
+                inputs.extend((liveness.distrust_ticks == 0).then_some(Input::Gone { member }));
+            }
         }
     }
 
@@ -172,6 +216,7 @@ impl Links {
                 }
             }
             if !has_dialled && link.pause_ticks == 0 {
+                link.dial_ticks = 0;
                 let url = link.urls.get(link.failures % link.urls.len().max(1));
                 connections.dial(host, member, url.map_or("", String::as_str), Purpose::Link);
             }

@@ -217,15 +217,21 @@ impl Consensus {
     }
 
     /// Whether this member leads and may act on its clocks between two ticks: the process was not
-    /// suspended since the last tick, and a majority was heard from within an election timeout.
-    /// After short suspensions those messages may be another election timeout old, so a new leader
-    /// extends leases by two election timeouts.
+    /// suspended since the last tick, and a majority was heard from within half an election
+    /// timeout. After a short suspension, those messages may be twice as old, and their senders may
+    /// have elected another leader at once. That one extends leases by two election timeouts.
     pub fn leads_at(&self, now: Now) -> bool {
         let since = now.monotonic.0.saturating_sub(self.last_tick);
         // Skipped for the planted bug: this check would hide the missing grace period from the
         // simulator.
         let is_heard = self.hears_majority(now) || planted!(NoGracePeriod);
-        self.leads() && since <= self.election_ms && is_heard
+        self.leads() && since <= self.max_silence_ms() && is_heard
+    }
+
+    /// The longest suspension or silence after which a leader still acts on its clocks.
+    fn max_silence_ms(&self) -> u64 {
+        // With an election timeout of two ticks, an ordinary tick would look like a suspension.
+        (self.election_ms / 2).max(2 * self.tick_ms)
     }
 
     /// Whether `member` is another one, and its connection is not known to be down.
@@ -235,7 +241,9 @@ impl Consensus {
 
     fn hears_majority(&self, now: Now) -> bool {
         // This member is part of the majority, although it gets no frames from itself.
-        let is_heard = |id: &u64| *id == self.member || self.heard_from(now, *id);
+        let is_recent = |contact: &Monotonic| now.monotonic.0 < contact.0 + self.max_silence_ms();
+        let is_heard =
+            |id: &u64| *id == self.member || self.last_contact.get(id).is_some_and(is_recent);
         self.voters().filter(is_heard).count() >= quorum(self.voters().count())
     }
 
@@ -417,6 +425,10 @@ impl Consensus {
             Input::Applied(notice) => self.applied(now, &notice, out)?,
             Input::Peer { from, frame } => self.receive(now, from, frame, out)?,
             Input::Unreachable { member } => self.raft.unreachable(member),
+            Input::Gone { member } if self.raft.leader() == Some(member) => {
+                self.raft.give_up_leader()?;
+            }
+            Input::Gone { .. } => {}
             Input::Reachable { .. } | Input::Stopping | Input::Throttle(_) => {}
             Input::StateSent { member, ok } => {
                 self.sending.remove(&member);

@@ -32,6 +32,12 @@ pub enum Input {
         /// Its id.
         member: u64,
     },
+    /// A member's process has probably died: all its frames were passed on, its connections are
+    /// closed, and a new one has failed.
+    Gone {
+        /// Its id.
+        member: u64,
+    },
     /// A member is reachable again.
     Reachable {
         /// Its id.

@@ -13,6 +13,7 @@
 
 mod codec;
 mod ready;
+mod succession;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -70,6 +71,8 @@ pub(crate) struct RawRaft {
     non_electable: bool,
     /// Elections that it has skipped since it last knew a leader.
     skipped_elections: u32,
+    /// Ticks for which the order of succession still counts (SUCCESSION-2).
+    succession_ticks: usize,
 }
 
 impl RawRaft {
@@ -116,6 +119,7 @@ impl RawRaft {
             is_throttled: false,
             non_electable: false,
             skipped_elections: 0,
+            succession_ticks: 0,
         };
         raft.draw_election_timeout();
         Ok(raft)
@@ -215,6 +219,7 @@ impl RawRaft {
             }
             return Ok(());
         }
+        self.tick_succession()?;
         if self.non_electable {
             self.skip_election();
         }
@@ -350,7 +355,7 @@ impl RawRaft {
         let is_unknown = unknown_sender_times.is_some();
         let is_harmless =
             unknown_sender_times.is_none_or(|times| self.is_harmless(&message, times));
-        if !is_harmless || self.acknowledges_too_much(&message) {
+        if !is_harmless || self.acknowledges_too_much(&message) || self.outranks(&message)? {
             return Ok(None);
         }
         let kind = message.get_msg_type();
@@ -652,7 +657,8 @@ impl RawRaft {
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
         let base = self.node.raft.election_timeout();
-        let ticks = base + mixed as usize % base;
+        // A follower gives up a silent leader first, at `base + 1` ticks.
+        let ticks = base + 1 + mixed as usize % (base - 1);
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 }

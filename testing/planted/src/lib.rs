@@ -105,6 +105,12 @@ bugs! {
     SendsBeforeSync,
     /// A leader sends messages before its term is durable.
     LeadsBeforeSync,
+    /// A follower that gives up its leader forces an election, as in a leader transfer.
+    SkipsPreVote,
+    /// Followers that give up their leader together do not agree on a successor.
+    SplitsVotes,
+    /// The closed connections of a link that keeps returning count as a dead process.
+    TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.
     ReadsBeforeCommit,
     /// A leader answers reads without confirming its leadership.

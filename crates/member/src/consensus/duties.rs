@@ -14,7 +14,7 @@ impl Consensus {
         self.last_tick = now.monotonic.0;
         // After a suspension another member may lead: confirm leadership before this member expires
         // leases and TTLs.
-        if slept > self.election_ms && self.raft.is_leader() && !self.raft.is_lone_voter() {
+        if slept > self.max_silence_ms() && self.raft.is_leader() && !self.raft.is_lone_voter() {
             self.unconfirmed = Some(self.reads.last + 1);
         }
         // Missed ticks count as one: a suspended process must not start an election when it

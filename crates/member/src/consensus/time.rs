@@ -183,7 +183,7 @@ impl Consensus {
     /// no other member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
         let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
-        // The previous leader may renew leases for two more election timeouts: see `leads_at`.
+        // The previous leader may still renew leases for a while: see `leads_at`.
         let grace_ms = if needs_grace_period {
             2 * self.election_ms
         } else {
