@@ -5,8 +5,8 @@ use std::mem::take;
 use std::sync::mpsc::channel;
 
 use quorate_member::{
-    Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, Purged, Quarantine, Reclaim,
-    Reclaimed, Task, Upkeep, Walk,
+    Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, NotDone, Purged, Quarantine,
+    Reclaim, Reclaimed, Task, Upkeep, Walk,
 };
 use quorate_planted::planted;
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, StoreId};
@@ -315,15 +315,8 @@ impl Driver {
             }
             Effect::Diverged { members, index } => report_divergence(host, members, index),
             Effect::DiskStalled { to } => host.report(Event::DiskStalled { to }),
-            Effect::NotDone {
-                first,
-                last,
-                reason,
-            } => host.report(Event::NotDone {
-                first,
-                last,
-                reason,
-            }),
+            Effect::NotDone { counter, reason } => host.report(Event::NotDone { counter, reason }),
+            Effect::Lost(counters) => retry(host, counters, out)?,
             Effect::ReadReady { last } => host.report(Event::ReadReady { last }),
             Effect::Quarantine(reason) => {
                 host.report(Event::Quarantine(reason));
@@ -359,6 +352,18 @@ impl Driver {
         incoming.succeed(&mut self.peers.context(host));
         Ok(())
     }
+}
+
+/// Has the lost commands sent again whose clients still wait (RETRY-3).
+fn retry(host: &mut impl Host, counters: Vec<u64>, out: &mut Vec<Effect>) -> Result<(), Halt> {
+    let (awaited, abandoned): (Vec<_>, Vec<_>) =
+        (counters.into_iter()).partition(|counter| host.is_awaited(*counter));
+    for counter in abandoned {
+        let reason = NotDone::LeaderChanged;
+        host.report(Event::NotDone { counter, reason });
+    }
+    // Its effects must follow those that are still to be performed.
+    host.member(|member, now| member.step(now, Input::Retry(awaited), out))
 }
 
 /// If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.

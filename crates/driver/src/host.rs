@@ -66,6 +66,9 @@ pub trait Host: Shared {
     /// These refusals, in the default store and by tenant; `None` until the reserve is known.
     fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)>;
 
+    /// Whether a client still waits for this member's command with this counter.
+    fn is_awaited(&mut self, counter: u64) -> bool;
+
     /// Reads entries from the log, and reports them as [`Input::Fetched`].
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>);
 
@@ -105,11 +108,7 @@ pub enum Event {
     /// See [`Effect::ReadReady`].
     ReadReady { last: ReadId },
     /// See [`Effect::NotDone`].
-    NotDone {
-        first: u64,
-        last: u64,
-        reason: NotDone,
-    },
+    NotDone { counter: u64, reason: NotDone },
     /// See [`Effect::Quarantine`].
     Quarantine(Option<Quarantine>),
     /// See [`Effect::Diverged`].

@@ -5,10 +5,11 @@
 //!
 //! FORWARD-1: A command is sent only to the leader of one term. If an entry of a later term is
 //!     applied first, the command will never be applied, and the member reports
-//!     [`Effect::NotDone`].
+//!     [`Effect::Lost`].
 //! FORWARD-2: Commands that the leader creates itself (expirations, promotions) are never
 //! forwarded.
 
+mod attempts;
 mod commands;
 mod duties;
 mod hand_over;
@@ -29,6 +30,7 @@ use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal};
 use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 
+use self::attempts::Attempts;
 use self::hand_over::HandOver;
 use self::memory::PeerMemory;
 use self::reads::{Reads, Round};
@@ -39,7 +41,7 @@ use crate::Halt;
 use crate::agreement::Agreement;
 use crate::boot::Boot;
 use crate::clocks::{ClusterClock, Monotonic, Now};
-use crate::effect::{Effect, LeaseRemaining, NotDone, Renewal, Status};
+use crate::effect::{Committed, Effect, LeaseRemaining, NotDone, Renewal, Status};
 use crate::frame::{Frame, finish_raft};
 use crate::input::Input;
 use crate::log_writer::Persisted;
@@ -73,12 +75,11 @@ pub struct Consensus {
     is_strict: bool,
     /// Whether it led after the last step.
     led: bool,
-    /// Commands that cannot be proposed or forwarded yet.
+    /// Commands that this leader cannot append yet.
     pending: VecDeque<Proposal>,
     /// Bytes of the pending commands that other members forwarded.
     foreign_bytes: usize,
-    /// Last command counter of this member sent in each term (FORWARD-1).
-    sent: VecDeque<(u64, u64)>,
+    attempts: Attempts,
     reads: Reads,
     /// Index of a new leader's first entry, until it is applied. Until then, entries of earlier
     /// leaders may be unapplied.
@@ -151,7 +152,7 @@ impl Consensus {
             led: false,
             pending: VecDeque::new(),
             foreign_bytes: 0,
-            sent: VecDeque::new(),
+            attempts: Attempts::default(),
             reads: Reads {
                 // Answers to rounds of an earlier run must not match.
                 last: boot.settings.incarnation << 40,
@@ -444,6 +445,7 @@ impl Consensus {
             Input::Memory(state_bytes) => self.exchange_memory(state_bytes, out),
             Input::Stuck => self.apply_failed(),
             Input::Forget { counter } => self.forget(counter),
+            Input::Retry(counters) => self.attempts.retry(&counters),
         }
         // Any input may unblock any of these, so all run after each step. The role comes first,
         // because it decides whether commands are proposed or forwarded.
@@ -453,6 +455,13 @@ impl Consensus {
         self.apply_for_reads(out);
         self.release_reads(out);
         Ok(())
+    }
+
+    /// Passes committed entries on to be applied.
+    fn apply(&mut self, entries: Vec<Committed>, out: &mut Vec<Effect>) {
+        let lost = (self.attempts).committed(&entries, (self.member, self.incarnation));
+        out.extend((!entries.is_empty()).then_some(Effect::Apply(entries)));
+        out.extend(lost);
     }
 
     fn applied(&mut self, now: Now, notice: &Notice, out: &mut Vec<Effect>) -> Result<(), Halt> {
@@ -499,16 +508,6 @@ impl Consensus {
             }
             self.set_members(members);
         }
-        // FORWARD-1.
-        // Terms never fall along the log. So a command of an earlier term that is not applied by
-        // now never will be, and its client can safely retry.
-        let mut lost = None;
-        while let Some((_, counter)) = self.sent.pop_front_if(|(term, _)| *term < notice.term) {
-            lost = Some(counter);
-        }
-        if let Some(last) = lost {
-            out.push(NotDone::LeaderChanged.of(0, last));
-        }
         Ok(())
     }
 
@@ -516,6 +515,7 @@ impl Consensus {
     fn note_role(&mut self, now: Now, out: &mut Vec<Effect>) {
         let leads = self.raft.is_leader();
         let leader = self.raft.leader().unwrap_or(0);
+        out.extend(self.attempts.note_term(self.raft.term()));
         if leads != self.led {
             self.led = leads;
             // The library has just appended the empty entry with which a term begins.
@@ -588,7 +588,7 @@ impl Consensus {
             Frame::Forward(term, commands) => self.receive_forwarded(from, term, &commands, out),
             // Request counters of an earlier run of this member are unrelated.
             Frame::NotDone(incarnation, counter, reason) if incarnation == self.incarnation => {
-                out.push(reason.of(counter, counter));
+                self.receive_refusal(from, counter, reason, out);
             }
             Frame::NotDone(..) => {}
             // The read index must be confirmed after this request arrived, so it joins the next
@@ -657,9 +657,7 @@ impl Consensus {
             // applied.
             out.extend(ready.persist.map(Effect::Persist));
             self.send(now, ready.out, out);
-            if !ready.committed.is_empty() {
-                out.push(Effect::Apply(ready.committed));
-            }
+            self.apply(ready.committed, out);
             for (context, index) in ready.reads {
                 self.confirmed(context, index, out);
             }

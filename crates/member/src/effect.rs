@@ -56,16 +56,16 @@ pub enum Effect {
         /// The index at which the states differ.
         index: u64,
     },
-    /// This member's requests with these counters, unless already answered, were not executed and
-    /// never will be.
+    /// A request of this member was not executed, and never will be.
     NotDone {
-        /// The first counter.
-        first: u64,
-        /// The last counter.
-        last: u64,
+        /// Its counter.
+        counter: u64,
         /// The reason.
         reason: NotDone,
     },
+    /// This member's commands with these counters were lost with a former leader. Respond with
+    /// [`crate::Input::Retry`].
+    Lost(Vec<u64>),
     /// Why this member's state must not be shown to clients from now on; `None` if it may be.
     Quarantine(Option<Quarantine>),
     /// Start this work, then call [`crate::Member::done`].
@@ -168,14 +168,12 @@ pub enum NotDone {
 }
 
 impl NotDone {
-    /// The effect that fails this member's commands with the counters `first` to `last`.
-    pub(crate) fn of(self, first: u64, last: u64) -> Effect {
-        Effect::NotDone {
-            first,
-            last,
-            reason: self,
-        }
+    /// The effect that fails this member's command with this counter.
+    pub(crate) fn of(self, counter: u64) -> Effect {
+        let reason = self;
+        Effect::NotDone { counter, reason }
     }
+
     pub(crate) fn decode(number: u8) -> Result<Self, DecodeError> {
         let all = [
             Self::LeaderChanged,

@@ -79,6 +79,8 @@ pub enum Input {
     /// An entry could not be applied, because a value that it needs cannot be read. Nothing more is
     /// applied until another state is installed.
     Stuck,
+    /// The counters of an [`crate::Effect::Lost`] whose clients still wait, in the same order.
+    Retry(Vec<u64>),
     /// No client waits for this member's requests up to this counter any more: drop those that are
     /// still queued.
     Forget {

@@ -38,9 +38,9 @@
 //!    [`StateMachine::apply`], and reports [`Input::Applied`].
 //! 5. The member that received the request finds its id among the outcomes, and responds.
 //!
-//! A command is sent to one leader only, and never again, so it cannot be applied twice. If an
-//! entry of a later term is applied first, the command is lost for good, and [`Effect::NotDone`]
-//! says that the client can safely retry.
+//! A command is sent to the leader of one term. If an entry of a later term is committed first, the
+//! command is lost for good ([`Effect::Lost`]). Only then is it sent again, so it cannot be applied
+//! twice.
 //!
 //! # A linearizable read
 //!

@@ -1,7 +1,7 @@
 //! Proposes writes, and waits for their outcome.
 //!
 //! A proposal is answered with the result of applying its entry on this member, or with
-//! [`Unavailable`]. It is never retried (P1).
+//! [`Unavailable`]. Only the `Member` retries it, when it knows that this is safe (P1).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -4,11 +4,9 @@
 //! queue.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_member::NotDone;
 use quorate_store::{Operation, Outcome, Requester};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -124,13 +122,12 @@ impl Waiters {
         self.forget_completed();
     }
 
-    /// Reports that these requests did not happen and never will.
-    pub(super) fn not_done(&mut self, counters: RangeInclusive<u64>, reason: NotDone) {
-        let first = (*counters.start()).max(self.first);
-        let last = (*counters.end()).min(self.next_counter() - 1);
-        for counter in first..=last {
-            self.complete(counter, Err(Unavailable::NotDone(reason)));
-        }
+    /// Whether a proposal is unanswered, and its client still waits.
+    pub(super) fn is_awaited(&self, counter: u64) -> bool {
+        let position = counter.checked_sub(self.first);
+        let slot = position.and_then(|position| self.slots.get(position as usize));
+        let sender = slot.and_then(|slot| slot.sender.as_ref());
+        sender.is_some_and(|sender| !sender.is_closed())
     }
 
     /// Fails the requests that timed out. Returns the last counter before the oldest open request,

@@ -123,6 +123,12 @@ bugs! {
     ReadsAsLoneVoter,
     /// Commands forwarded to the leader of an earlier term are accepted.
     AcceptsOldForwards,
+    /// A command is sent again as soon as the term changes, although it may be in the log.
+    RetriesInNewTerm,
+    /// A command is sent again after a received state, which may include it.
+    RetriesAfterInstall,
+    /// A former leader's refusal fails a command that was sent again meanwhile.
+    TrustsLateRefusal,
     /// A leader that shuts down asks only one member to take over.
     AsksOneSuccessor,
     /// A membership change starts before the previous one is complete.

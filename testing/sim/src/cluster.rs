@@ -484,9 +484,9 @@ impl Cluster {
                 self.requests.give_up(start);
             }
             MemberEvent::DiskStalled(to) => self.see_stall(id, to),
-            MemberEvent::NotDone { first, last, .. } => {
-                self.note(format_args!("{id} not done {first}..={last}"));
-                self.requests.not_done(start, first, last);
+            MemberEvent::NotDone(counter) => {
+                self.note(format_args!("{id} not done {counter}"));
+                self.requests.not_done(start, counter);
             }
             MemberEvent::Installed(index) => {
                 self.note(format_args!("{id} installed {index}"));

@@ -32,6 +32,9 @@ use sockets::Sockets;
 /// Milliseconds between ticks.
 pub(crate) const TICK_MS: u64 = 100;
 
+/// The clients of requests whose counters are multiples of this do not wait for a retry.
+pub(crate) const IMPATIENT_EVERY: u64 = 16;
+
 pub(crate) type SimValues = DiskValues<SimDisk>;
 
 /// Why a member stopped.
@@ -76,8 +79,8 @@ pub(crate) enum MemberEvent {
     ReadsBack,
     /// The leader's disk stalled. The leadership should go to this member.
     DiskStalled(Option<u64>),
-    /// The requests with these counters were not executed and never will be.
-    NotDone { first: u64, last: u64 },
+    /// The request with this counter was not executed, and never will be.
+    NotDone(u64),
     /// A received snapshot replaced the state. It may include the results of pending requests.
     Installed(u64),
     /// The member proposes a command of its own for this store.

@@ -126,9 +126,9 @@ impl Requests {
         }
     }
 
-    /// Records that requests to one incarnation of a member were not executed.
-    pub(crate) fn not_done(&mut self, start: (u64, u64), first: u64, last: u64) {
-        for (id, request) in self.sent.range_mut(ids(start, first, last)) {
+    /// Records that a request to one incarnation of a member was not executed.
+    pub(crate) fn not_done(&mut self, start: (u64, u64), counter: u64) {
+        for (id, request) in self.sent.range_mut(ids(start, counter, counter)) {
             if request.response == Response::Nothing {
                 request.response = Response::NotDone;
                 self.not_done += 1;

@@ -338,7 +338,7 @@ impl World {
             | MemberEvent::SendsState(_)
             | MemberEvent::ReadsBack
             | MemberEvent::DiskStalled(_)
-            | MemberEvent::NotDone { .. }
+            | MemberEvent::NotDone(_)
             | MemberEvent::Diverged(_)
             | MemberEvent::Quarantined
             | MemberEvent::Installed(_) => {

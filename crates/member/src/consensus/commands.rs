@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_store::ClusterTime;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::tenant::Status;
+use quorate_store::{ClusterTime, Command};
 
 use super::{Consensus, Effect, NotDone};
 use crate::Halt;
@@ -21,6 +21,7 @@ const FOREIGN_BYTES: usize = 64 << 20;
 
 impl Consensus {
     pub(super) fn forget(&mut self, counter: u64) {
+        self.attempts.forget(counter);
         let member = self.member;
         self.pending.retain(|proposal| {
             let id = proposal.id();
@@ -32,25 +33,27 @@ impl Consensus {
     /// Called when this member no longer leads. Drops the commands that it created itself
     /// (FORWARD-2), and refuses those that other members forwarded (FORWARD-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
-        let member = self.member;
+        let (member, newer) = (self.member, std::mem::take(&mut self.attempts.unsent));
         for proposal in std::mem::take(&mut self.pending) {
             let id = proposal.id();
             if id.member != member {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if id.counter > 0 {
                 // A client's command that was never sent can go to the next leader.
-                self.pending.push_back(proposal);
+                self.attempts.unsent.push_back(proposal);
             }
         }
+        self.attempts.unsent.extend(newer);
         self.foreign_bytes = 0;
     }
 
     /// Queues commands of this member's clients. Refuses those that not every member understands.
     pub(super) fn enqueue(&mut self, proposals: Vec<Proposal>, out: &mut Vec<Effect>) {
         for proposal in proposals {
-            match self.is_understood(&proposal) {
-                true => self.pending.push_back(proposal),
-                false => self.refuse(proposal.id(), NotDone::NotUnderstood, out),
+            if self.is_understood(&proposal) {
+                self.attempts.unsent.push_back(proposal);
+            } else {
+                self.refuse(proposal.id(), NotDone::NotUnderstood, out);
             }
         }
     }
@@ -74,15 +77,35 @@ impl Consensus {
     /// Reports that a command is not in the log to the member that sent it.
     fn refuse(&self, id: RequestId, reason: NotDone, out: &mut Vec<Effect>) {
         out.push(match id.member == self.member {
-            true => reason.of(id.counter, id.counter),
+            true => reason.of(id.counter),
             false => Frame::NotDone(id.incarnation, id.counter, reason).send_to(id.member),
         });
     }
 
+    /// Handles a leader's refusal of a command of this member's clients.
+    pub(super) fn receive_refusal(
+        &mut self,
+        from: u64,
+        counter: u64,
+        reason: NotDone,
+        out: &mut Vec<Effect>,
+    ) {
+        // RETRY-1: a former leader may mean an earlier attempt, and a later term follows anyway.
+        let is_final = reason != NotDone::LeaderChanged && self.attempts.refuse(from, counter);
+        if is_final || planted!(TrustsLateRefusal) {
+            out.push(reason.of(counter));
+        }
+    }
+
     pub(super) fn propose_pending(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
+        let may_send = self.attempts.may_send(self.raft.term());
         if !self.raft.is_leader() {
-            self.forward_pending(out);
+            if may_send {
+                self.forward_unsent(out);
+            }
             return Ok(());
+        } else if may_send {
+            self.pending.append(&mut self.attempts.unsent);
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
         while !self.pending.is_empty() && !self.raft.is_transferring() && !self.raft.is_throttled {
@@ -143,7 +166,6 @@ impl Consensus {
     /// Returns whether the batch is in the log. If not, it waits at the front of the queue again.
     fn append(&mut self, time: ClusterTime, batch: Vec<Proposal>) -> Result<bool, Halt> {
         // Stamping consumes the commands, so first collect what is needed once they are in the log.
-        let mut last_own = 0;
         let mut foreign = 0;
         let mut leases = Vec::new();
         for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
@@ -153,9 +175,7 @@ impl Consensus {
                     .iter()
                     .map(|id| (proposal.store(), *id, index)),
             );
-            if self.is_own(proposal) {
-                last_own = proposal.id().counter.max(last_own);
-            } else {
+            if !self.is_own(proposal) {
                 foreign += proposal.len();
             }
         }
@@ -185,7 +205,13 @@ impl Consensus {
         assert!(time >= self.last_stamp, "CONSENSUS-2");
         self.last_stamp = time;
         self.foreign_bytes = self.foreign_bytes.saturating_sub(foreign);
-        self.note_sent(last_own);
+        for entry in entries {
+            let id = Command::id_of(&entry).expect("it was a proposal");
+            // The leader's own commands have no client (FORWARD-2).
+            if id.member == self.member && id.counter > 0 {
+                (self.attempts).add(self.raft.term(), self.member, id.counter, entry);
+            }
+        }
         Ok(true)
     }
 
@@ -193,50 +219,32 @@ impl Consensus {
         proposal.id().member == self.member
     }
 
-    /// Notes the last counter sent in this term (FORWARD-1).
-    fn note_sent(&mut self, counter: u64) {
-        // The leader's own commands have no client to inform.
-        if counter == 0 {
-            return;
-        }
-        let term = self.raft.term();
-        match self.sent.back_mut() {
-            Some((last_term, last)) if *last_term == term => *last = counter.max(*last),
-            last => {
-                assert!(
-                    last.is_none_or(|(last, _)| *last < term),
-                    "FORWARD-1: terms ascend"
-                );
-                self.sent.push_back((term, counter));
-            }
-        }
-    }
-
     /// Forwards the commands of a follower's clients to the leader, in order.
-    fn forward_pending(&mut self, out: &mut Vec<Effect>) {
-        let leader = self.raft.leader().filter(|id| *id != self.member);
-        // Without a reachable leader, the commands wait here. Once sent, they are never sent again,
-        // because they might be applied twice.
-        let Some(leader) = leader.filter(|id| !self.down.contains(id)) else {
+    fn forward_unsent(&mut self, out: &mut Vec<Effect>) {
+        let (term, leader) = (self.raft.term(), self.raft.leader());
+        // Without a reachable leader, the commands wait here. A frame would be lost, and nobody
+        // would know that before the next term.
+        let Some(leader) = leader.filter(|id| self.is_reachable_peer(*id)) else {
             return;
         };
-        while !self.pending.is_empty() {
-            let (mut commands, mut bytes, mut last) = (Vec::new(), 0, 0);
-            while let Some(proposal) = self.pending.front() {
+        while !self.attempts.unsent.is_empty() {
+            let (mut commands, mut bytes) = (Vec::new(), 0);
+            while let Some(proposal) = self.attempts.unsent.front() {
                 bytes += proposal.len();
                 if !commands.is_empty() && bytes > FORWARD_BYTES {
                     break;
                 }
-                let proposal = self.pending.pop_front().expect("just seen");
-                last = proposal.id().counter;
+                let proposal = self.attempts.unsent.pop_front().expect("just seen");
+                let counter = proposal.id().counter;
                 assert!(
-                    last > 0 && self.is_own(&proposal),
+                    counter > 0 && self.is_own(&proposal),
                     "FORWARD-2: only commands of this member's clients are forwarded"
                 );
-                commands.push(proposal.into_bytes());
+                let command = proposal.into_bytes();
+                self.attempts.add(term, leader, counter, command.clone());
+                commands.push(command);
             }
-            self.note_sent(last);
-            out.push(Frame::Forward(self.raft.term(), commands).send_to(leader));
+            out.push(Frame::Forward(term, commands).send_to(leader));
         }
     }
 
@@ -256,8 +264,8 @@ impl Consensus {
             if id.member != from || id.counter == 0 {
                 continue;
             }
-            // FORWARD-1: the sender may already have told its client that the command was not
-            // executed, so it must not enter the log in a later term.
+            // FORWARD-1: the sender may already have sent the command again,
+            // so it must not enter the log in a later term.
             let is_old = term != self.raft.term();
             let is_old = is_old && !planted!(AcceptsOldForwards);
             if !self.raft.is_leader() || is_old {

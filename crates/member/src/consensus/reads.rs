@@ -130,7 +130,7 @@ impl Consensus {
         let may = !self.awaits_sync && self.quarantine.is_none();
         if let Some(index) = index.filter(|index| may && *index > self.applied) {
             let entries = self.raft.unsynced_up_to(index);
-            out.extend((!entries.is_empty()).then_some(Effect::Apply(entries)));
+            self.apply(entries, out);
         }
     }
 

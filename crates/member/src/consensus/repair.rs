@@ -80,6 +80,9 @@ impl Consensus {
         restarted.formats = std::mem::take(&mut self.formats);
         restarted.memory = std::mem::take(&mut self.memory);
         restarted.stop = self.stop.take();
+        if planted!(RetriesAfterInstall) {
+            restarted.attempts = std::mem::take(&mut self.attempts);
+        }
         restarted.raft.is_throttled = self.raft.is_throttled;
         *self = restarted;
         Ok(())
@@ -91,6 +94,8 @@ impl Consensus {
             return;
         }
         self.quarantine = Some(reason);
+        // RETRY-3: the owner tells the clients that the outcome is unknown.
+        self.attempts.forget(u64::MAX);
         // The timer of comparisons also paces the requests for a state. Send the first one now.
         self.next_comparison = 0;
         let voters = self.voters().filter(|id| !differing.contains(id));

@@ -110,6 +110,10 @@ impl Host for Server<'_> {
         Some((space.take()?, mem::take(&mut *space.tenant_refusals.lock())))
     }
 
+    fn is_awaited(&mut self, counter: u64) -> bool {
+        self.parts.inbox.lock().waiters.is_awaited(counter)
+    }
+
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
         let (segments, inbox) = (self.parts.state.segments.clone(), self.parts.inbox.clone());
         spawn_blocking(move |thread| {

@@ -10,6 +10,7 @@ use quorate_store::StoreId;
 use super::EventLoop;
 use crate::cluster::Cluster;
 use crate::data_dir::WipeAdvice;
+use crate::error::Unavailable;
 use crate::links::Links;
 use crate::process::Process;
 
@@ -36,12 +37,9 @@ impl EventLoop {
     pub(super) fn report(&mut self, event: Event) {
         match event {
             Event::ReadReady { last } => self.turns.reads.complete(last),
-            Event::NotDone {
-                first,
-                last,
-                reason,
-            } => {
-                self.inbox.lock().waiters.not_done(first..=last, reason);
+            Event::NotDone { counter, reason } => {
+                let error = Unavailable::NotDone(reason);
+                self.inbox.lock().waiters.complete(counter, Err(error));
             }
             Event::Quarantine(reason) => self.set_quarantine(reason),
             Event::Propose(StoreId::DEFAULT, operation) => self.proposer.propose_own(operation),

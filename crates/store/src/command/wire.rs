@@ -127,12 +127,7 @@ impl Proposal {
 
     /// The request's id.
     pub fn id(&self) -> RequestId {
-        let mut id = &self.bytes[ID_AT..TIME_AT];
-        RequestId {
-            member: id.get_u64_le(),
-            incarnation: id.get_u64_le(),
-            counter: id.get_u64_le(),
-        }
+        Command::id_of(&self.bytes).expect("COMMAND-1")
     }
 
     /// The membership change, if it is one.
@@ -192,6 +187,16 @@ impl Command {
     /// The cluster time of an encoded command, without decoding the rest.
     pub fn stamp_of(entry: &[u8]) -> Option<ClusterTime> {
         entry.get(TIME_AT..)?.try_get_u64_le().ok().map(ClusterTime)
+    }
+
+    /// The request id of an encoded command, without decoding the rest.
+    pub fn id_of(entry: &[u8]) -> Option<RequestId> {
+        let mut id = entry.get(ID_AT..TIME_AT)?;
+        Some(RequestId {
+            member: id.get_u64_le(),
+            incarnation: id.get_u64_le(),
+            counter: id.get_u64_le(),
+        })
     }
 
     /// The kind of an encoded command, as a number of docs/formats/command.md.

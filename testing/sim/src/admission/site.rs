@@ -411,8 +411,8 @@ impl Site {
                 process.are_links_stale = true;
                 self.fail_proposals(index, |_, _| true);
             }
-            MemberEvent::NotDone { first, last } => {
-                self.fail_proposals(index, |counter, _| (first..=last).contains(&counter));
+            MemberEvent::NotDone(counter) => {
+                self.fail_proposals(index, |other, _| other == counter);
             }
             MemberEvent::Read(id, _) => drop(process.confirmed_reads.insert(id)),
             MemberEvent::Dials(dial) => self.dial(index, dial),

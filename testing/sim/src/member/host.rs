@@ -17,7 +17,7 @@ use quorate_member::{
 use quorate_store::{Store, StoreId, Value, ValueAt, ValueError, Values};
 
 use super::sockets::OFFER;
-use super::{MemberEvent, SimMember, StopReason};
+use super::{IMPATIENT_EVERY, MemberEvent, SimMember, StopReason};
 use crate::disk::SimDisk;
 use crate::network::{Dial, Socket};
 
@@ -171,6 +171,10 @@ impl Host for SimHost<'_> {
         Some((space, take(&mut self.member.tenant_refusals)))
     }
 
+    fn is_awaited(&mut self, counter: u64) -> bool {
+        !counter.is_multiple_of(IMPATIENT_EVERY)
+    }
+
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
         let values = &self.member.values;
         let read = |at| Some(Bytes::from(values.read(at).ok()?.into_owned()));
@@ -255,7 +259,7 @@ impl Host for SimHost<'_> {
                 let ready = std::iter::from_fn(|| member.reads.pop_front_if(|id| *id <= last));
                 return member.ready_reads.extend(ready);
             }
-            Event::NotDone { first, last, .. } => MemberEvent::NotDone { first, last },
+            Event::NotDone { counter, .. } => MemberEvent::NotDone(counter),
             Event::Quarantine(Some(_)) => MemberEvent::Quarantined,
             Event::Diverged { members, .. } => MemberEvent::Diverged(members),
             Event::DiskStalled { to } => MemberEvent::DiskStalled(to),
