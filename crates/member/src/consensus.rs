@@ -33,7 +33,7 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 use self::attempts::Attempts;
 use self::hand_over::HandOver;
 use self::memory::PeerMemory;
-use self::reads::{Reads, Round};
+use self::reads::Reads;
 use self::replica::Lag;
 use self::stall::Stall;
 use self::stop::Stop;
@@ -153,11 +153,8 @@ impl Consensus {
             pending: VecDeque::new(),
             foreign_bytes: 0,
             attempts: Attempts::default(),
-            reads: Reads {
-                // Answers to rounds of an earlier run must not match.
-                last: boot.settings.incarnation << 40,
-                ..Reads::default()
-            },
+            // Answers to rounds of an earlier run must not match.
+            reads: Reads::after(boot.settings.incarnation << 40),
             led_from: None,
             unconfirmed: None,
             timers: std::mem::take(&mut boot.timers),
@@ -538,14 +535,7 @@ impl Consensus {
                 self.drop_on_step_down(out);
             }
         }
-        // Repeat the round if its leader has changed.
-        if let Some(round) = self.reads.out.take_if(|round| round.leader != leader) {
-            self.reads.own = self.reads.own.or(round.own);
-        }
-        if !leads {
-            // The followers repeat their requests to the next leader.
-            self.reads.foreign.clear();
-        }
+        self.reads.note_leader(leader);
     }
 
     fn receive(
@@ -591,19 +581,11 @@ impl Consensus {
                 self.receive_refusal(from, counter, reason, out);
             }
             Frame::NotDone(..) => {}
-            // The read index must be confirmed after this request arrived, so it joins the next
-            // round.
             Frame::ReadIndexRequest(round) if self.raft.is_leader() => {
-                self.reads.foreign.push((from, round));
+                self.receive_read_request(from, round, out);
             }
-            Frame::ReadIndexResponse(number, index) => {
-                // A response to an abandoned round, or from another leader, is ignored.
-                let is_this_round =
-                    |round: &mut Round| round.number == number && round.leader == from;
-                if let Some(round) = self.reads.out.take_if(is_this_round) {
-                    self.reads.confirm(round.own, index);
-                    self.reads.newest_index = Some(index);
-                }
+            Frame::ReadIndexResponse(round, index) => {
+                self.reads.receive_response(now, from, (round, index));
             }
             Frame::ReadIndexRequest(_) => {}
             Frame::DigestRequest(index) => {
@@ -647,7 +629,7 @@ impl Consensus {
     fn process_ready(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         // A loop, because one Ready may cause another: a confirmed round lets the next one start.
         loop {
-            self.start_round(out);
+            self.start_round(now, out);
             let Some(ready) = self.raft.ready() else {
                 let fetches = std::iter::from_fn(|| self.raft.next_fetch());
                 out.extend(fetches.map(|(first, locations)| Effect::Fetch { first, locations }));
@@ -658,8 +640,8 @@ impl Consensus {
             out.extend(ready.persist.map(Effect::Persist));
             self.send(now, ready.out, out);
             self.apply(ready.committed, out);
-            for (context, index) in ready.reads {
-                self.confirmed(context, index, out);
+            for round in ready.reads {
+                self.confirmed(now, round, out);
             }
             // Processing a Ready may end this member's leadership.
             self.note_role(now, out);

@@ -48,7 +48,8 @@
 //! [`Input::Read`], the leader notes its commit index, and confirms with a round of heartbeats that
 //! a majority still follows it. Once the reading member has applied that index, its store has every
 //! write that was acknowledged before the read began: [`Effect::ReadReady`]. Reads write nothing to
-//! the log, and all that wait share one round.
+//! the log, and all that wait share one round. With three voters, a follower's request takes the
+//! place of the heartbeats.
 //!
 //! # Time
 //!

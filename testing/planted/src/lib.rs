@@ -115,6 +115,10 @@ bugs! {
     ReadsBeforeCommit,
     /// A leader answers reads without confirming its leadership.
     ReadsUnconfirmed,
+    /// The request of a learner confirms the leadership, as that of a voter does.
+    LearnerConfirmsRead,
+    /// The request of one follower confirms the leadership, also among five voters.
+    TwoOfFiveConfirmRead,
     /// A read is answered before the entries up to its index are applied.
     ReadsBeforeApply,
     /// A lone voter answers reads before it has applied the entries of earlier terms.

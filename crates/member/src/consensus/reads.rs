@@ -1,79 +1,172 @@
-//! Linearizable reads: one round at a time, shared by all reads that wait.
+//! Linearizable reads: all that wait share a round, which confirms the leader's commit index.
+//!
+//! READS-1: a follower asks only the leader of its current term. So its request shows that it had
+//!     not voted in a later term when its reads began.
+//! READS-2: if that follower and the leader are a majority of the voters, the request needs no
+//!     round of heartbeats. It confirms nothing but the follower's own round.
+//!
+//! Source: docs/decisions/022-failover.md.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_planted::planted;
 
 use super::Consensus;
+use crate::clocks::{Monotonic, Now};
 use crate::effect::Effect;
 use crate::effect::ReadId;
 use crate::frame::Frame;
+use crate::progress::quorum;
+
+/// If rounds take less than this, in milliseconds, only one is in flight: more would cost CPU time.
+const SLOW_ROUND_MS: u64 = 10;
+/// Slow rounds that start without a pause. Further ones are this fraction of a round apart.
+const BURST_ROUNDS: usize = 8;
+/// Rounds in flight, at most.
+const MAX_ROUNDS: usize = 32;
 
 /// Linearizable reads in flight.
 #[derive(Default)]
 pub(super) struct Reads {
     /// The last waiting read of this member's clients; it covers all earlier ones.
     pub(super) own: Option<ReadId>,
-    /// Members that ask for a read index, and their round numbers.
-    pub(super) foreign: Vec<(u64, u64)>,
-    /// The round in flight: through Raft if this member leads, else through the leader.
-    pub(super) out: Option<Round>,
+    /// Members that ask for a read index, and their newest round numbers.
+    foreign: BTreeMap<u64, u64>,
+    /// The rounds in flight, oldest first: through Raft if `leader` is this member.
+    rounds: VecDeque<Round>,
+    leader: u64,
+    /// How long a round takes, in milliseconds. It falls at once, but rises slowly.
+    round_ms: Option<u64>,
     pub(super) last: u64,
     /// Confirmed reads whose index is not applied yet.
-    pub(super) confirmed: VecDeque<(u64, ReadId)>,
+    confirmed: VecDeque<(u64, ReadId)>,
     /// A replica wants a round even if no read waits (REPLICA-1).
     pub(super) is_probe_due: bool,
     /// The index of the leader's last response, until a replica has compared it with its own.
     pub(super) newest_index: Option<u64>,
 }
 
+struct Round {
+    number: u64,
+    began: Monotonic,
+    own: Option<ReadId>,
+    foreign: BTreeMap<u64, u64>,
+}
+
 impl Reads {
-    pub(super) fn confirm(&mut self, own: Option<ReadId>, index: u64) {
-        let before = self.confirmed.back().map(|(_, last)| *last);
-        assert!(
-            own.is_none() || own > before,
-            "the answer to a read covers all earlier ones"
-        );
-        self.confirmed.extend(own.map(|last| (index, last)));
+    /// Without any reads. The first round gets the number after `last`.
+    pub(super) fn after(last: u64) -> Self {
+        Self {
+            last,
+            ..Self::default()
+        }
     }
 
     /// The last read of this member's clients that is not answered yet.
     pub(super) fn last_own(&self) -> Option<ReadId> {
-        let out = self.out.as_ref().and_then(|round| round.own);
         let confirmed = self.confirmed.back().map(|(_, last)| *last);
-        self.own.or(out).or(confirmed)
+        self.own.or(self.last_in_flight()).or(confirmed)
     }
-}
 
-pub(super) struct Round {
-    pub(super) number: u64,
-    pub(super) leader: u64,
-    pub(super) own: Option<ReadId>,
-    pub(super) foreign: Vec<(u64, u64)>,
-}
+    fn last_in_flight(&self) -> Option<ReadId> {
+        self.rounds.iter().rev().find_map(|round| round.own)
+    }
 
-impl Consensus {
-    /// Repeats a follower's request to the leader: it may have been lost.
-    pub(super) fn repeat_read_request(&mut self, out: &mut Vec<Effect>) {
-        if let Some(round) = &self.reads.out
-            && round.leader != self.member
-        {
-            out.push(Frame::ReadIndexRequest(round.number).send_to(round.leader));
+    /// The index that the newest confirmed read waits for.
+    pub(super) fn awaited_index(&self) -> Option<u64> {
+        self.confirmed.back().map(|(index, _)| *index)
+    }
+
+    /// Abandons the rounds if the leader has changed (READS-1); 0 for none.
+    pub(super) fn note_leader(&mut self, leader: u64) {
+        if std::mem::replace(&mut self.leader, leader) != leader {
+            self.own = self.own.or(self.last_in_flight());
+            self.rounds.clear();
+            // The followers repeat their requests to the next leader.
+            self.foreign.clear();
         }
     }
 
-    /// Starts a read round if reads wait and none is in flight.
-    pub(super) fn start_round(&mut self, out: &mut Vec<Effect>) {
+    fn has_room(&self, now: Monotonic) -> bool {
+        let (Some(newest), round_ms) = (self.rounds.back(), self.round_ms.unwrap_or(0)) else {
+            return true;
+        };
+        let is_apart = now.0 >= newest.began.0 + round_ms / BURST_ROUNDS as u64;
+        let count = self.rounds.len();
+        round_ms >= SLOW_ROUND_MS && (count < BURST_ROUNDS || count < MAX_ROUNDS && is_apart)
+    }
+
+    /// Ends the rounds up to `number`: an index that is confirmed for one holds for earlier ones.
+    fn confirm(&mut self, now: Monotonic, number: u64, index: u64, out: &mut Vec<Effect>) {
+        while let Some(round) = self.rounds.pop_front_if(|round| round.number <= number) {
+            let took_ms = now.0.saturating_sub(round.began.0);
+            let max_ms = self
+                .round_ms
+                .map_or(took_ms, |before| before + before / 4 + 1);
+            self.round_ms = Some(took_ms.min(max_ms));
+            let before = self.confirmed.back().map(|(_, last)| *last);
+            assert!(
+                round.own.is_none() || round.own > before,
+                "the answer to a read covers all earlier ones"
+            );
+            self.confirmed.extend(round.own.map(|last| (index, last)));
+            for (member, number) in round.foreign {
+                out.push(Frame::ReadIndexResponse(number, index).send_to(member));
+            }
+        }
+    }
+
+    /// Takes a leader's response. One to an abandoned round, or from another member, is ignored.
+    pub(super) fn receive_response(&mut self, now: Now, from: u64, (number, index): (u64, u64)) {
+        if from == self.leader && self.rounds.iter().any(|round| round.number == number) {
+            self.confirm(now.monotonic, number, index, &mut Vec::new());
+            self.newest_index = Some(index);
+        }
+    }
+}
+
+impl Consensus {
+    /// Repeats a follower's newest request to the leader: it may have been lost.
+    pub(super) fn repeat_read_request(&mut self, out: &mut Vec<Effect>) {
+        let leader = self.reads.leader;
+        // READS-1.
+        if let Some(round) = self.reads.rounds.back()
+            && leader != self.member
+            && self.raft.leader() == Some(leader)
+        {
+            out.push(Frame::ReadIndexRequest(round.number).send_to(leader));
+        }
+    }
+
+    /// Handles another member's request for a read index. Valid only on the leader.
+    pub(super) fn receive_read_request(&mut self, from: u64, number: u64, out: &mut Vec<Effect>) {
+        let is_voter = self.voters().any(|id| id == from) || planted!(LearnerConfirmsRead);
+        let is_majority = quorum(self.voters().count()) <= 2 || planted!(TwoOfFiveConfirmRead);
+        // READS-2.
+        if is_voter && is_majority && (self.raft.knows_commit() || planted!(ReadsBeforeCommit)) {
+            out.push(Frame::ReadIndexResponse(number, self.raft.committed()).send_to(from));
+        } else {
+            // The index must be confirmed after this request arrived, so it joins the next round.
+            self.reads.foreign.insert(from, number);
+        }
+    }
+
+    /// Starts a read round if reads wait and there is room for one.
+    pub(super) fn start_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         let reads = &mut self.reads;
         // A read that arrives during a round waits for the next one: the index of the running round
         // may be older than a write that the client has seen (CONSENSUS-3).
-        let has_reads = reads.own.is_some() || !reads.foreign.is_empty() || reads.is_probe_due;
-        if reads.out.is_some() || !has_reads && self.unconfirmed.is_none() {
+        let is_idle = reads.rounds.is_empty();
+        let has_reads =
+            reads.own.is_some() || !reads.foreign.is_empty() || reads.is_probe_due && is_idle;
+        let must_confirm = self.unconfirmed.is_some() && is_idle;
+        if !has_reads && !must_confirm || !reads.has_room(now.monotonic) {
             return;
         }
         let Some(leader) = self.raft.leader() else {
             return;
         };
+        assert_eq!(leader, reads.leader, "READS-1");
         let leads = leader == self.member;
         // Always false without a planted bug.
         let skips_confirmation = leads
@@ -82,20 +175,20 @@ impl Consensus {
                 false => planted!(ReadsBeforeCommit),
             };
         // A new leader knows the commit index only after it has committed an entry of its own term.
-        if leads && !self.raft.knows_commit() && !skips_confirmation || !leads && !has_reads {
+        if leads && !self.raft.knows_commit() && !skips_confirmation {
             return;
         }
         reads.is_probe_due = false;
         reads.last += 1;
         let number = reads.last;
-        reads.out = Some(Round {
+        reads.rounds.push_back(Round {
             number,
-            leader,
+            began: now.monotonic,
             own: reads.own.take(),
             foreign: std::mem::take(&mut reads.foreign),
         });
         if skips_confirmation {
-            self.confirmed(number, self.raft.committed(), out);
+            self.confirmed(now, (number, self.raft.committed()), out);
         } else if leads {
             // The library confirms the leadership with a round of heartbeats.
             self.raft.read_index(number);
@@ -104,7 +197,9 @@ impl Consensus {
         }
     }
 
-    pub(super) fn confirmed(&mut self, number: u64, index: u64, out: &mut Vec<Effect>) {
+    /// Takes a round that the library has confirmed, and its index.
+    pub(super) fn confirmed(&mut self, now: Now, round: (u64, u64), out: &mut Vec<Effect>) {
+        let (number, index) = round;
         assert!(
             index <= self.raft.committed(),
             "CONSENSUS-3: the index of a read is committed"
@@ -113,20 +208,14 @@ impl Consensus {
         if self.unconfirmed.is_some_and(|from| number >= from) {
             self.unconfirmed = None;
         }
-        // An abandoned round may still be confirmed.
-        let Some(round) = self.reads.out.take_if(|round| round.number == number) else {
-            return;
-        };
-        self.reads.confirm(round.own, index);
-        for (member, number) in round.foreign {
-            out.push(Frame::ReadIndexResponse(number, index).send_to(member));
-        }
+        // An abandoned round may still be confirmed. All rounds in flight are newer then.
+        self.reads.confirm(now.monotonic, number, index, out);
     }
 
     /// Applies the entries that reads wait for, although this member is still writing them
     /// (CONSENSUS-4).
     pub(super) fn apply_for_reads(&mut self, out: &mut Vec<Effect>) {
-        let index = self.reads.confirmed.back().map(|(index, _)| *index);
+        let index = self.reads.awaited_index();
         let may = !self.awaits_sync && self.quarantine.is_none();
         if let Some(index) = index.filter(|index| may && *index > self.applied) {
             let entries = self.raft.unsynced_up_to(index);
