@@ -20,6 +20,8 @@ pub struct Settings {
     pub election_ticks: usize,
     /// Milliseconds between ticks.
     pub tick_ms: u64,
+    /// Entries that may wait for this member's disk, in bytes. One more batch may exceed it.
+    pub max_unsynced_bytes: usize,
     /// Applied entries to keep in memory if there are other members, in bytes.
     pub recent_bytes: usize,
     /// Log before its checkpoint that a starting member reads again, to send it to other members,

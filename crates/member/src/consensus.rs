@@ -199,6 +199,7 @@ impl Consensus {
             committed: self.raft.committed(),
             applied: self.applied,
             is_stalled: self.is_stalled(),
+            is_disk_hung: self.is_disk_hung(),
         }
     }
 
@@ -415,7 +416,7 @@ impl Consensus {
             // Read ids ascend, so the last one covers all reads that wait.
             Input::Read(id) => self.reads.own = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
-                self.reset_stall();
+                self.reset_stall(now);
                 // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
                 let released = self.raft.persisted(ready, &at);
                 self.send(now, released, out);
@@ -449,7 +450,7 @@ impl Consensus {
         self.note_role(now, out);
         self.propose_pending(now, out)?;
         self.process_ready(now, out)?;
-        self.apply_for_reads(out);
+        self.apply_unsynced(now, out);
         self.release_reads(out);
         Ok(())
     }

@@ -201,9 +201,10 @@ pub struct Status {
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// This member is a replica, and has received no changes for four election timeouts although
-    /// there may be some.
+    /// This member cannot apply the cluster's changes, so its clients must use another one.
     pub is_stalled: bool,
+    /// Its disk has not finished a write for three election timeouts.
+    pub is_disk_hung: bool,
 }
 
 /// The result of a keep-alive.

@@ -92,6 +92,7 @@
 //! #     strict_reconfig: true,
 //! #     election_ticks: 10,
 //! #     tick_ms: 100,
+//! #     max_unsynced_bytes: 1 << 20,
 //! #     recent_bytes: 0,
 //! #     replay_bytes: 0,
 //! #     seed: 1,
@@ -149,9 +150,9 @@
 //!     P5).
 //! CONSENSUS-3: The index of a linearizable read is confirmed as committed after the read was
 //!     requested (promise P2).
-//! CONSENSUS-4: A read does not wait for this member's disk: the committed entries before it are
-//!     applied at once, with their values in memory. Until they are durable here, this member does
-//!     not acknowledge them to the leader, and begins no checkpoint.
+//! CONSENSUS-4: A read does not wait for this member's disk, and no client does if it is slow:
+//!     committed entries are applied at once, with their values in memory. Until they are durable
+//!     here, this member does not acknowledge them to the leader, and begins no checkpoint.
 //!
 //! The promises are in docs/promises.md, and the use of Raft in docs/decisions/002-raft.md.
 

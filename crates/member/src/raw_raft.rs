@@ -10,12 +10,15 @@
 //!     is durable.
 //! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a
 //!     time (`consensus::commands`), and the library is informed when it is applied.
+//! RAFT-5: While [`crate::Settings::max_unsynced_bytes`] wait for the disk, the log takes no more
+//!     entries.
 
 mod codec;
 mod ready;
 mod succession;
+mod window;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -31,6 +34,7 @@ use slog::{Discard, Logger, o};
 
 pub(crate) use self::ready::Outgoing;
 use self::ready::Outstanding;
+use self::window::Window;
 use crate::Halt;
 use crate::boot::Boot;
 use crate::logged::MESSAGE_BYTES;
@@ -54,6 +58,11 @@ pub(crate) struct Dropped;
 pub(crate) struct RawRaft {
     node: RawNode<RaftStorage>,
     outstanding: VecDeque<Outstanding>,
+    /// The memory of the entries and messages in `outstanding`, in bytes (RAFT-5).
+    unsynced_bytes: usize,
+    max_unsynced_bytes: usize,
+    /// The appends in flight to each follower, while this member leads.
+    windows: BTreeMap<u64, Window>,
     last_ready: u64,
     /// Index of the last entry that was passed on to be applied.
     delivered: u64,
@@ -111,6 +120,9 @@ impl RawRaft {
             term_and_vote: (boot.hard.term, boot.hard.vote),
             node,
             outstanding: VecDeque::new(),
+            unsynced_bytes: 0,
+            max_unsynced_bytes: boot.settings.max_unsynced_bytes,
+            windows: BTreeMap::new(),
             last_ready: 0,
             delivered: boot.applied,
             random: boot.settings.seed,
@@ -370,6 +382,10 @@ impl RawRaft {
         if self.installing && appends || self.is_throttled && !message.entries.is_empty() {
             return Ok(None);
         }
+        // RAFT-5. Also an empty one, whose response would wait for the disk.
+        if kind == MessageType::MsgAppend && self.is_backlogged() {
+            return Ok(None);
+        }
         // The library panics if a candidate wins after it has applied its own removal.
         let raft = &self.node.raft;
         let is_vote = kind == MessageType::MsgRequestVoteResponse && !message.reject;
@@ -626,6 +642,16 @@ impl RawRaft {
     /// Whether a write is in flight.
     pub(crate) fn awaits_disk(&self) -> bool {
         !self.outstanding.is_empty()
+    }
+
+    /// Whether too much waits for the disk (RAFT-5).
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.unsynced_bytes >= self.max_unsynced_bytes && !planted!(OutrunsDisk)
+    }
+
+    /// Index of the last entry that is applied, and durable here.
+    pub(crate) fn last_durably_applied(&self) -> u64 {
+        self.node.raft.raft_log.applied
     }
 
     pub(crate) fn applied(&mut self, index: u64) {

@@ -50,6 +50,11 @@ impl MemoryBudget {
         count((self.bytes / 16).max(5 * self.max_request_bytes))
     }
 
+    /// For the entries that wait for the disk, in bytes. A leader has fewer in flight.
+    pub(crate) fn unsynced_bytes(self) -> usize {
+        count((self.bytes / 8).clamp(16 << 20, 64 << 20))
+    }
+
     /// For responses that clients have not read, and again for those that are being built, in
     /// bytes.
     pub(crate) fn unread_bytes(self) -> u64 {

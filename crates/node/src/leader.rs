@@ -88,6 +88,7 @@ mod tests {
             committed: 1,
             applied: 1,
             is_stalled: false,
+            is_disk_hung: false,
         }
     }
 

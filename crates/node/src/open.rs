@@ -178,7 +178,7 @@ impl Running {
 
         let segment_bytes = config_of_journal.segment_bytes;
         let schedule = opened.schedule(segment_bytes.into());
-        let settings = settings(&config, &identity);
+        let settings = settings(&config, &identity, MemoryBudget::of(&config));
         let boot = if is_forced {
             opened.boot_alone(settings)
         } else {
@@ -366,7 +366,7 @@ impl Running {
     }
 }
 
-fn settings(config: &Config, identity: &Identity) -> Settings {
+fn settings(config: &Config, identity: &Identity, budget: MemoryBudget) -> Settings {
     let tick = config.heartbeat_interval.as_millis().max(1);
     let ticks = config.election_timeout.as_millis().div_ceil(tick);
     Settings {
@@ -375,6 +375,7 @@ fn settings(config: &Config, identity: &Identity) -> Settings {
         strict_reconfig: config.strict_reconfig_check,
         election_ticks: usize::try_from(ticks).unwrap_or(usize::MAX).max(2),
         tick_ms: tick as u64,
+        max_unsynced_bytes: budget.unsynced_bytes(),
         recent_bytes: RECENT_BYTES,
         replay_bytes: REPLAY_BYTES,
         seed: u64::from_le_bytes(random()),

@@ -71,6 +71,8 @@ bugs! {
     ShowsPausedCommand,
     /// For a read, entries are applied that are neither durable nor known to be committed.
     AppliesUncommitted,
+    /// A member keeps any number of entries for a disk that hangs.
+    OutrunsDisk,
     /// A checkpoint includes entries that are not in the log yet.
     CheckpointsUnsynced,
     /// A replica can be promoted.

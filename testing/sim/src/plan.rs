@@ -17,6 +17,8 @@ pub struct Plan {
     pub checkpoint_growth: u64,
     /// Maximum size of the applied entries kept in memory for other members, in bytes.
     pub recent_bytes: usize,
+    /// Maximum size of the entries that wait for the disk, in bytes.
+    pub max_unsynced_bytes: usize,
     /// Keys per chunk of a checkpoint.
     pub chunk_keys: usize,
     /// Keys that deletions visit per turn.
@@ -47,6 +49,7 @@ impl Plan {
             segment_bytes,
             checkpoint_growth: *rng.pick(&[1 << 10, 2 << 10, 8 << 10, 32 << 10]),
             recent_bytes: [16 << 20, 0, 2 << 10, 32 << 10][(seed % 4) as usize],
+            max_unsynced_bytes: [64 << 10, 64 << 20, 64 << 20][(seed % 3) as usize],
             chunk_keys: 1 + rng.below(12) as usize,
             slice_keys: [2_048, 1, 4, 2_048, 12][(seed / 3 % 5) as usize],
             purge_chunk: 1 + rng.below(8) as usize,

@@ -108,7 +108,11 @@ impl Consensus {
             self.pending.append(&mut self.attempts.unsent);
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
-        while !self.pending.is_empty() && !self.raft.is_transferring() && !self.raft.is_throttled {
+        while !self.pending.is_empty()
+            && !self.raft.is_transferring()
+            && !self.raft.is_throttled
+            && !self.raft.is_backlogged()
+        {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);

@@ -212,17 +212,6 @@ impl Consensus {
         self.reads.confirm(now.monotonic, number, index, out);
     }
 
-    /// Applies the entries that reads wait for, although this member is still writing them
-    /// (CONSENSUS-4).
-    pub(super) fn apply_for_reads(&mut self, out: &mut Vec<Effect>) {
-        let index = self.reads.awaited_index();
-        let may = !self.awaits_sync && self.quarantine.is_none();
-        if let Some(index) = index.filter(|index| may && *index > self.applied) {
-            let entries = self.raft.unsynced_up_to(index);
-            self.apply(entries, out);
-        }
-    }
-
     /// Answers the reads whose index is applied, unless the state may be wrong.
     pub(super) fn release_reads(&mut self, out: &mut Vec<Effect>) {
         while self.quarantine.is_none()

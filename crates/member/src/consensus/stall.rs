@@ -1,7 +1,9 @@
-//! A leader whose disk has stalled transfers leadership: its clients would otherwise wait for the
-//! disk.
+//! Keeps a slow or stalled disk from delaying clients.
 //!
-//! STALL-1: It does so only if a majority without it has made entries durable during the stall. One
+//! A member with a slow disk applies committed entries before its own sync. A leader whose disk has
+//! stalled also transfers leadership, because it can run ahead of its disk only so far.
+//!
+//! STALL-1: A leader does so only if a majority without it has made entries durable during the stall. One
 //!     of these members takes over.
 //! STALL-2: Two such transfers in a cluster are at least [`HAND_OVERS_APART`] election timeouts
 //! apart.
@@ -15,13 +17,23 @@ use crate::progress::quorum;
 /// Minimum time between two transfers, in election timeouts.
 const HAND_OVERS_APART: u64 = 10;
 
-/// Progress of a leader's disk.
+/// A write that takes this long, in milliseconds, shows that the disk is slow. Applying an entry
+/// before the sync costs a second pass, which is not worth a shorter wait.
+const SLOW_WRITE_MS: u64 = 10;
+/// Election timeouts without a finished write after which the disk counts as hung.
+const HUNG_ELECTIONS: u64 = 3;
+
+/// Progress of this member's disk.
 #[derive(Debug, Default)]
 pub(super) struct Stall {
     /// Ticks since the disk last finished a write, while one is in flight. Time in which the
     /// process was suspended does not count.
     ticks: u64,
-    /// Entries from this index on were logged during the stall.
+    /// Since when the oldest write in flight has had the disk.
+    began: Option<Monotonic>,
+    /// The disk counts as slow until this time.
+    slow_until: Monotonic,
+    /// Entries from this index on were logged during the stall; 0 if none was.
     first: u64,
     is_reported: bool,
     /// STALL-2: the earliest time of the next transfer.
@@ -29,12 +41,46 @@ pub(super) struct Stall {
 }
 
 impl Consensus {
+    /// For how long the disk has not finished a write, in milliseconds; 0 if none is in flight.
+    pub fn disk_wait_ms(&self) -> u64 {
+        self.stall.ticks * self.tick_ms
+    }
+
+    pub(super) fn is_disk_hung(&self) -> bool {
+        self.disk_wait_ms() >= HUNG_ELECTIONS * self.election_ms
+    }
+
     /// The disk has finished a write.
-    pub(super) fn reset_stall(&mut self) {
+    pub(super) fn reset_stall(&mut self, now: Now) {
+        self.note_slow_write(now);
         self.stall = Stall {
+            slow_until: self.stall.slow_until,
             not_before: self.stall.not_before,
             ..Stall::default()
         };
+    }
+
+    fn note_slow_write(&mut self, now: Now) {
+        let began = *self.stall.began.get_or_insert(now.monotonic);
+        if now.monotonic.0 >= began.0 + SLOW_WRITE_MS {
+            self.stall.slow_until = Monotonic(now.monotonic.0 + self.election_ms);
+        }
+    }
+
+    /// Applies committed entries that this member is still writing: those that reads wait for, or
+    /// all if its disk is slow (CONSENSUS-4).
+    pub(super) fn apply_unsynced(&mut self, now: Now, out: &mut Vec<Effect>) {
+        if !self.raft.awaits_disk() {
+            return;
+        }
+        self.note_slow_write(now);
+        let is_slow = now.monotonic < self.stall.slow_until;
+        let index = (is_slow.then_some(u64::MAX)).or(self.reads.awaited_index());
+        let may = !self.awaits_sync && self.quarantine.is_none();
+        if let Some(index) = index.filter(|index| may && *index > self.applied) {
+            let entries = self.raft.unsynced_up_to(index);
+            self.apply(entries, out);
+        }
     }
 
     /// Delays the next transfer, after this member became leader or tried one (STALL-2).
@@ -45,15 +91,16 @@ impl Consensus {
 
     /// Called once per tick.
     pub(super) fn check_disk_stall(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if !self.raft.is_leader() || !self.raft.awaits_disk() {
-            return self.reset_stall();
+        self.stall.ticks += u64::from(self.raft.awaits_disk());
+        if !self.raft.is_leader() {
+            return;
         }
-        self.stall.ticks += 1;
         // At half the timeout, log a probe. After the whole timeout, see who has made it durable.
         let timeout_ticks = self.election_ms / self.tick_ms;
-        if self.stall.ticks == timeout_ticks.div_ceil(2) {
-            // A member that acknowledges this entry has a working disk.
-            self.stall.first = self.raft.last_index() + 1;
+        if self.stall.ticks >= timeout_ticks.div_ceil(2) && self.stall.first == 0 {
+            // A member that acknowledges this entry has a working disk. If the log takes no more,
+            // its last entry is from the stall, too.
+            self.stall.first = self.raft.last_index() + u64::from(!self.raft.is_backlogged());
             self.propose_own(now, &Operation::Tick);
         }
         if self.stall.ticks <= timeout_ticks {

@@ -11,6 +11,9 @@ use crate::effect::Committed;
 use crate::frame::HEAD;
 use crate::log_writer::Persist;
 
+/// The memory of a waiting entry or message without its data, in bytes (approximate).
+const OVERHEAD_BYTES: usize = 128;
+
 /// What must be done for one Ready of the library.
 #[derive(Debug)]
 pub(crate) struct ReadyOutput {
@@ -39,6 +42,8 @@ pub(super) struct Outstanding {
     changes_term_or_vote: bool,
     /// Messages to send once it is durable.
     out: Vec<Outgoing>,
+    /// The memory of its entries and of those messages, in bytes.
+    bytes: usize,
 }
 
 impl RawRaft {
@@ -46,6 +51,7 @@ impl RawRaft {
     pub(crate) fn persisted(&mut self, ready: u64, at: &[(u64, EntryAt)]) -> Vec<Outgoing> {
         let done = self.outstanding.pop_front().expect("the disk was asked");
         assert_eq!(done.ready, ready, "RAFT-1: the disk answers in order");
+        self.unsynced_bytes -= done.bytes;
         // Committed entries are applied with their locations, so record these before the library
         // can report a commit.
         for (index, location) in at {
@@ -75,6 +81,10 @@ impl RawRaft {
         let at_once = ready.take_messages();
         let in_order = ready.take_persisted_messages();
         let entries = ready.take_entries();
+        let sizes = entries
+            .iter()
+            .map(|entry| entry.data.len() + OVERHEAD_BYTES);
+        let bytes = sizes.sum();
         let hard = ready.hs().cloned();
         let must_sync = ready.must_sync();
         let read_states = ready.take_read_states();
@@ -112,18 +122,22 @@ impl RawRaft {
                 ready: number,
                 changes_term_or_vote,
                 out,
+                bytes,
             });
+            self.unsynced_bytes += bytes;
         } else if self.outstanding.is_empty() {
             // RAFT-1: nothing is being written, and the library keeps a record of each Ready until
             // this call.
             self.node.on_persist_ready(number);
         }
         let committed = Vec::from_iter(committed.into_iter().map(|entry| self.commit(entry)));
+        let out = self.release(at_once, in_order);
+        self.widen_windows();
         Some(ReadyOutput {
             persist,
             committed,
             reads,
-            out: self.release(at_once, in_order),
+            out,
         })
     }
 
@@ -171,6 +185,9 @@ impl RawRaft {
                 is_term_durable && (leaves_at_once || kind == MessageType::MsgHeartbeatResponse);
             let leaves_at_once = leaves_at_once || planted!(SendsBeforeSync);
             let to = message.to;
+            if !message.entries.is_empty() {
+                self.windows.entry(to).or_default().add(&message);
+            }
             let outgoing = if kind == MessageType::MsgSnapshot {
                 // The library's snapshot is only a signal: the state is sent separately. Keep the
                 // log after it, because the member will need that next.
@@ -185,7 +202,11 @@ impl RawRaft {
             };
             match self.outstanding.back_mut() {
                 // Wait for the newest write in flight: it covers all earlier ones.
-                Some(last) if !leaves_at_once => last.out.push(outgoing),
+                Some(last) if !leaves_at_once => {
+                    last.out.push(outgoing);
+                    last.bytes += OVERHEAD_BYTES;
+                    self.unsynced_bytes += OVERHEAD_BYTES;
+                }
                 _ => {
                     let acknowledges = kind == MessageType::MsgAppendResponse && !message.reject;
                     assert!(

@@ -33,6 +33,7 @@ pub(crate) fn settings() -> Settings {
         strict_reconfig: true,
         election_ticks: 10,
         tick_ms: 100,
+        max_unsynced_bytes: 64 << 20,
         recent_bytes: 0,
         replay_bytes: 0,
         seed: 1,

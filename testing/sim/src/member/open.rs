@@ -153,6 +153,7 @@ impl SimMember {
             strict_reconfig: true,
             election_ticks: ELECTION_TICKS,
             tick_ms: TICK_MS,
+            max_unsynced_bytes: plan.max_unsynced_bytes,
             recent_bytes: plan.recent_bytes,
             replay_bytes: plan.recent_bytes as u64,
             seed: plan.seed,
