@@ -150,15 +150,26 @@ impl Api {
     }
 
     /// Waits for the error that ends a stream from the server side: that of [`Self::closed`], or
-    /// the stream needs a leader and there has been none for a while.
-    fn over(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
-        // The clients of a replica that is cut off must move to another member.
-        let needs_leader = needs_leader || self.node.members().is_replica();
-        let (closed, leader_lost) = (self.closed(), self.node.cluster().leader_lost());
+    /// the stream needs a leader and there has been none for a while, or it needs changes and this
+    /// member is stalled.
+    fn over(
+        &self,
+        needs_leader: bool,
+        needs_changes: bool,
+    ) -> impl Future<Output = Status> + Send + 'static {
+        let (closed, is_replica) = (self.closed(), self.node.members().is_replica());
+        let isolated = self.node.cluster().isolated(move |raft| {
+            let has_leader = raft.leader.is_some();
+            // etcd's Go client takes `no leader` as final. After any other text, it moves on.
+            if raft.is_stalled && (needs_changes || is_replica) || is_replica && !has_leader {
+                return Some(Unavailable::Stalled);
+            }
+            (needs_leader && !has_leader).then_some(Unavailable::NoLeader)
+        });
         async move {
             tokio::select! {
                 status = closed => status,
-                () = leader_lost, if needs_leader => status::no_leader(),
+                error = isolated => status::unavailable(error),
             }
         }
     }

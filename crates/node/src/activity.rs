@@ -194,7 +194,8 @@ impl Activity {
             member: self.process.member_id(),
             storage: self.process.storage_id(),
             leader: status.leader.map(|leader| (leader, status.term)),
-            is_leader_lost: *self.cluster.leadership.is_lost.borrow(),
+            is_leader_lost: self.cluster.status().leader.is_none()
+                && *self.cluster.leadership.is_lost.borrow(),
             members: store.members().clone(),
             alarms: store.alarms().keys().copied().collect(),
             links: links.map(|link| (link.member, link.is_up)).collect(),

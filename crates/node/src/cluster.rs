@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_member::{Input, Member, Now, Status, handshake};
 use quorate_store::ClusterTime;
 
+use crate::error::Unavailable;
 use crate::inbox::Inbox;
 use crate::leader::Leadership;
 use crate::member::SharedMember;
@@ -111,18 +112,33 @@ impl Cluster {
         false
     }
 
-    /// Waits until there has been no leader for three election timeouts, or a replica is stalled.
-    pub fn leader_lost(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+    /// Refuses a request that would wait in vain, because this member is stalled.
+    ///
+    /// # Errors
+    /// [`Unavailable::Stalled`].
+    pub fn check_not_stalled(&self) -> Result<(), Unavailable> {
+        if self.member.is_stalled() {
+            return Err(Unavailable::Stalled);
+        }
+        Ok(())
+    }
+
+    /// Waits until this member is stalled, or has had no leader for three election timeouts, and
+    /// `error_for` returns an error for its status then.
+    pub fn isolated<E, F>(self: &Arc<Self>, error_for: F) -> impl Future<Output = E> + use<E, F>
+    where
+        F: Fn(Status) -> Option<E>,
+    {
         let (cluster, mut is_lost) = (self.clone(), self.leadership.is_lost.subscribe());
         async move {
-            // The sender lives as long as the member.
-            while is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
-                // A leader may have been found since the last tick.
-                let status = cluster.status();
-                if status.leader.is_none() || status.is_stalled || is_lost.changed().await.is_err()
-                {
-                    return;
+            loop {
+                let is_isolated = *is_lost.borrow_and_update();
+                // A leader may have been found since the last tick, so read the status again.
+                if is_isolated && let Some(error) = error_for(cluster.status()) {
+                    return error;
                 }
+                let changed = is_lost.changed().await;
+                changed.expect("`cluster` has the sender");
             }
         }
     }

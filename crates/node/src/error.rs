@@ -54,6 +54,9 @@ pub enum Unavailable {
     /// Not done: this member's state is quarantined.
     #[error("this member's state is being rebuilt")]
     Quarantined,
+    /// Not done: this member cannot apply the cluster's changes.
+    #[error("this member does not receive the cluster's changes: use another endpoint")]
+    Stalled,
     /// Not done: the store no longer exists, or its tenant is not active.
     #[error("{}", Refusal::Closed)]
     TenantClosed,

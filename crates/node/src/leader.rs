@@ -16,8 +16,8 @@ const LEADER_LOST_TIMEOUTS: u32 = 3;
 #[derive(Default)]
 pub(super) struct Leadership {
     seen: Mutex<Seen>,
-    /// There has been no leader for [`LEADER_LOST_TIMEOUTS`] election timeouts, or this member is a
-    /// stalled replica.
+    /// There has been no leader for [`LEADER_LOST_TIMEOUTS`] election timeouts, or this member is
+    /// stalled.
     pub(super) is_lost: watch::Sender<bool>,
 }
 
@@ -56,14 +56,15 @@ impl Leadership {
         drop(seen);
         match (was_stalled, status.is_stalled) {
             (false, true) => tracing::warn!(
-                "this replica receives no changes, and ends its watches; check its disk, and its \
-                 connection to the leader in both directions"
+                "this member cannot apply the cluster's changes, and sends its clients elsewhere; \
+                 check its disk, and its connection to the leader in both directions"
             ),
-            (true, false) => tracing::info!("this replica receives changes again"),
+            (true, false) => tracing::info!("this member applies the cluster's changes again"),
             _ => {}
         }
-        self.is_lost
-            .send_if_modified(|was| std::mem::replace(was, is_lost) != is_lost);
+        let has_new_cause = was_stalled != status.is_stalled;
+        (self.is_lost)
+            .send_if_modified(|was| std::mem::replace(was, is_lost) != is_lost || has_new_cause);
         is_found
     }
 
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_replica_has_lost_the_leader_that_it_hears() {
+    fn a_stalled_member_has_lost_the_leader_that_it_hears() {
         let leadership = Leadership::default();
         for is_stalled in [false, true, false] {
             let status = Status {

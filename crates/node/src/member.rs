@@ -18,6 +18,7 @@ pub(crate) struct SharedMember {
     member: Mutex<Member>,
     term: AtomicU64,
     reads_at_once: AtomicBool,
+    is_stalled: AtomicBool,
     _not_in_closures: TakesLocks,
 }
 
@@ -27,6 +28,7 @@ impl SharedMember {
             member: Mutex::new(member),
             term: AtomicU64::default(),
             reads_at_once: AtomicBool::default(),
+            is_stalled: AtomicBool::default(),
             _not_in_closures: PhantomData,
         };
         this.with(|_| ());
@@ -43,12 +45,19 @@ impl SharedMember {
         self.reads_at_once.load(Ordering::Acquire)
     }
 
+    /// See [`quorate_member::Status::is_stalled`].
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
+    }
+
     /// Runs `work` under the lock, and publishes the `Member`'s state before it releases the lock.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Member) -> T + RefUnwindSafe) -> T {
         let mut member = self.member.lock().expect("a panic ends the member");
         let result = work(&mut member);
         let consensus = member.consensus();
-        self.term.store(consensus.status().term, Ordering::Release);
+        let status = consensus.status();
+        self.term.store(status.term, Ordering::Release);
+        self.is_stalled.store(status.is_stalled, Ordering::Relaxed);
         self.reads_at_once
             .store(consensus.reads_at_once(), Ordering::Release);
         result

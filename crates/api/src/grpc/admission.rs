@@ -6,14 +6,15 @@
 //! Source: docs/spec/v3-api.md §1.3, §2.13.
 
 use quorate_net::tls::ClientCertificate;
+use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_node::trace::RequestSpan;
-use quorate_proto::method::Method;
+use quorate_proto::method::{Method, StreamMethod};
 use quorate_store::Requester;
 use quorate_store::auth::Refusal;
 use tonic::Status;
 
-use super::policy::{Permission, Policy, Requires, Tenancy};
+use super::policy::{Effect, Permission, Policy, Requires, Tenancy};
 use super::{Api, status};
 use crate::exposure;
 use crate::tenant::Selection;
@@ -56,7 +57,20 @@ impl Api {
             return Err(Status::invalid_argument(reason));
         }
         let needs_leader = header("hasleader") == Some(b"true");
+        match (node.cluster().check_not_stalled(), method) {
+            (Err(error), Method::Stream(StreamMethod::Watch)) => {
+                return Err(status::unavailable(error));
+            }
+            (Err(_), Method::Unary(_)) if policy.effect == Effect::Write => {
+                return Err(status::write_elsewhere());
+            }
+            _ => {}
+        }
         if needs_leader && node.cluster().status().leader.is_none() {
+            // etcd's Go client would not try another endpoint after `no leader`.
+            if node.members().is_replica() {
+                return Err(status::unavailable(Unavailable::Stalled));
+            }
             return Err(status::no_leader());
         }
         let tracer = node.process().tracer();

@@ -238,7 +238,9 @@ impl Api {
     async fn stream(&self, method: StreamMethod, admitted: Admitted, body: Body) -> Response<Body> {
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
-        let (caller, mut over) = (admitted.caller, Box::pin(self.over(admitted.needs_leader)));
+        let needs_changes = matches!(method, StreamMethod::Watch | StreamMethod::ElectionObserve);
+        let over = self.over(admitted.needs_leader, needs_changes);
+        let (caller, mut over) = (admitted.caller, Box::pin(over));
         let responses = match method {
             StreamMethod::Watch => {
                 let requests = self.messages(&caller, body, &call, Rate::WatchMessages);

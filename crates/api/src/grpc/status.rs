@@ -163,12 +163,21 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         Unavailable::NoLeader
         | Unavailable::Incomplete
         | Unavailable::Quarantined
+        | Unavailable::Stalled
         | Unavailable::TenantClosed
         | Unavailable::NotDone(NotDone::LeaderChanged | NotDone::Unhealthy)
         | Unavailable::TimedOut(_)
         | Unavailable::Stopped => Code::Unavailable,
     };
     of_etcd(code, error)
+}
+
+/// Status of a write that a stalled member has not begun. It is the only text after which etcd's Go
+/// client repeats a write, at another endpoint. So it must never follow a write's execution.
+///
+/// Source: etcd's Go client 3.4.23 and 3.7.1.
+pub(super) fn write_elsewhere() -> Status {
+    Status::unavailable("there is no connection available")
 }
 
 /// Status of a call that a learner refuses.

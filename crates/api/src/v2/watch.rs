@@ -94,11 +94,7 @@ impl WatchBody {
     fn into_body(self) -> Body {
         let pieces = futures_util::stream::unfold(Some(self), |body| async {
             let mut body = body?;
-            let piece = match body.node.members().is_replica() {
-                // Boxed to keep the watches of other members small.
-                true => Box::pin(body.next_piece_of_replica()).await,
-                false => body.next_piece().await,
-            };
+            let piece = body.next_piece_unless_stalled().await;
             let piece = piece.transpose()?;
             // Nothing follows an error.
             let body = piece.is_ok().then_some(body);
@@ -107,13 +103,17 @@ impl WatchBody {
         Body::from_stream(pieces)
     }
 
-    /// The clients of a replica that is cut off must move to another member.
-    async fn next_piece_of_replica(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
-        let leader_lost = self.node.cluster().leader_lost();
+    /// The clients of a stalled member, or of a replica that is cut off, must move to another one.
+    async fn next_piece_unless_stalled(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
+        let is_replica = self.node.members().is_replica();
+        let stalled = self.node.cluster().isolated(move |raft| {
+            let is_stalled = raft.is_stalled || is_replica && raft.leader.is_none();
+            is_stalled.then_some(quorate_node::Unavailable::Stalled)
+        });
         tokio::select! {
             biased;
             piece = self.next_piece() => piece,
-            () = leader_lost => Err("this replica has no leader".into()),
+            error = stalled => Err(error.into()),
         }
     }
 

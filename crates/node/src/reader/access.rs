@@ -172,12 +172,13 @@ impl Reader {
     ///
     /// # Errors
     /// [`Unavailable::TimedOut`] if there is no leader, [`Unavailable::Stopped`],
-    /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`].
+    /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`], [`Unavailable::Stalled`].
     pub async fn read_index(&self) -> Result<(), Unavailable> {
         self.admit()?;
         if self.cluster.member.reads_at_once() {
             return Ok(());
         }
+        self.cluster.check_not_stalled()?;
         let (sender, confirmed) = oneshot::channel();
         let is_first = {
             let mut inbox = self.inbox.lock();

@@ -30,11 +30,11 @@ impl Api {
             biased;
             result = read_index => match result {
                 Ok(Ok(())) => Ok(true),
-                Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader)) | Err(_) => Ok(false),
+                Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader | Unavailable::Stalled)) | Err(_) => Ok(false),
                 Ok(Err(error)) => Err(status::unavailable(error)),
             },
             // So that not each page waits.
-            () = self.node.cluster().leader_lost() => Ok(false),
+            () = self.node.cluster().isolated(|_| Some(())) => Ok(false),
         }
     }
 

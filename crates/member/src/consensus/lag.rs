@@ -1,0 +1,65 @@
+//! How a member notices that it receives no more changes, so that its watchers can move on.
+//!
+//! Heartbeats do not show that. They still arrive if the replica cannot send, or if its disk hangs,
+//! although the leader then stops its appends. And their commit index is never beyond what the
+//! replica has acknowledged. So a replica that has had nothing to apply for a while asks for the
+//! read index, which tells an idle cluster from a stalled replica. A voter uses the index at which
+//! the leader compares the states.
+//!
+//! REPLICA-1: a replica is stalled if, for [`STALLED_ELECTIONS`] election timeouts, it has neither
+//!     had an entry to apply nor learned that it has all of them.
+//! LAG-1: a voter is stalled if it has a leader, and has been behind it for as long without any
+//!     progress, or if its disk has stalled and its log takes no more entries (RAFT-5).
+
+use quorate_planted::planted;
+use quorate_store::Role;
+
+use super::Consensus;
+
+const STALLED_ELECTIONS: u64 = 4;
+
+/// Progress of a follower.
+#[derive(Debug, Default)]
+pub(super) struct Lag {
+    /// The last entry that was passed on to be applied, at the previous tick. The applied index
+    /// would stand still during a large deletion.
+    delivered: u64,
+    /// Ticks without progress. Time in which the process was suspended does not count.
+    ticks: u64,
+}
+
+impl Consensus {
+    /// Called once per tick.
+    pub(super) fn check_lag(&mut self) {
+        let own = self.members.iter().find(|member| member.id == self.member);
+        let (role, delivered) = (own.map(|own| own.role), self.raft.delivered());
+        let is_current = match role {
+            Some(Role::Replica) => {
+                // It never campaigns, but its clients must learn that it is cut off.
+                self.raft.forget_silent_leader();
+                (self.reads.newest_index.take()).is_some_and(|index| index <= delivered)
+                    || planted!(ReplicaTrustsHeartbeats) && self.raft.leader().is_some()
+            }
+            Some(Role::Voter) => !self.follows() || !self.agreement.is_behind() || self.is_paused,
+            Some(Role::Learner | Role::Joining) | None => true,
+        };
+        let has_advanced = std::mem::replace(&mut self.lag.delivered, delivered) != delivered;
+        self.lag.ticks += 1;
+        if has_advanced || is_current {
+            self.lag.ticks = 0;
+        }
+        self.reads.is_probe_due =
+            role == Some(Role::Replica) && self.lag.ticks * self.tick_ms >= self.election_ms;
+    }
+
+    fn follows(&self) -> bool {
+        self.raft.leader().is_some_and(|id| id != self.member)
+    }
+
+    /// REPLICA-1, LAG-1.
+    pub(super) fn is_stalled(&self) -> bool {
+        let is_full = self.raft.is_backlogged() && self.disk_wait_ms() >= self.election_ms;
+        is_full && self.follows()
+            || self.lag.ticks * self.tick_ms >= STALLED_ELECTIONS * self.election_ms
+    }
+}
