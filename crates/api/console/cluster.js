@@ -126,6 +126,11 @@ export function memberProblems(member, alarms) {
   const hasAlarm = alarms.some((alarm) => alarm.member_id === member.id && alarm.name === "NOSPACE");
   if (status.is_disk_short && !hasAlarm) add("has no disk space left, so it refuses writes.", freeSpace);
   else if (member.status && !status.is_disk_short && free < Math.min(MIN_FREE_BYTES, Number(status.db_size ?? 0))) add(`has only ${size(free)} of disk space left.`, freeSpace);
+  for (const { work, stuck_ms: stuck = 0, cause } of status.work_problems ?? []) {
+    const state = Number(stuck) > 0 ? `has made no progress for ${duration(Number(stuck) / 1000)}` : "keeps failing";
+    if (work === "log") add(`has a disk that hangs: its log ${state}.`, "Check its volume. Do not stop another member.");
+    else add(`has background work (${work}) that ${state}: ${cause}.`, "Run quoratectl doctor.");
+  }
   for (const { file, days_left: days = 0 } of status.certificates ?? []) {
     if (days >= CERTIFICATE_DAYS) continue;
     const when = days < 0 ? "has expired" : `expires in ${plural(days, "day")}`;

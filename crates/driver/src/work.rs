@@ -15,6 +15,8 @@ const MAX_FAILURES: u64 = 3;
 /// A kind of background work.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Work {
+    /// Writing and syncing the log.
+    Log,
     /// Writing a checkpoint.
     Checkpoint,
     /// Copying live values out of sparse segments.
@@ -31,7 +33,8 @@ pub enum Work {
 
 impl Work {
     /// All kinds.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
+        Self::Log,
         Self::Checkpoint,
         Self::Reclaim,
         Self::Purge,
@@ -43,6 +46,7 @@ impl Work {
     /// Its name in logs, metrics and the status.
     pub fn name(self) -> &'static str {
         match self {
+            Self::Log => "log",
             Self::Checkpoint => "checkpoint",
             Self::Reclaim => "reclaim",
             Self::Purge => "purge",

@@ -43,7 +43,7 @@ pub enum Effect {
         /// The receiver.
         member: u64,
     },
-    /// This leader's disk has not finished a write for an election timeout.
+    /// The disk has not finished a write for an election timeout; for three unless this one leads.
     DiskStalled {
         /// The member that takes over; `None` if none can, or the last transfer was too recent.
         to: Option<u64>,

@@ -93,6 +93,9 @@ impl Consensus {
     pub(super) fn check_disk_stall(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.stall.ticks += u64::from(self.raft.awaits_disk());
         if !self.raft.is_leader() {
+            if self.is_disk_hung() && !std::mem::replace(&mut self.stall.is_reported, true) {
+                out.push(Effect::DiskStalled { to: None });
+            }
             return;
         }
         // At half the timeout, log a probe. After the whole timeout, see who has made it durable.

@@ -130,7 +130,7 @@ impl<'a> JobThread<'a> {
                 (Step::Progress, Work::SendState) => throttle.pause(),
                 (
                     Step::Progress,
-                    Work::Checkpoint | Work::ReceiveState | Work::Purge | Work::Join,
+                    Work::Log | Work::Checkpoint | Work::ReceiveState | Work::Purge | Work::Join,
                 ) => {}
             }
             if self.bytes > 0 && began > reported + PROGRESS_INTERVAL {

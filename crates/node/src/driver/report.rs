@@ -49,7 +49,7 @@ impl EventLoop {
                 (self.proposer.for_scope(scope, identities, false)).propose_own(operation);
             }
             Event::Diverged { members, index } => diverged(&members, index),
-            Event::DiskStalled { to } => disk_stalled(&self.process, to),
+            Event::DiskStalled { to } => disk_stalled(&self.cluster, to),
             Event::Resources {
                 memory,
                 compactions,
@@ -121,20 +121,27 @@ fn failed(work: Work, peer: u64, error: &str) {
         Work::ReceiveState => {
             tracing::warn!(peer, error, "could not receive the state of a member")
         }
-        Work::Checkpoint | Work::Reclaim | Work::Purge | Work::Join => {
+        Work::Log | Work::Checkpoint | Work::Reclaim | Work::Purge | Work::Join => {
             tracing::error!(error, "the {work} failed, and will be retried");
         }
     }
 }
 
 /// Raises no alarm: etcd has no kind for this, and any alarm makes its health checks fail.
-fn disk_stalled(process: &Process, to: Option<u64>) {
+fn disk_stalled(cluster: &Cluster, to: Option<u64>) {
+    let process = &cluster.process;
+    let leads = cluster.status().leader == Some(process.member_id());
     process.metrics().disk_stalls.increment();
     let timeout_ms = process.config().election_timeout.as_millis();
     match to {
         Some(member) => tracing::warn!(
             to = format!("{member:x}"),
             "the disk has not finished a sync for {timeout_ms} ms: transferring leadership"
+        ),
+        None if !leads => tracing::warn!(
+            "the disk has not finished a sync for {} ms: this member is unready, and does not \
+             count for the quorum",
+            3 * timeout_ms
         ),
         None => tracing::warn!(
             "the disk has not finished a sync for {timeout_ms} ms, and no other member can take \

@@ -159,7 +159,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} completed no write for an election timeout"
-          action: The member transferred its leadership, if it could. Check the disk and its controller.
+          action: If the member was the leader, it transferred its leadership if it could. Check the disk and its controller.
 
   - name: quorate-state
     rules:

@@ -8,6 +8,11 @@ use super::facts::{Finding, finding};
 /// join.
 pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding {
     let (subject, action) = match &problem.work[..] {
+        "log" => (
+            format!("writing the log of {name}"),
+            "its disk hangs, so the cluster tolerates one failure less: check the volume, and do \
+             not stop another member. If it does not recover, replace the member",
+        ),
         "purge" => (
             format!("purging compacted history on {name}"),
             "its memory and disk grow meanwhile: end or speed up the work that it waits for",
