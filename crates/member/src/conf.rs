@@ -12,6 +12,7 @@ use crate::effect::NotDone;
 use crate::progress::{PeerProgress, quorum};
 
 /// The current state of the cluster.
+#[derive(Clone, Copy)]
 pub(crate) struct ClusterView<'a> {
     pub(crate) own: u64,
     pub(crate) members: &'a [MemberInfo],
@@ -20,6 +21,8 @@ pub(crate) struct ClusterView<'a> {
     /// Other members that were not heard from for so long that a server may replace them.
     pub(crate) silent: &'a [u64],
     pub(crate) progress: &'a [PeerProgress],
+    /// A removal counts on another voter only if it has acknowledged this entry.
+    pub(crate) probe_index: u64,
     pub(crate) last_index: u64,
     pub(crate) is_strict: bool,
 }
@@ -109,7 +112,7 @@ impl ClusterView<'_> {
         }
         let rest = self.voters().filter(|member| member.id != id);
         let (active, count) = rest.fold((0, 0), |(active, count), member| {
-            (active + usize::from(self.is_active(member.id)), count + 1)
+            (active + usize::from(self.is_working(member.id)), count + 1)
         });
         if active < quorum(count) {
             return Err(NotDone::Unhealthy);
@@ -143,6 +146,13 @@ impl ClusterView<'_> {
         self.members.iter().filter(|member| member.role.is_voting())
     }
 
+    /// A member whose disk hangs is active, but acknowledges nothing.
+    fn is_working(&self, id: u64) -> bool {
+        let progress = self.progress.iter().find(|peer| peer.member == id);
+        let matched = progress.map_or(0, |peer| peer.matched);
+        id == self.own || self.is_active(id) && matched >= self.probe_index
+    }
+
     fn is_active(&self, id: u64) -> bool {
         id == self.own || self.active.contains(&id)
     }
@@ -167,6 +177,7 @@ mod tests {
                 active,
                 silent: &[],
                 progress: &[],
+                probe_index: 0,
                 last_index: 9,
                 is_strict: true,
             };

@@ -33,6 +33,7 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 use self::attempts::Attempts;
 use self::hand_over::HandOver;
 use self::lag::Lag;
+use self::membership::Probe;
 use self::memory::PeerMemory;
 use self::reads::Reads;
 use self::stall::Stall;
@@ -99,6 +100,7 @@ pub struct Consensus {
     watched_since: BTreeMap<u64, Monotonic>,
     /// Last entry that may change the configuration; the next change waits until it is applied.
     conf_index: u64,
+    probe: Probe,
     /// The last entry of this leader that suspends a tenant; 0 for none.
     suspension_index: u64,
     /// Commit index at the last tick.
@@ -167,6 +169,7 @@ impl Consensus {
             size: boot.size,
             watched_since: BTreeMap::new(),
             conf_index: 0,
+            probe: Probe::default(),
             suspension_index: 0,
             committed_before: 0,
             applied: boot.applied,
@@ -520,6 +523,7 @@ impl Consensus {
             self.led_from = leads.then(|| self.raft.last_index());
             (self.unconfirmed, self.suspension_index) = (None, 0);
             self.watched_since.clear();
+            self.probe = Probe::default();
             self.timers.change_role(leads);
             if leads {
                 assert!(

@@ -49,7 +49,7 @@ pub(crate) enum Frame {
     /// Asks for a state that ends with the entry of this term and index, or a later one, to replace
     /// the sender's.
     StateRequest(u64, u64),
-    /// The sender wants to stop, and asks whether the receiver has applied this index and stays.
+    /// The sender wants to stop, and asks whether the receiver has synced this index and stays.
     StopRequest(u64),
     /// Whether the sender can take the receiver's part in the quorum.
     StopResponse(Presence),

@@ -139,6 +139,10 @@ bugs! {
     AsksOneSuccessor,
     /// A membership change starts before the previous one is complete.
     ConcurrentChanges,
+    /// A member stops although the quorum would then need one whose disk hangs.
+    StopsBesideHungDisk,
+    /// The same for a removal.
+    RemovesBesideHungDisk,
     /// Removed members still count for the quorum.
     CountsRemoved,
     /// A member starts with an old copy of its directory, which lacks entries that it has

@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use quorate_planted::planted;
+use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::tenant::Status;
-use quorate_store::{ClusterTime, Command};
+use quorate_store::{ClusterTime, Command, StoreId};
 
+use super::membership::Decision;
+use super::time::own_proposal;
 use super::{Consensus, Effect, NotDone};
 use crate::Halt;
 use crate::clocks::Now;
@@ -135,18 +138,20 @@ impl Consensus {
                     Some(Status::Active) if self.is_suspending() => break,
                     Some(Status::Active | Status::Moved) | None => {}
                 }
-                let proposal = self.pending.pop_front().expect("just seen");
-                if let Some((id, change)) = changes {
-                    if let Err(reason) = self.with_view(now, |view| view.check(id, &change)) {
-                        if !self.is_own(&proposal) {
-                            self.foreign_bytes = self.foreign_bytes.saturating_sub(proposal.len());
-                        }
-                        self.refuse(proposal.id(), reason, out);
+                match changes.map(|change| self.decide_change(now, &change, index)) {
+                    Some(Decision::Wait) => break,
+                    Some(Decision::Probe) => {
+                        let probe = own_proposal(self.member, now, StoreId::DEFAULT, &Tick);
+                        self.pending.push_front(probe);
+                    }
+                    Some(Decision::Refuse(reason)) => {
+                        self.refuse_first(reason, out);
                         continue;
                     }
-                    self.conf_index = index;
+                    Some(Decision::Append) => self.conf_index = index,
+                    None => {}
                 }
-                batch.push(proposal);
+                batch.extend(self.pending.pop_front());
             }
             if batch.is_empty() {
                 break;
@@ -158,6 +163,15 @@ impl Consensus {
             }
         }
         Ok(())
+    }
+
+    /// Refuses the command at the front of the queue.
+    fn refuse_first(&mut self, reason: NotDone, out: &mut Vec<Effect>) {
+        let proposal = self.pending.pop_front().expect("a command is queued");
+        if !self.is_own(&proposal) {
+            self.foreign_bytes = self.foreign_bytes.saturating_sub(proposal.len());
+        }
+        self.refuse(proposal.id(), reason, out);
     }
 
     /// Whether the lease clocks of a suspended tenant may still run here. The revocations and

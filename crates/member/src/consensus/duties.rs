@@ -31,6 +31,7 @@ impl Consensus {
         self.request_state(now, out);
         self.advance_stop(now, out);
         self.watch_members(now, slept);
+        self.expire_probe();
         // The rest acts on the clock or the state, which only an established leader may do.
         if !self.leads() {
             return Ok(());

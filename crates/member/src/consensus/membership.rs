@@ -7,8 +7,9 @@ use quorate_store::command::Operation;
 use quorate_store::{MemberChange, MemberInfo, Role};
 
 use super::Consensus;
-use crate::clocks::Now;
+use crate::clocks::{Monotonic, Now};
 use crate::conf::ClusterView;
+use crate::effect::NotDone;
 use crate::ordinal::split_ordinal;
 
 /// Election timeouts for which a member must be silent before a server of its name replaces it.
@@ -16,7 +17,62 @@ const SILENT_ELECTIONS: u64 = 3;
 /// The same before a replica is removed. It joins again by itself if it returns.
 const GONE_ELECTIONS: u64 = 300;
 
+/// The entry that the leader has logged before a removal, to see whose disk works.
+#[derive(Debug, Default)]
+pub(super) struct Probe {
+    index: u64,
+    /// Until when a removal waits for it; `None` if none does.
+    deadline: Option<Monotonic>,
+}
+
+/// What the leader does with the membership change at the front of its queue.
+pub(super) enum Decision {
+    Append,
+    Refuse(NotDone),
+    /// Append an entry that changes nothing first, and decide again.
+    Probe,
+    Wait,
+}
+
 impl Consensus {
+    /// Decides about a membership change that would become entry `index`.
+    pub(super) fn decide_change(
+        &mut self,
+        now: Now,
+        (id, change): &(u64, MemberChange),
+        index: u64,
+    ) -> Decision {
+        let (result, needs_others) = self.with_view(now, |view| {
+            let mut alone = *view;
+            alone.probe_index = u64::MAX;
+            (view.check(*id, change), alone.check(*id, change).is_err())
+        });
+        match (result, self.probe.deadline.take()) {
+            (Err(_), Some(deadline)) if now.monotonic < deadline => {
+                self.probe.deadline = Some(deadline);
+                Decision::Wait
+            }
+            (Err(reason), _) => Decision::Refuse(reason),
+            (Ok(()), None) if needs_others && !planted!(RemovesBesideHungDisk) => {
+                let deadline = Some(Monotonic(now.monotonic.0 + self.election_ms));
+                self.probe = Probe { index, deadline };
+                Decision::Probe
+            }
+            (Ok(()), _) => Decision::Append,
+        }
+    }
+
+    /// Called once per tick. A later removal must not use the probe of one that has timed out.
+    pub(super) fn expire_probe(&mut self) {
+        if self.probe.deadline.is_some() && !self.is_change_queued() {
+            self.probe.deadline = None;
+        }
+    }
+
+    fn is_change_queued(&self) -> bool {
+        (self.pending.iter()).any(|proposal| proposal.member_change().is_some())
+    }
+
     /// Runs a check of a membership change. Valid only on the leader.
     pub(super) fn with_view<T>(&self, now: Now, check: impl FnOnce(&ClusterView<'_>) -> T) -> T {
         let others = self.members.iter().map(|member| member.id);
@@ -28,6 +84,7 @@ impl Consensus {
             active: &Vec::from_iter(others.clone().filter(is_active)),
             silent: &Vec::from_iter(others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS))),
             progress: &self.raft.progress(),
+            probe_index: self.probe.index,
             last_index: self.raft.last_index(),
             is_strict: self.is_strict,
         })
@@ -69,8 +126,7 @@ impl Consensus {
 
     /// Whether a membership change that is proposed now would be the next one.
     fn may_change_members(&self) -> bool {
-        let is_queued = self.pending.iter().any(|it| it.member_change().is_some());
-        self.conf_index <= self.applied && !is_queued && !self.raft.is_transferring()
+        self.conf_index <= self.applied && !self.is_change_queued() && !self.raft.is_transferring()
     }
 
     /// Removes a replica that has been silent for long, if the members have `--join`.

@@ -2,13 +2,15 @@
 //!
 //! It asks the other voters at each tick whether they stay. The question also tells them that it is
 //! stopping. So of two members that stop at the same time, at least one knows of the other, and
-//! the one with the lower id may go first.
+//! the one with the lower id may go first. A voter whose disk hangs still responds, so it counts
+//! only once it has synced an entry that was not committed when the stop began.
 //!
 //! JOIN-5: a member does not stop if that costs the quorum, unless a majority is stopping.
 
 use std::collections::BTreeMap;
 
 use quorate_planted::planted;
+use quorate_store::command::Operation;
 
 use super::{Consensus, Effect};
 use crate::clocks::{Monotonic, Now};
@@ -26,7 +28,7 @@ const RESPONSE_TIMEOUTS: u64 = 3;
 #[derive(Debug)]
 pub(super) struct Stop {
     began: Monotonic,
-    /// The commit index then. A member that has applied it has caught up.
+    /// The first entry that was not committed then.
     index: u64,
     /// The last word of each member that has responded, and when it arrived.
     peers: BTreeMap<u64, (Presence, Monotonic)>,
@@ -46,7 +48,7 @@ impl Consensus {
             && !matches!(self.quarantine, Some(Quarantine::Lost { .. }));
         self.stop = Some(Stop {
             began: now.monotonic,
-            index: self.raft.committed(),
+            index: self.raft.committed() + 1,
             peers: BTreeMap::new(),
             is_decided: !votes || voting.count() < MIN_MEMBERS,
         });
@@ -61,6 +63,14 @@ impl Consensus {
                 let frame = Frame::StopRequest(stop.index).encode();
                 out.push(Effect::Send { member, frame });
             }
+            self.log_up_to(now, stop.index);
+        }
+    }
+
+    /// Makes an idle leader append an entry, if its log ends before `index`.
+    fn log_up_to(&mut self, now: Now, index: u64) {
+        if self.raft.is_leader() && self.raft.last_index() < index && self.pending.is_empty() {
+            self.propose_own(now, &Operation::Tick);
         }
     }
 
@@ -71,8 +81,9 @@ impl Consensus {
         index: u64,
         out: &mut Vec<Effect>,
     ) {
-        let is_ready =
-            self.raft.leader().is_some() && self.quarantine.is_none() && self.applied >= index;
+        self.log_up_to(now, index);
+        let has_synced = self.raft.last_durably_applied() >= index || planted!(StopsBesideHungDisk);
+        let is_ready = self.raft.leader().is_some() && self.quarantine.is_none() && has_synced;
         let presence = match &mut self.stop {
             None if is_ready => Presence::Staying,
             None => Presence::Behind,
