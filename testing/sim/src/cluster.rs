@@ -9,6 +9,7 @@ mod alarms;
 mod backups;
 mod clients;
 mod connections;
+mod failover;
 mod faults;
 mod keep_alives;
 mod lease_calls;
@@ -38,6 +39,7 @@ pub use alarms::{
 };
 pub(crate) use backups::{Barrier, Ticket};
 pub use connections::{forgotten_connections, late_forward};
+pub use failover::{flapping_links, hung_follower, lost_leader, read_in_minority};
 pub use faults::{last_of_two, third_of_three};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;

@@ -10,6 +10,7 @@ use quorate_store::{MemberChange, Requester, Role};
 
 const FORWARD_FRAME: u8 = 2;
 const NOT_DONE_FRAME: u8 = 3;
+const READ_INDEX_RESPONSE_FRAME: u8 = 5;
 
 const APPEND: u8 = 1;
 const APPEND_RESPONSE: u8 = 2;
@@ -275,4 +276,49 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
         });
         assert_eq!(reason, Some(NotDone::Unhealthy as u8), "request {counter}");
     }
+}
+
+#[test]
+fn a_follower_that_acknowledges_nothing_gets_many_small_appends_but_few_large_ones() {
+    let appends_to_slow_follower = |count, write: &dyn Fn(u64) -> Input| {
+        let (mut consensus, now) = leading(3);
+        let mut appends = 0;
+        for counter in 1..=count {
+            let sent = step(&mut consensus, now, write(counter));
+            appends += sent
+                .iter()
+                .filter(|append| append.starts_with("to 2"))
+                .count();
+            step(
+                &mut consensus,
+                now,
+                response(3, APPEND_RESPONSE, 2 + counter),
+            );
+        }
+        appends
+    };
+    assert_eq!(appends_to_slow_follower(20_000, &|_| write(1)), 4_096);
+    let large = |counter| Input::Propose(vec![large_put(1, counter)]);
+    assert_eq!(appends_to_slow_follower(100, &large), 32);
+}
+
+#[test]
+fn rounds_of_reads_overlap_only_on_a_slow_network_and_up_to_a_limit() {
+    let requests_after = |round_ms| {
+        let (mut consensus, now) = (crate::common::consensus(3), Now::default());
+        step(&mut consensus, now, response(2, HEARTBEAT, 0));
+        step(&mut consensus, now, Input::Read(1));
+        let mut frame = vec![READ_INDEX_RESPONSE_FRAME];
+        frame.u64((1 << 40) + 1);
+        frame.u64(1);
+        let (now, frame) = (after(now, round_ms), frame.into());
+        step(&mut consensus, now, Input::Peer { from: 2, frame });
+        let mut effects = Vec::new();
+        for id in 2..1_000 {
+            let stepped = consensus.step(after(now, id), Input::Read(id), &mut effects);
+            stepped.expect("no halt");
+        }
+        effects.len()
+    };
+    assert_eq!([1, 100].map(requests_after), [1, 32]);
 }

@@ -6,11 +6,11 @@ use std::ops::Range;
 
 use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
-    corrupt_leader, diverged_leader, forgotten_connections, hung_checkpoint,
-    hung_checkpoint_on_small_disk, hung_checkpoint_with_little_memory, hung_receiver,
-    late_newcomer, lost_sender, missed_put, newcomer_with_small_disk, orphaned_alarm,
-    quarantined_successor, returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks,
-    stopped_leader,
+    corrupt_leader, diverged_leader, flapping_links, forgotten_connections, hung_checkpoint,
+    hung_checkpoint_on_small_disk, hung_checkpoint_with_little_memory, hung_follower,
+    hung_receiver, late_newcomer, lost_leader, lost_sender, missed_put, newcomer_with_small_disk,
+    orphaned_alarm, quarantined_successor, read_in_minority, returning_voter_with_full_disk,
+    shared_lock, slow_disk, slow_disks, stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -268,4 +268,28 @@ fn writes_do_not_fill_the_memory_behind_a_blocked_purge() {
 #[test]
 fn a_hung_checkpoint_does_not_block_the_purge() {
     run_all(hung_checkpoint, seeds(4));
+}
+
+/// SUCCESSION-2, RETRY-1, RETRY-2
+#[test]
+fn no_write_fails_when_the_leader_dies_or_freezes() {
+    run_all(lost_leader, seeds(16));
+}
+
+/// SUCCESSION-1, DRIVER-6
+#[test]
+fn flapping_links_cause_no_series_of_elections() {
+    run_all(flapping_links, seeds(8));
+}
+
+/// JOIN-5, RAFT-5, LAG-1
+#[test]
+fn a_follower_with_a_hung_disk_serves_up_to_a_bound_and_counts_for_no_quorum() {
+    run_all(hung_follower, seeds(8));
+}
+
+/// READS-1, READS-2
+#[test]
+fn a_minority_confirms_no_read() {
+    run_all(read_in_minority, 15..17);
 }
