@@ -6,7 +6,7 @@
 //! stable figure; throughput and latency depend on the CPU time that the load generator leaves.
 //!
 //! Missed targets are printed but are not failures: the exit code is 0 unless a server refused a
-//! request or lost data.
+//! request or lost data. `--faults` only counts the puts that fail while the leader changes.
 
 mod against;
 mod audit;
@@ -16,6 +16,7 @@ mod busy;
 mod cases;
 mod changes;
 mod endurance;
+mod faults;
 mod fill;
 mod growth;
 mod logins;
@@ -103,10 +104,16 @@ struct Bench {
     /// noisy-drop.
     #[arg(long, conflicts_with_all = ["save", "against", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth"])]
     tenants: bool,
+    /// Measure what clients notice of a failed, slow or distant member instead.
+    ///
+    /// Cases: leader-killed, leader-frozen, leader-stopped, slow-follower, slow-leader, distance.
+    /// With --quick, each has two rounds.
+    #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "tenants"])]
+    faults: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
-    /// Number of turns of each server with --against, --audit or --backup.
+    /// Number of turns of each server with --against, --audit, --backup or --faults.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
     /// Write the figures to docs/performance.md and .svg, or with --growth to docs/growth.svg.
@@ -199,6 +206,11 @@ impl Bench {
             let [(_, etcd), (_, server)] = self.programs()?;
             migrate::measure(&server, &etcd)?;
             return Ok(());
+        }
+        if self.faults {
+            self.check_names(&faults::names().collect::<Vec<_>>())?;
+            let rounds = if self.quick { 2 } else { self.pairs };
+            return faults::measure(&self.programs()?, |case| self.wants(case), rounds);
         }
         let divisor = if self.quick { 50 } else { 1 };
         if self.tenants {

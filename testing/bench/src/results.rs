@@ -34,3 +34,21 @@ impl Results {
 
 /// Figures that are only printed: descriptions with their units, and values.
 pub(super) type Rows = Vec<(&'static str, f64)>;
+
+/// Prints the rows of two named programs side by side, with their ratios. A figure that the first
+/// program lacks is a dash, and so is its ratio.
+pub(super) fn print_rows(case: &str, first: (&str, Rows), second: (&str, Rows)) {
+    println!("{case:52} {:>10} {:>10}", first.0, second.0);
+    let cell = |value: f64| {
+        if value.is_finite() {
+            format!("{value:.3}")
+        } else {
+            "-".to_owned()
+        }
+    };
+    for (index, (about, value)) in second.1.into_iter().enumerate() {
+        let base = first.1.get(index).map_or(f64::NAN, |row| row.1);
+        let [base, value, ratio] = [base, value, value / base].map(cell);
+        println!("  {about:50} {base:>10} {value:>10}  {ratio} ×");
+    }
+}

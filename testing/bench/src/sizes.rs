@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 
 use super::cases::{HUNDRED, VALUE_BYTES, put_pod, put_random};
 use super::pair::{Side, fill_shuffled, megabytes, run};
-use super::results::Rows;
+use super::results::{Rows, print_rows};
 use super::waits;
 
 const LARGE_VALUE_BYTES: usize = 10_000;
@@ -60,13 +60,7 @@ pub(super) fn measure(
             rows.with_context(|| format!("{case} with {name}"))
         };
         let (first, second) = (run(&programs[0])?, run(&programs[1])?);
-        println!("{case:52} {:>10} {:>10}", programs[0].0, programs[1].0);
-        for ((about, first), (_, second)) in first.into_iter().zip(second) {
-            println!(
-                "  {about:50} {first:10.3} {second:10.3}  {:.3} ×",
-                second / first
-            );
-        }
+        print_rows(case, (programs[0].0, first), (programs[1].0, second));
     }
     Ok(())
 }

@@ -189,6 +189,8 @@ impl Cluster {
         server.server.clone_from(&self.setup.server);
         server.client_threads = Some(CLIENT_THREADS[turn % CLIENT_THREADS.len()]);
         server.wrapper = addresses.wrapper;
+        // etcd 3.4 needs this setting. etcd 3.6 refuses the flag, but ignores the variable.
+        server.variables.insert("ETCD_ENABLE_V2", "true".to_owned());
         server.flags = vec![
             format!("--listen-client-urls={}", addresses.client_url),
             format!("--advertise-client-urls={}", addresses.client_url),
@@ -197,8 +199,7 @@ impl Cluster {
             format!("--initial-cluster-state={}", self.states[member]),
             format!("--election-timeout={election}"),
             format!("--heartbeat-interval={}", election / 10),
-            // The defaults of Quorate, but not of etcd 3.4.
-            "--enable-v2".to_owned(),
+            // The default of Quorate, but not of etcd 3.4.
             "--pre-vote=true".to_owned(),
         ];
         if self.setup.can_stall {
@@ -248,6 +249,15 @@ impl Cluster {
     pub fn isolate(&self, member: Member) -> Result<()> {
         let mut others = (0..self.size()).filter(|other| *other != member);
         others.try_for_each(|other| self.network.cut(member, other))
+    }
+
+    /// Delays all data between members by `delay` in each direction; only with proxies.
+    pub fn delay_links(&self, delay: Duration) {
+        for from in 0..self.size() {
+            for to in 0..self.size() {
+                self.network.slow(from, to, delay);
+            }
+        }
     }
 
     /// Keeps the disk syncs of a member from completing.
