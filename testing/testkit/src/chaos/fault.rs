@@ -1,6 +1,6 @@
 //! The faults of a round. Details that are not fixed are drawn from the seed.
 //!
-//! [`Cluster::heal`] undoes a fault.
+//! [`Cluster::heal`] undoes a fault. Only the members can replace silent connections.
 
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub enum Fault {
     CutOff(Target),
     /// As [`Fault::CutOff`], and connections are closed when it begins and when it ends.
     Reset(Target),
+    /// Their connections stay open, but never carry data again. New connections work.
+    Silence(Target),
     /// Messages from these are lost, messages to them arrive.
     LosesSent(Target),
     /// Messages to these are lost, messages from them arrive.
@@ -55,7 +57,7 @@ pub enum Fault {
 
 impl Fault {
     /// All faults that a soak draws from.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 27] = [
         Self::Kill(Target::Leader),
         Self::Kill(Target::Follower),
         Self::Kill(Target::Minority),
@@ -66,15 +68,19 @@ impl Fault {
         Self::Pause(Target::Follower),
         Self::Pause(Target::Minority),
         Self::Stall(Target::Leader),
+        Self::Stall(Target::Follower),
         Self::Stall(Target::All),
         Self::CutOff(Target::Leader),
         Self::CutOff(Target::Follower),
         Self::CutOff(Target::Minority),
         Self::Reset(Target::Leader),
         Self::Reset(Target::Follower),
+        Self::Silence(Target::Leader),
+        Self::Silence(Target::Follower),
         Self::LosesSent(Target::Leader),
         Self::LosesReceived(Target::Leader),
         Self::LosesSent(Target::Follower),
+        Self::LosesReceived(Target::Follower),
         Self::Bridge,
         Self::Delay,
         Self::Flap,
@@ -121,6 +127,11 @@ impl Fault {
             }
             Self::Reset(victims) => {
                 return reset(cluster, victims.choose(leader, members, rng), lasts).await;
+            }
+            Self::Silence(victims) => {
+                for (one, other) in across(&victims.choose(leader, members, rng), members) {
+                    cluster.network.silence(one, other);
+                }
             }
             Self::LosesSent(victims) => {
                 for (one, other) in across(&victims.choose(leader, members, rng), members) {

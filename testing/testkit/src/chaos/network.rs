@@ -126,6 +126,14 @@ impl Network {
         }
     }
 
+    /// Silences the current connections between two members for good; only with proxies.
+    pub(super) fn silence(&self, one: Member, other: Member) {
+        match self {
+            Self::Proxies(proxies) => proxies.silence(one, other),
+            Self::Namespaces(_) => {}
+        }
+    }
+
     /// Removes blocks and delays between all members.
     pub(super) fn heal(&self, members: usize) {
         for one in 0..members {

@@ -2,10 +2,12 @@
 //!
 //! A shut gate holds data back, like a network that drops packets: connections stay open, and the
 //! data is delivered when the gate opens, unless the connections were reset meanwhile. A slow gate
-//! delays data, in order. Directions are those of the data, not of the connection.
+//! delays data, in order. Directions are those of the data, not of the connection. A silenced
+//! connection stays open, but never carries data again.
 //!
 //! Independent of the protocol.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ struct Gate {
     delay: Duration,
     /// Incremented to close all connections of the pair.
     resets: u64,
+    /// Incremented to silence all connections of the pair.
+    silences: u64,
 }
 
 /// The gates between all members, and their processes.
@@ -83,6 +87,13 @@ impl Proxies {
         }
     }
 
+    /// Stops forwarding on the current connections between two members. New connections work.
+    pub(super) fn silence(&self, one: Member, other: Member) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.gates[from][to].send_modify(|gate| gate.silences += 1);
+        }
+    }
+
     /// The member that opened a connection. All connect from 127.0.0.1, so only the system knows.
     fn member_of(&self, stream: &TcpStream) -> Result<Option<Member>> {
         let pids = self.pids.lock().expect("no task panics with it").clone();
@@ -108,15 +119,15 @@ async fn serve(proxies: Arc<Proxies>, listener: TcpListener, to: Member, port: u
     }
 }
 
-/// Forwards a connection until both sides are closed or it is reset.
+/// Forwards a connection until both sides are closed, or it is reset or silenced.
 async fn connection(
     stream: TcpStream,
     port: u16,
     out: watch::Receiver<Gate>,
     back: watch::Receiver<Gate>,
 ) {
-    let resets = out.borrow().resets;
-    let mut reset = out.clone();
+    let initial = *out.borrow();
+    let mut changes = out.clone();
     let carried = async {
         passed(&mut out.clone()).await?;
         let onward = TcpStream::connect(("127.0.0.1", port)).await?;
@@ -129,11 +140,16 @@ async fn connection(
             carry(far_read, near_write, back)
         )
     };
+    let mut carried = pin!(carried);
+    let is_reset = |gate: &Gate| gate.resets != initial.resets;
     // After an error on one side, dropping both ends closes the other.
     tokio::select! {
-        _ = carried => {}
-        _ = reset.wait_for(|gate| gate.resets != resets) => {}
+        biased;
+        _ = changes.wait_for(|gate| is_reset(gate) || gate.silences != initial.silences) => {}
+        _ = &mut carried => return,
     }
+    // `carried` is no longer polled, but keeps both ends open until a reset.
+    let _ = changes.wait_for(is_reset).await;
 }
 
 async fn passed(gate: &mut watch::Receiver<Gate>) -> Result<()> {
@@ -219,6 +235,17 @@ mod tests {
         let mut bytes = [0; 4];
         assert_eq!(near.read(&mut bytes).await.unwrap_or(0), 0);
         assert_eq!(far.read(&mut bytes).await.unwrap_or(0), 0);
+    }
+
+    #[tokio::test]
+    async fn a_silenced_connection_forwards_neither_data_nor_its_close() {
+        let (proxies, mut near, mut far) = pair().await;
+        proxies.silence(0, 1);
+        proxies.open(0, 1);
+        near.write_all(b"lost").await.unwrap();
+        drop(near);
+        let read = timeout(Duration::from_millis(50), far.read(&mut [0; 4])).await;
+        assert!(read.is_err(), "{read:?}");
     }
 
     #[tokio::test]

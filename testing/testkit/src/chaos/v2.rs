@@ -15,7 +15,11 @@ use super::shared::REQUEST_TIMEOUT;
 use crate::http::HttpResponse;
 
 /// Errors after which the request was certainly not executed.
-const NOT_DONE: [&str; 2] = ["etcdserver: no leader", "etcdserver: too many requests"];
+const NOT_DONE: [&str; 3] = [
+    "etcdserver: no leader",
+    "etcdserver: too many requests",
+    "there is no connection available",
+];
 
 /// Sends a request and reads its response.
 pub(super) async fn call(http: &Http, request: &Request) -> Result<Outcome> {

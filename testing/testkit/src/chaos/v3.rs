@@ -232,6 +232,7 @@ fn failure(status: &Status) -> Result<Outcome> {
         "etcdserver: no leader"
             | "etcdserver: too many requests"
             | "etcdserver: requested lease not found"
+            | "there is no connection available"
     );
     Ok(match status.code() {
         _ if refused || is_not_done => Outcome::NotDone(text),
