@@ -13,7 +13,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use quorate::util::{Done, print};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
@@ -58,7 +58,9 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
             Some(key) = keys.recv() => key,
             _ = ticks.tick() => {
                 cluster.check_started()?;
-                if cluster.send(samples.next(unix_seconds())) {
+                if cluster.failover.is_some() {
+                    cluster.probe_failover().map(print).transpose()?;
+                } else if cluster.send(samples.next(unix_seconds())) {
                     samples.done();
                 }
                 let status = cluster.status();
@@ -70,7 +72,11 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
             }
         };
         match key {
-            b'k' => cluster.kill_leader()?,
+            b'k' => {
+                cluster.kill_leader()?;
+                // The wait for the next tick would count as a part of the pause.
+                ticks.reset_immediately();
+            }
             b'w' if !cluster.wipe()? => _ = print("not wiping: two members must be ready")?,
             b'r' => cluster.restart()?,
             b'q' => return Ok(true),
@@ -125,7 +131,16 @@ struct Cluster {
     calls: usize,
     /// Whether a member has served a call.
     has_formed: bool,
+    failover: Option<Failover>,
     ports_lock: Option<OwnedFd>,
+}
+
+/// The time from the kill of a leader to the next acknowledged write.
+struct Failover {
+    killed_at: Instant,
+    /// The index of the member that gets the writes.
+    survivor: usize,
+    failed_writes: u32,
 }
 
 struct Member {
@@ -144,6 +159,7 @@ impl Cluster {
             members: Vec::new(),
             calls: 0,
             has_formed: false,
+            failover: None,
             ports_lock: quorate_os::try_machine_lock(PORTS_LOCK).ok().flatten(),
         };
         let ports = free_ports(match cluster.ports_lock {
@@ -205,9 +221,7 @@ impl Cluster {
     fn send(&mut self, call: &Call) -> bool {
         self.calls += 1;
         let member = &self.members[self.calls % self.members.len()];
-        let (path, body) = (format!("/v3/{}", call.path), call.request.to_string());
-        let response = member.request("POST", &path, &body);
-        let response = response.unwrap_or_default();
+        let response = member.call(call);
         self.has_formed |= response.starts_with("HTTP/1.1 2");
         response.starts_with("HTTP/1.1 2") || response.starts_with("HTTP/1.1 4")
     }
@@ -221,11 +235,43 @@ impl Cluster {
     }
 
     fn kill_leader(&mut self) -> io::Result<()> {
-        let mut members = self.members.iter_mut();
-        match members.find(|member| member.role() == "leads") {
-            Some(leader) => leader.process.kill(),
-            None => Ok(()),
+        let roles: Vec<_> = self.members.iter().map(Member::role).collect();
+        let find = |role| roles.iter().position(|other| *other == role);
+        let Some(leader) = find("leads") else {
+            return Ok(());
+        };
+        self.failover = find("follows").map(|survivor| Failover {
+            killed_at: Instant::now(),
+            survivor,
+            failed_writes: 0,
+        });
+        let process = &mut self.members[leader].process;
+        process.kill()?;
+        // Otherwise, the old leader could still commit the next write.
+        process.wait().map(drop)
+    }
+
+    /// Tries a write during a failover. If it succeeds, ends the failover and describes it.
+    fn probe_failover(&mut self) -> Option<String> {
+        let failover = self.failover.as_mut()?;
+        let response = self.members[failover.survivor].call(&samples::failover_probe());
+        // A retry would not help, for example if the user has enabled authentication.
+        if response.starts_with("HTTP/1.1 4") {
+            self.failover = None;
+            return None;
         }
+        if !response.starts_with("HTTP/1.1 2") {
+            failover.failed_writes += 1;
+            return None;
+        }
+        let (pause_ms, failed) = (
+            failover.killed_at.elapsed().as_millis(),
+            failover.failed_writes,
+        );
+        self.failover = None;
+        Some(format!(
+            "writes paused for {pause_ms} ms, and {failed} failed"
+        ))
     }
 
     /// Deletes the data of a dead member, or else of a follower, and starts it again. Returns false
@@ -333,6 +379,12 @@ impl Member {
     fn is_ready(&self) -> bool {
         let response = self.request("GET", "/readyz", "");
         response.is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+    }
+
+    /// Returns the HTTP response, which is empty if the member is down or too slow.
+    fn call(&self, call: &Call) -> String {
+        let (path, body) = (format!("/v3/{}", call.path), call.request.to_string());
+        self.request("POST", &path, &body).unwrap_or_default()
     }
 
     fn request(&self, method: &str, path: &str, body: &str) -> io::Result<String> {

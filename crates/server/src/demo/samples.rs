@@ -119,6 +119,11 @@ impl Samples {
     }
 }
 
+/// The write that shows when the cluster has a leader again.
+pub(super) fn failover_probe() -> Call {
+    put("/demo/failover", "The leader was killed.", 0)
+}
+
 /// Registers the services. The first one holds a lock, and the second one waits for it.
 fn services() -> Vec<Call> {
     let mut calls = Vec::new();

@@ -201,6 +201,11 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
             position.is_some()
         });
         demo.write(key);
+        if key == "k" {
+            wait_until("the length of the pause", || {
+                demo.log().contains("writes paused for ")
+            });
+        }
     }
     demo.wait().success();
     let mut left = directory.path().read_dir().expect("a directory");
