@@ -8,6 +8,7 @@ import os
 import sys
 
 import kubernetes
+import kubernetes_failover
 import kubernetes_recovery
 import kubernetes_scale
 import others
@@ -20,6 +21,7 @@ scenario = {
     "kubernetes-short": kubernetes.short,
     "kubernetes-replicas": kubernetes.on_replicas,
     "kubernetes": kubernetes.whole,
+    "kubernetes-failover": kubernetes_failover.measure,
     "kubernetes-recovery": kubernetes_recovery.check,
     "kubernetes-scale": kubernetes_scale.measure,
     "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),

@@ -69,6 +69,11 @@ fn kubernetes_on_replicas() {
 }
 
 #[test]
+fn kubernetes_failover() {
+    run_kubernetes("kubernetes-failover");
+}
+
+#[test]
 fn kubernetes_recovery() {
     run_kubernetes("kubernetes-recovery");
 }
