@@ -12,6 +12,9 @@ use crate::secrets::{environment, store_error, without_secrets};
 
 /// Time limit of a request. The library's 30 s are too short for parallel downloads on a slow link.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit for connecting. It includes the DNS lookup, which alone takes the library's 5 s if a
+/// name server is silent.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the head of a response, including the upload, and for each piece of its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,6 +89,7 @@ impl Provider {
         };
         let options = ClientOptions::new()
             .with_timeout(REQUEST_TIMEOUT)
+            .with_connect_timeout(CONNECT_TIMEOUT)
             .with_read_timeout(READ_TIMEOUT);
         Ok(match self {
             Self::S3 => {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_member::handshake::{Hello, PeerUrls};
 
-/// Timeout for connecting to a peer, from the dial to its hello, in milliseconds.
+/// Timeout for connecting to a peer, from the end of the DNS lookup to its hello, in milliseconds.
 pub const CONNECT_TIMEOUT_MS: u64 = 3_000;
 
 /// Identifies a connection within one process. The host chooses it, and never uses it again.

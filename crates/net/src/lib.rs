@@ -7,6 +7,7 @@ mod accept;
 pub mod body;
 mod connection;
 mod counters;
+pub mod dns;
 mod eviction;
 pub mod fast_path;
 mod http2;

@@ -52,7 +52,7 @@ pub use verify::authority_error;
 pub use settings::{SUITES, Settings, TlsVersion, Transport};
 
 use crate::limits::{self, Role};
-use crate::{ListenUrl, Url, unix};
+use crate::{ListenUrl, Url, dns, unix};
 use endpoint::Endpoint;
 use handshake::{Accepts, Thread};
 use secret::JoinSecrets;
@@ -191,7 +191,7 @@ impl Tls {
     /// that has a join secret and no certificate for peers uses the secret.
     ///
     /// # Errors
-    /// Those of the system and of the handshake. Only the handshake has a timeout.
+    /// Those of the system and of the handshake. Only the lookup and the handshake time out.
     pub async fn connect(self: &Arc<Self>, url: &Url) -> io::Result<Stream> {
         match url.scheme.is_secure() && !self.peers.has_certificate() {
             true => self.connect_with_secret(url).await,
@@ -264,11 +264,13 @@ impl Tls {
 /// Connects to a URL, without TLS even if its scheme requires it.
 ///
 /// # Errors
-/// Those of the system. There is no timeout.
+/// Those of the system. Only the lookup has a timeout: see [`dns::prefetch`].
 pub async fn dial(url: &Url) -> io::Result<TcpStream> {
-    let stream = match url.scheme.is_unix() {
-        true => unix::connect(&url.host).await?,
-        false => TcpStream::connect((url.server_name(), url.port)).await?,
+    let stream = if url.scheme.is_unix() {
+        unix::connect(&url.host).await?
+    } else {
+        let addresses = dns::lookup(url.server_name(), url.port).await?;
+        TcpStream::connect(addresses.as_slice()).await?
     };
     // Ignore a failure: it only makes the connection slower.
     let _ = stream.set_nodelay(true);

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use domain::resolv::StubResolver;
 use domain::resolv::lookup::lookup_addr;
+use tokio::task::{JoinSet, spawn_blocking};
 
 use super::certificate::Subjects;
+use crate::dns;
 
 const HOSTS: &str = "/etc/hosts";
 /// Timeout for a reverse DNS lookup.
@@ -40,32 +42,44 @@ pub(super) async fn check(subjects: &Subjects, from: IpAddr) -> Result<(), Addre
         let valid = valid.join(", ");
         return Err(AddressError::OtherAddresses { valid, from });
     }
-    let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
-    if hosts_of(&hosts, from).any(|host| names_host(names, host)) {
+    if has_address(names, from).await {
         return Ok(());
-    }
-    if host_names(from)
-        .await
-        .iter()
-        .any(|host| names_host(names, host))
-    {
-        return Ok(());
-    }
-    for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else {
-            continue;
-        };
-        if found
-            .into_iter()
-            .any(|found| found.ip().to_canonical() == from)
-        {
-            return Ok(());
-        }
     }
     Err(AddressError::OtherNames {
         names: names.clone(),
         from: from.to_string(),
     })
+}
+
+/// Whether one of the names belongs to the address, by the hosts file or by the DNS.
+async fn has_address(names: &[String], address: IpAddr) -> bool {
+    let read_files = || {
+        let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
+        (hosts, StubResolver::new())
+    };
+    let (hosts, resolver) = spawn_blocking(read_files).await.unwrap_or_default();
+    if hosts_of(&hosts, address).any(|host| names_host(names, host)) {
+        return true;
+    }
+    // The lookups run concurrently, because the peer's timeout for connecting has begun.
+    let (mut lookups, patterns) = (JoinSet::new(), names.to_vec());
+    lookups.spawn(async move {
+        let hosts = host_names(resolver, address).await;
+        hosts.iter().any(|host| names_host(&patterns, host))
+    });
+    for name in names.iter().filter(|name| !name.starts_with("*.")) {
+        let name = name.clone();
+        lookups.spawn(async move {
+            let all = dns::lookup(&name, 0).await.unwrap_or_default();
+            all.iter().any(|one| one.ip().to_canonical() == address)
+        });
+    }
+    while let Some(is_match) = lookups.join_next().await {
+        if matches!(is_match, Ok(true)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The names of an address in a hosts file.
@@ -82,8 +96,7 @@ fn hosts_of(file: &str, address: IpAddr) -> impl Iterator<Item = &str> {
 }
 
 /// The host names of an address in the DNS; none if the lookup fails.
-async fn host_names(address: IpAddr) -> Vec<String> {
-    let resolver = StubResolver::new();
+async fn host_names(resolver: StubResolver, address: IpAddr) -> Vec<String> {
     let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup_addr(&resolver, address)).await
     else {
         return Vec::new();

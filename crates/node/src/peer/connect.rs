@@ -16,10 +16,10 @@ use super::admission::Admission;
 use super::hello;
 use crate::inbox::Connected;
 use crate::reader::Reader;
-use quorate_net::Url;
 use quorate_net::tls::Tls;
+use quorate_net::{Url, dns};
 
-/// Timeout for connecting to a peer, from the dial to its hello.
+/// Timeout for connecting to a peer, from the end of the DNS lookup to its hello.
 pub(super) const CONNECT_TIMEOUT: Duration =
     Duration::from_millis(quorate_driver::CONNECT_TIMEOUT_MS);
 /// Election timeouts that a member waits for a leader before it reports that it has none. The
@@ -73,8 +73,10 @@ pub struct EtcdMember {
 
 /// Whether the member at `url` runs etcd, determined by a path that only etcd serves.
 pub async fn is_etcd(tls: &Arc<Tls>, url: &str, timeout: Duration) -> bool {
+    let Ok(url) = resolve(url).await else {
+        return false;
+    };
     let probe = async {
-        let url = Url::parse(url).map_err(invalid)?;
         let request = Request::get("/raft/probing").header(HOST, url.authority());
         let request = request.body(Empty::new()).map_err(invalid)?;
         let mut sender = open(tls, &url).await?;
@@ -96,8 +98,8 @@ pub(crate) async fn has_leader(
     url: &str,
     election_timeout: Duration,
 ) -> Result<bool, LinkError> {
+    let url = resolve(url).await?;
     let probe = async {
-        let url = Url::parse(url).map_err(invalid)?;
         let request = Request::get(hello::LEADER).header(HOST, url.authority());
         let request = request.body(Empty::new()).map_err(invalid)?;
         match open(tls, &url).await?.send_request(request).await?.status() {
@@ -132,10 +134,18 @@ pub(super) async fn connect(
     url: &str,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
-    let connecting = exchange_hellos(admission, tls, dial, url, path);
+    let url = resolve(url).await?;
+    let connecting = exchange_hellos(admission, tls, dial, &url, path);
     tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .unwrap_or(Err(LinkError::TimedOut))
+}
+
+/// Parses a URL and looks up its host, which may take longer than the timeout for connecting.
+async fn resolve(url: &str) -> io::Result<Url> {
+    let url = Url::parse(url).map_err(invalid)?;
+    dns::prefetch(&url).await?;
+    Ok(url)
 }
 
 fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
@@ -153,11 +163,10 @@ async fn exchange_hellos(
     admission: &Admission,
     tls: &Arc<Tls>,
     dial: &Dial,
-    url: &str,
+    url: &Url,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
-    let url = Url::parse(url).map_err(invalid)?;
-    let mut sender = open(tls, &url).await?;
+    let mut sender = open(tls, url).await?;
     let mut request = Request::get(path)
         .header(HOST, url.authority())
         .header(CONNECTION, "upgrade")

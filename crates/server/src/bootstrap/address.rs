@@ -3,8 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use quorate_net::{Url, UrlError};
-use tokio::net::lookup_host;
+use quorate_net::{Url, UrlError, dns};
 use tokio::time::sleep;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,9 +61,9 @@ async fn resolve_one(url: Url, deadline: Instant) -> Result<String, Difference> 
         return Ok(url.to_string());
     }
     loop {
-        let reason = match lookup_host((bare, url.port))
+        let reason = match dns::lookup(bare, url.port)
             .await
-            .map(|mut all| all.next())
+            .map(|all| all.first().copied())
         {
             Ok(Some(address)) => return Ok(format!("{}://{address}", url.scheme)),
             Ok(None) => "it has no address".to_owned(),

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_net::tls::Tls;
-use quorate_net::{Scheme, Url};
+use quorate_net::{Scheme, Url, dns};
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ impl Client {
             .await
     }
 
-    /// Sends a request for `path` below the URL `base`.
+    /// Sends a request for `path` below the URL `base`. `limit` begins after the DNS lookup.
     pub(crate) async fn send(
         &self,
         base: &str,
@@ -69,19 +69,21 @@ impl Client {
         body: impl Into<Bytes>,
         limit: Duration,
     ) -> Result<Response, RequestError> {
-        let response = timeout(limit, self.exchange(base, path, request, body.into())).await;
+        let (url, path) = target(base, path).map_err(|error| RequestError::Failed(error.into()))?;
+        let resolved = dns::prefetch(&url).await;
+        resolved.map_err(|error| RequestError::Failed(error.into()))?;
+        let response = timeout(limit, self.exchange(url, path, request, body.into())).await;
         let response = response.map_err(|_| RequestError::Timeout(limit))?;
         response.map_err(RequestError::Failed)
     }
 
     async fn exchange(
         &self,
-        base: &str,
-        path: &str,
+        url: Url,
+        path: PathAndQuery,
         request: request::Builder,
         body: Bytes,
     ) -> Result<Response, Box<dyn Error + Send + Sync>> {
-        let (url, path) = target(base, path)?;
         let request = request.uri(path).header(HOST, url.authority());
         let request = request.body(Full::<Bytes>::from(body))?;
         let stream = timeout(CONNECT_TIMEOUT, self.0.connect_with_secret(&url)).await;

@@ -15,8 +15,7 @@ use domain::base::wire::ParseError;
 use domain::base::{Name, ParsedName};
 use domain::rdata::Srv;
 use domain::resolv::StubResolver;
-use quorate_net::{Scheme, Url};
-use tokio::net::lookup_host;
+use quorate_net::{Scheme, Url, dns};
 use tokio::time::timeout;
 
 use super::BootError;
@@ -186,9 +185,9 @@ async fn own_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, Bo
 /// The first address of a host.
 async fn address(host: &str, port: u16) -> io::Result<SocketAddr> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let mut addresses = lookup_host((bare, port)).await?;
+    let addresses = dns::lookup(bare, port).await?;
     let missing = || io::Error::new(io::ErrorKind::NotFound, "it has no address");
-    addresses.next().ok_or_else(missing)
+    addresses.first().copied().ok_or_else(missing)
 }
 
 #[cfg(test)]

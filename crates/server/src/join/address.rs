@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use quorate_net::Url;
+use quorate_net::{Url, dns};
 
-use super::probe::resolve;
+use super::probe::{self, resolve};
 use super::wait::JoinError;
 use crate::config::Config;
 
@@ -57,8 +57,13 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
 
 /// The addresses from which this machine reaches the other servers, the most likely first.
 async fn own_addresses(join_urls: &[Url], host_name: &str) -> Vec<IpAddr> {
-    let hosts = join_urls.iter().map(Url::server_name).chain([host_name]);
-    let lookups = Vec::from_iter(hosts.map(|host| tokio::spawn(resolve(host.to_owned()))));
+    let spawn = |host: &str, limit| tokio::spawn(resolve(host.to_owned(), limit));
+    let mut lookups = Vec::new();
+    for url in join_urls {
+        lookups.push(spawn(url.server_name(), dns::TIMEOUT));
+    }
+    // The host name is only a fallback, and often not in the DNS.
+    lookups.push(spawn(host_name, probe::TIMEOUT));
     let mut targets = Vec::new();
     for lookup in lookups {
         targets.push(lookup.await.unwrap_or_default());

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use http::Request;
 use quorate_api::join::STATUS;
 use quorate_member::join::{JoinSettings, Probe, ServerStatus};
-use quorate_net::Url;
 use quorate_net::tls::Tls;
+use quorate_net::{Url, dns};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::bootstrap::client::Client;
+use crate::bootstrap::client::{Client, RequestError};
 
-/// Timeout of a DNS lookup, and of a request for a status.
+/// Timeout of a DNS lookup, and of a request for a status. Founders rely on the length of a round,
+/// so it does not wait for a slow lookup: that continues, and a later round gets its result.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Event {
@@ -55,7 +56,7 @@ impl Round {
                 let (host, port) = (url.host.clone(), url.port);
                 round
                     .tasks
-                    .spawn(async move { Event::Resolved(port, resolve(host).await) });
+                    .spawn(async move { Event::Resolved(port, resolve(host, TIMEOUT).await) });
             } else {
                 round.request(Some(entry), url.to_string());
             }
@@ -98,7 +99,9 @@ impl Round {
     fn request(&mut self, entry: Option<usize>, url: String) {
         let (client, own) = (self.client.clone(), self.own.clone());
         self.tasks.spawn(async move {
-            let body = post(&client, &url, STATUS, own, TIMEOUT).await;
+            // The limit of `post` does not include the lookup.
+            let body = timeout(TIMEOUT, post(&client, &url, STATUS, own, TIMEOUT)).await;
+            let body = body.unwrap_or_else(|_| Err(RequestError::Timeout(TIMEOUT).to_string()));
             match body
                 .and_then(|body| ServerStatus::decode(body).map_err(|error| error.to_string()))
             {
@@ -127,9 +130,9 @@ pub(super) async fn post(
     }
 }
 
-/// The addresses of a host; none if the lookup fails.
-pub(super) async fn resolve(host: String) -> Vec<IpAddr> {
-    let addresses = timeout(TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+/// The addresses of a host; none if the lookup fails, or takes longer than `limit`.
+pub(super) async fn resolve(host: String, limit: Duration) -> Vec<IpAddr> {
+    let addresses = timeout(limit, dns::lookup(&host, 0)).await;
     let addresses = addresses.into_iter().flatten().flatten();
     addresses.map(|address| address.ip()).collect()
 }
