@@ -18,6 +18,7 @@ mod error;
 mod files;
 mod handshake;
 mod issue;
+mod reloader;
 mod secret;
 mod self_signed;
 mod settings;
@@ -55,14 +56,18 @@ use crate::limits::{self, Role};
 use crate::{ListenUrl, Url, dns, unix};
 use endpoint::Endpoint;
 use handshake::{Accepts, Thread};
+use reloader::Reloader;
 use secret::JoinSecrets;
 
 /// TLS on a member's ports, and for its connections to other members.
 pub struct Tls {
     /// For client URLs and metrics URLs, if there is a certificate.
-    clients: Option<Endpoint>,
-    peers: Endpoint,
+    clients: Option<Arc<Endpoint>>,
+    peers: Arc<Endpoint>,
     secrets: Option<Arc<JoinSecrets>>,
+    /// For each of the above that has files, and the role whose handshakes need them. They are
+    /// separate because the files may be on different volumes.
+    reloaders: Vec<(Role, Reloader)>,
     /// Limits the number of concurrent handshakes with clients.
     room: Arc<Semaphore>,
     thread: Thread,
@@ -125,13 +130,16 @@ impl Tls {
                 "--tls-max-version does not apply to the join secret, which needs TLS1.3"
             );
         }
-        Ok(Arc::new(Self {
-            clients,
-            peers: Endpoint::open("peer-", &settings.peers, settings, own)?,
+        let mut tls = Self {
+            clients: clients.map(Arc::new),
+            peers: Arc::new(Endpoint::open("peer-", &settings.peers, settings, own)?),
             secrets: secret_file.map(JoinSecrets::open).transpose()?,
+            reloaders: Vec::new(),
             room: Arc::new(Semaphore::new(MAX_HANDSHAKES)),
             thread: Thread::default(),
-        }))
+        };
+        tls.start_reloaders().map_err(TlsError::Thread)?;
+        Ok(Arc::new(tls))
     }
 
     /// Creates the settings for connections to servers that are not members.
@@ -176,6 +184,7 @@ impl Tls {
         let tls = self.clone();
         let work = async move {
             let _permit = permit;
+            tls.reload(role).await;
             let accepts = tls.accepts(role, is_secret_only);
             handshake::accept(accepts, &tls.room, stream, from, role).await
         };
@@ -210,7 +219,11 @@ impl Tls {
             return self.connect_without_secret(url).await;
         };
         let stream = dial(url).await?.into_std()?;
-        let work = async move { handshake::connect_with_secret(&secrets, stream).await };
+        let tls = self.clone();
+        let work = async move {
+            tls.reload(Role::Peer).await;
+            handshake::connect_with_secret(&secrets, stream).await
+        };
         let (mut stream, socket) = self.thread.run(work).await??;
         stream.get_mut().0.join(socket)?;
         Ok(Stream::Right(Box::new(stream.into())))
@@ -224,17 +237,22 @@ impl Tls {
         let name = ServerName::try_from(url.server_name().to_owned()).map_err(io::Error::other)?;
         let stream = stream.into_std()?;
         let tls = self.clone();
-        let work = async move { handshake::connect(&tls.peers, stream, name).await };
+        let work = async move {
+            tls.reload(Role::Peer).await;
+            handshake::connect(&tls.peers, stream, name).await
+        };
         let (mut stream, socket) = self.thread.run(work).await??;
         stream.get_mut().0.join(socket)?;
         Ok(Stream::Right(Box::new(stream.into())))
     }
 
     /// The certificates that this member presents to clients and to other members, or trusts. Those
-    /// of the join secret are not among them: each handshake has new ones.
+    /// of the join secret are not among them: each handshake has new ones. Reads no file.
     pub fn certificates(&self) -> Vec<CertificateFile> {
         let endpoints = self.clients.iter().chain([&self.peers]);
-        endpoints.flat_map(Endpoint::certificates).collect()
+        endpoints
+            .flat_map(|endpoint| endpoint.certificates())
+            .collect()
     }
 
     /// Warnings about certificates that are not valid for the hosts that this member advertises to
@@ -246,16 +264,47 @@ impl Tls {
         clients.into_iter().chain(peers).collect()
     }
 
+    fn start_reloaders(&mut self) -> io::Result<()> {
+        let clients = self.clients.clone().map(|clients| (Role::Client, clients));
+        let peers = (Role::Peer, self.peers.clone());
+        for (role, endpoint) in clients.into_iter().chain([peers]) {
+            let files = endpoint.file_names();
+            if !files.is_empty() {
+                let reloader = Reloader::start(files, move || endpoint.refresh())?;
+                self.reloaders.push((role, reloader));
+            }
+        }
+        if let Some(secrets) = self.secrets.clone() {
+            let reloader = Reloader::start(secrets.file_name(), move || secrets.refresh())?;
+            self.reloaders.push((Role::Peer, reloader));
+        }
+        for (_, reloader) in &self.reloaders {
+            let handle = self.thread.handle()?;
+            handle.spawn(reloader.clone().check_periodically());
+        }
+        Ok(())
+    }
+
+    /// Waits until the files for a handshake are up to date, unless they hang (CERTFILE-3).
+    async fn reload(&self, role: Role) {
+        for (owner, reloader) in &self.reloaders {
+            // The metrics port uses the files for clients.
+            if (*owner == Role::Peer) == (role == Role::Peer) {
+                reloader.check().await;
+            }
+        }
+    }
+
     fn accepts(&self, role: Role, is_secret_only: bool) -> Accepts<'_> {
         match (role, &self.secrets) {
             (Role::Client | Role::Metrics, _) => {
-                let clients = self.clients.as_ref();
+                let clients = self.clients.as_deref();
                 Accepts::Certificates(clients.expect("checked: https needs a certificate"))
             }
             (Role::Peer, None) => Accepts::Certificates(&self.peers),
             (Role::Peer, Some(secrets)) => {
                 let uses_files = !is_secret_only && self.peers.has_certificate();
-                Accepts::Secret(secrets, uses_files.then_some(&self.peers))
+                Accepts::Secret(secrets, uses_files.then_some(&*self.peers))
             }
         }
     }

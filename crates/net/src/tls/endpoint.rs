@@ -94,36 +94,33 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// The configuration to accept connections, from the current files.
+    /// The configuration to accept connections, from the last valid files.
     ///
     /// # Errors
     /// [`TlsError`].
     pub(super) fn server(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let mut state = self.state();
-        state.refresh();
         if state.server.is_none() {
             state.server = Some(Arc::new(self.make_server(&mut state)?));
         }
         Ok(state.server.clone().expect("it was made just now"))
     }
 
-    /// The configuration to connect to a member, from the current files.
+    /// The configuration to connect to a member, from the last valid files.
     ///
     /// # Errors
     /// As [`Self::server`].
     pub(super) fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let mut state = self.state();
-        state.refresh();
         if state.client.is_none() {
             state.client = Some(Arc::new(self.make_client(&mut state)?));
         }
         Ok(state.client.clone().expect("it was made just now"))
     }
 
-    /// The certificates that this member presents or trusts, from the current files.
+    /// The certificates that this member presents or trusts, from the last valid files.
     pub(super) fn certificates(&self) -> Vec<CertificateFile> {
-        let mut state = self.state();
-        state.refresh();
+        let state = self.state();
         let identities = [&state.identity, &state.other_identity].into_iter();
         let identities = identities.flatten();
         let identities = identities.map(|one| one.first_file().describe_chain(&one.value().cert));
@@ -175,6 +172,41 @@ impl Endpoint {
     /// Whether a certificate must be valid for the address that it comes from.
     pub(super) fn checks_address(&self) -> bool {
         !self.transport.skip_client_san
+    }
+
+    /// The paths of its files, for the log; empty if it has none.
+    pub(super) fn file_names(&self) -> String {
+        let state = self.state();
+        let names = [
+            state.identity.as_ref().map(Reloading::names),
+            state.other_identity.as_ref().map(Reloading::names),
+            state.authorities.as_ref().map(Reloading::names),
+            state.revoked.as_ref().map(Reloading::names),
+        ];
+        names.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+
+    /// Reads the files that have changed, and drops the configurations if there are any. Blocks.
+    /// Only one thread may call this.
+    pub(super) fn refresh(&self) {
+        self.refresh_field(|state| &mut state.identity);
+        self.refresh_field(|state| &mut state.other_identity);
+        self.refresh_field(|state| &mut state.authorities);
+        self.refresh_field(|state| &mut state.revoked);
+    }
+
+    fn refresh_field<T>(&self, field: fn(&mut State) -> &mut Option<Reloading<T>>) {
+        let files = field(&mut self.state()).clone();
+        let Some(mut files) = files else {
+            return;
+        };
+        let has_changed = files.refresh();
+        let mut state = self.state();
+        *field(&mut state) = Some(files);
+        if has_changed {
+            state.server = None;
+            state.client = None;
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -248,22 +280,6 @@ impl Endpoint {
             allowed_cns: self.transport.allowed_cns.clone(),
             allowed_hostnames: self.transport.allowed_hostnames.clone(),
         })
-    }
-}
-
-impl State {
-    /// Drops configurations whose files have changed.
-    fn refresh(&mut self) {
-        let changed = [
-            self.identity.as_mut().is_some_and(Reloading::refresh),
-            self.other_identity.as_mut().is_some_and(Reloading::refresh),
-            self.authorities.as_mut().is_some_and(Reloading::refresh),
-            self.revoked.as_mut().is_some_and(Reloading::refresh),
-        ];
-        if changed.contains(&true) {
-            self.server = None;
-            self.client = None;
-        }
     }
 }
 

@@ -38,6 +38,9 @@ pub enum TlsError {
         /// The cause.
         reason: String,
     },
+    /// The system refuses another thread.
+    #[error("cannot start a thread for TLS: {0}")]
+    Thread(#[source] std::io::Error),
     /// No flag names a file of authorities, and the system has none.
     #[error("the system has no list of trusted authorities")]
     NoAuthorities,

@@ -1,8 +1,8 @@
 //! Files of certificates, keys and revoked serial numbers: read at start and again when they
 //! change.
 //!
-//! A change is noticed before the next handshake, by the file's inode, size and times. This module
-//! verifies no certificate.
+//! A change is noticed by the file's inode, size and times; `reloader` decides when to look. This
+//! module verifies no certificate.
 //!
 //! CERTFILE-1: if a file becomes invalid, its last valid content stays in use, and one log line
 //!     says which file is invalid and why.
@@ -91,6 +91,19 @@ pub(super) struct Reloading<T> {
     error: Option<String>,
 }
 
+// Not derived, because that would require `T: Clone`.
+impl<T> Clone for Reloading<T> {
+    fn clone(&self) -> Self {
+        Self {
+            files: self.files.clone(),
+            read: self.read,
+            value: self.value.clone(),
+            stamps: self.stamps.clone(),
+            error: self.error.clone(),
+        }
+    }
+}
+
 impl<T> Reloading<T> {
     /// Reads the files for the first time.
     ///
@@ -118,6 +131,8 @@ impl<T> Reloading<T> {
     }
 
     /// Reads the files again if they may have changed. Returns whether there is a new value.
+    ///
+    /// This may hang, so call it on a clone instead of under a lock.
     pub(super) fn refresh(&mut self) -> bool {
         let now = stamps(&self.files);
         if now.is_some() && now == self.stamps {
@@ -144,7 +159,8 @@ impl<T> Reloading<T> {
         }
     }
 
-    fn names(&self) -> String {
+    /// The paths, for the log.
+    pub(super) fn names(&self) -> String {
         let names = self
             .files
             .iter()
@@ -154,7 +170,7 @@ impl<T> Reloading<T> {
 }
 
 /// Identifies the content of a file: it changes whenever the file changes.
-#[derive(Eq, PartialEq)]
+#[derive(Clone, Eq, PartialEq)]
 struct Stamp {
     device: u64,
     inode: u64,

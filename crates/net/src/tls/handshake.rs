@@ -110,18 +110,24 @@ impl Thread {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let (handle, _) = match self.0.get() {
-            Some(there) => there,
-            None => {
-                let started = start()?;
-                self.0.get_or_init(|| started)
-            }
-        };
+        let handle = self.handle()?;
         // Dropping the future aborts the handshake; a detached task would continue.
         let mut task = JoinSet::new();
         task.spawn_on(work, handle);
         let done = task.join_next().await.expect("there is one");
         done.map_err(io::Error::other)
+    }
+
+    /// The thread's runtime.
+    pub(super) fn handle(&self) -> io::Result<&Handle> {
+        let (handle, _) = match self.0.get() {
+            Some(running) => running,
+            None => {
+                let started = start()?;
+                self.0.get_or_init(|| started)
+            }
+        };
+        Ok(handle)
     }
 }
 

@@ -15,8 +15,7 @@ use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
-use std::{fmt, io, thread};
+use std::{fmt, io};
 
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
@@ -27,8 +26,6 @@ use super::files::{FlagFile, Reloading};
 
 const MIN_CHARACTERS: usize = 32;
 const CREATE_ADVICE: &str = "create a secret with `head -c 32 /dev/urandom | base64`";
-/// How often the file is checked for changes.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Part of the error of a connection to a server with another secret.
 pub const SECRETS_DIFFER: &str = "the join secrets differ";
@@ -96,31 +93,36 @@ impl JoinSecrets {
         read(&[flag_file(path)]).map(drop)
     }
 
-    /// Reads the file, and starts a thread that follows its changes until the result is dropped.
+    /// Reads the file.
     pub(super) fn open(path: &Path) -> Result<Arc<Self>, TlsError> {
-        let secrets = Arc::new(Self(Mutex::new(State {
+        Ok(Arc::new(Self(Mutex::new(State {
             authorities: Reloading::open(vec![flag_file(path)], read)?,
             connections: Vec::new(),
             clock: UnixTime::now,
-        })));
-        let weak = Arc::downgrade(&secrets);
-        let follow = move || {
-            while let Some(secrets) = weak.upgrade() {
-                secrets.state().refresh();
-                drop(secrets);
-                thread::sleep(RELOAD_INTERVAL);
-            }
-        };
-        let builder = thread::Builder::new().name("join-secret".to_owned());
-        let failed = |error| flag_file(path).invalid(format!("cannot watch it: {error}"));
-        builder.spawn(follow).map_err(failed)?;
-        Ok(secrets)
+        }))))
     }
 
-    /// Begins a handshake with the secrets that are in the file now.
-    pub(super) fn handshake(&self) -> Arc<SecretHandshake> {
+    /// The path of the file, for the log.
+    pub(super) fn file_name(&self) -> String {
+        self.state().authorities.names()
+    }
+
+    /// Reads the file again if it has changed. Blocks. Only one thread may call this.
+    pub(super) fn refresh(&self) {
+        let mut authorities = self.state().authorities.clone();
+        authorities.refresh();
         let mut state = self.state();
-        state.refresh();
+        let before = state.ids();
+        state.authorities = authorities;
+        if state.ids() != before {
+            let (secrets, closed_connections) = (state.ids().len(), state.revoke_connections());
+            tracing::info!(secrets, closed_connections, "the join secrets changed");
+        }
+    }
+
+    /// Begins a handshake with the last valid secrets.
+    pub(super) fn handshake(&self) -> Arc<SecretHandshake> {
+        let state = self.state();
         SecretHandshake::new(state.authorities.value().clone(), (state.clock)())
     }
 
@@ -149,14 +151,6 @@ impl JoinSecrets {
 }
 
 impl State {
-    fn refresh(&mut self) {
-        let before = self.ids();
-        if self.authorities.refresh() && self.ids() != before {
-            let (secrets, closed_connections) = (self.ids().len(), self.revoke_connections());
-            tracing::info!(secrets, closed_connections, "the join secrets changed");
-        }
-    }
-
     fn ids(&self) -> Vec<AuthorityId> {
         let authorities = self.authorities.value().iter();
         authorities.map(|authority| authority.id).collect()

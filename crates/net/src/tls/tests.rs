@@ -225,6 +225,7 @@ async fn an_authority_is_trusted_only_while_it_is_valid() {
     let expires_at_s = || strict.certificates()[1].expires_at_s;
     let year = |year| rcgen::date_time_ymd(year, 1, 1).unix_timestamp();
     std::fs::write(&file, other.pem.clone() + &expired).unwrap();
+    strict.reload(Role::Peer).await;
     assert_eq!(expires_at_s(), year(2001));
 
     // The expired certificate of a renewed authority does no harm.

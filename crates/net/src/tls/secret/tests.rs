@@ -4,8 +4,10 @@ use std::fmt::Write as _;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Once;
-use std::thread::ThreadId;
+use std::thread::{self, ThreadId};
+use std::time::Duration;
 
 use axum_core::body::Body;
 use bytes::Bytes;
@@ -560,7 +562,7 @@ async fn a_secret_that_is_removed_during_the_handshake_proves_nothing() {
     let socket = dial(&member.url).await.unwrap().into_std().unwrap();
     member.secrets().register(&handshake, &socket).unwrap();
     member.set_secrets(&[NEW]);
-    member.secrets().state().refresh();
+    member.tls.reload(Role::Peer).await;
     member.secrets().register(&handshake, &socket).unwrap_err();
 }
 
@@ -607,6 +609,39 @@ async fn an_invalid_file_keeps_the_secrets_and_is_logged_once() {
     assert!(client.ask(&server).await.is_err());
     let leaks = logged(|_, line| line.contains("-for-tests"));
     assert!(leaks.is_empty(), "{leaks:?}");
+}
+
+#[tokio::test]
+async fn certfile_3_hung_files_stay_in_use_and_are_logged_once() {
+    let server = Member::start(&[OLD], HTTPS, self_signed());
+    let certificates = server.tls.certificates();
+    let files = [server.file(), certificates[0].path.clone()];
+    for file in &files {
+        // Opening a FIFO for reading blocks until it has a writer.
+        let fifo = file.with_extension("fifo");
+        let created = Command::new("mkfifo").arg(&fifo).status();
+        assert!(created.unwrap().success());
+        fs::rename(fifo, file).unwrap();
+    }
+    let with_secret = Member::new(&[OLD]);
+    let with_certificate = Member::start(&[], HTTPS, self_signed());
+    for _ in 0..3 {
+        assert_eq!(with_secret.ask(&server).await, Ok(true));
+        assert_eq!(with_certificate.ask(&server).await, Ok(false));
+        assert_eq!(server.tls.certificates(), certificates);
+    }
+    for file in &files {
+        let path = file.display().to_string();
+        let lines = logged(|_, line| line.contains(&path) && line.contains("hangs"));
+        assert_eq!(lines.len(), 1, "{lines:?}");
+    }
+
+    // The volume responds again, and the file has another secret.
+    let mut options = fs::File::options();
+    let writer = options.read(true).write(true).open(server.file()).unwrap();
+    server.set_secrets(&[NEW]);
+    drop(writer);
+    eventually(async { while with_secret.ask(&server).await.is_ok() {} }).await;
 }
 
 /// JOINSECRET-4
