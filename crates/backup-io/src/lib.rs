@@ -6,11 +6,13 @@
 mod client;
 pub mod compression;
 mod envelope;
+mod key_check;
 mod location;
 mod provider;
 mod scratch;
 mod secrets;
 
+pub use key_check::KeyCheck;
 pub use location::Location;
 pub use scratch::ScratchDisk;
 

@@ -1,4 +1,5 @@
 use std::fs;
+use std::process::Command;
 
 use bytes::Bytes;
 use quorate_backup::{
@@ -8,8 +9,8 @@ use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::DiskValues;
 use tempfile::TempDir;
 
-use crate::Location;
 use crate::client::DOWNLOADS;
+use crate::{KeyCheck, Location};
 
 fn location(directory: &TempDir, key: Option<&str>) -> Location {
     let path = directory.path().join("key");
@@ -102,6 +103,30 @@ fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
     location.check_key().unwrap_err();
     fs::write(&path, "a".repeat(32) + "\n").unwrap();
     location.check_key().unwrap();
+}
+
+#[test]
+fn a_hung_key_file_is_reported_and_its_key_stays_in_use() {
+    let directory = TempDir::new().unwrap();
+    let location = location(&directory, Some("a"));
+    put(&location.open().unwrap(), "a", b"secret");
+    // Opening a FIFO for reading blocks until it has a writer.
+    let path = directory.path().join("key");
+    fs::remove_file(&path).unwrap();
+    let created = Command::new("mkfifo").arg(&path).status();
+    assert!(created.unwrap().success());
+    let mut check = KeyCheck::default();
+    for _ in 0..3 {
+        let error = check.run(&location).unwrap_err().to_string();
+        assert!(error.contains("cannot be read (timed out)"), "{error}");
+    }
+    assert_eq!(get(&location.open().unwrap(), "a").unwrap(), "secret");
+
+    // Only one thread reads the FIFO, so it gets the whole key.
+    fs::write(&path, "a".repeat(32)).unwrap();
+    while check.run(&location).is_err() {
+        std::thread::yield_now();
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use quorate_backup::{
     BackupError, BackupWriter, Effect, Expiry, Generation, Input, Job, MemberView, Point,
     Repository, Request, Response, StoreResult, WriterConfig,
 };
-use quorate_backup_io::Location;
+use quorate_backup_io::{KeyCheck, Location};
 use quorate_store::command::COMPRESSION_FORMAT;
 use quorate_store::{BytesError, ValueAt, Values};
 use tokio::runtime::Handle;
@@ -90,7 +90,7 @@ impl BackupDriver {
     fn run(&self, inputs: &Receiver<Input>, unlocked: &mut Unlocked) {
         let (mut writer, mut repository) = (BackupWriter::new(self.config), None);
         let respond = |result: Result<(), _>| Input::Response(result.map(|()| Response::Done));
-        let mut input = Input::Tick;
+        let (mut input, mut key_check) = (Input::Tick, KeyCheck::default());
         loop {
             let effect = self.step(&mut writer, input, unlocked);
             self.backups.progress.lock().clone_from(writer.progress());
@@ -100,7 +100,7 @@ impl BackupDriver {
                     let confirmed = self.runtime.block_on(self.backups.reader.read_index());
                     respond(confirmed.map_err(member_error))
                 }
-                Effect::CheckKey => respond(self.location.check_key()),
+                Effect::CheckKey => respond(key_check.run(&self.location)),
                 Effect::TakeFullCopy(job, generation) => {
                     self.spawn(move |driver, unlocked| driver.copy(job, generation, unlocked))
                 }
