@@ -58,6 +58,10 @@ impl Queue {
         let is_full = batch.dropped_lines > 0 || batch.bytes.len() + line.len() > MAX_WAITING_BYTES;
         if is_full || *is_closed {
             batch.dropped_lines += 1;
+            // The thread cannot log this while it is blocked.
+            if batch.dropped_lines == 1 && !*is_closed {
+                tracing::warn!("the buffer of the audit log is full: dropping lines");
+            }
             return self.lost_lines.increment();
         }
         batch.bytes.extend_from_slice(line);

@@ -16,6 +16,7 @@ use quorate_store::command::COMPRESSION_FORMAT;
 use quorate_store::{BytesError, ValueAt, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
 
 use super::Backups;
 use super::copy::{member_error, take_full_copy};
@@ -25,11 +26,14 @@ use crate::unlocked::{Unlocked, spawn_thread};
 
 /// Time for the last upload when the member stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the writer is checked for a request that hangs.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The thread that writes the backup.
 pub(crate) struct BackupThread {
     backups: Arc<Backups>,
     ended: oneshot::Receiver<()>,
+    stall_logger: AbortHandle,
 }
 
 #[derive(Clone)]
@@ -66,8 +70,11 @@ impl BackupThread {
             drop(end);
         });
         thread.expect("a thread can be started");
-        let backups = backups.clone();
-        Some(Self { backups, ended })
+        Some(Self {
+            backups: backups.clone(),
+            ended,
+            stall_logger: tokio::spawn(log_stalls(backups.clone())).abort_handle(),
+        })
     }
 
     /// Uploads the remaining entries.
@@ -82,6 +89,7 @@ impl BackupThread {
 
 impl Drop for BackupThread {
     fn drop(&mut self) {
+        self.stall_logger.abort();
         self.backups.notify(Input::Stop);
     }
 }
@@ -189,6 +197,22 @@ impl BackupDriver {
     ) -> Result<T, BackupError> {
         let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.open()?))));
         result.unwrap_or_else(|_| Err(member_error("see the panic in the log")))
+    }
+}
+
+/// Logs when the writer hangs in a request, because it cannot do that itself.
+async fn log_stalls(backups: Arc<Backups>) {
+    let mut was_stalled = false;
+    loop {
+        tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+        let progress = backups.progress.lock().clone();
+        let status = progress.status(backups.started.elapsed(), wall_clock());
+        // The writer has logged its own error. The status has another one only for a stall.
+        let is_stalled = status.error != progress.error;
+        if is_stalled && !was_stalled {
+            tracing::warn!(error = status.error, "the backup hangs");
+        }
+        was_stalled = is_stalled;
     }
 }
 

@@ -7,6 +7,7 @@ mod backup;
 mod bulk;
 mod cluster;
 mod ctl;
+mod hangs;
 #[cfg(target_os = "linux")]
 mod history;
 mod large;
