@@ -28,6 +28,9 @@ pub use peers::{Peer, Peers};
 pub use series::{Outcomes, StepBounds, StepTimes};
 pub use tree::{TreeCounts, WriteKind};
 
+/// Lines that an output of the server's log has lost. The log belongs to the process.
+pub static LOST_LOG_LINES: AtomicU64 = AtomicU64::new(0);
+
 /// The counters of one run of a member.
 #[derive(Debug, Default)]
 pub struct Metrics {

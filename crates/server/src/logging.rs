@@ -19,9 +19,9 @@ use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -31,6 +31,7 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
 use crate::config::{Config, LogFormat, LogOutput};
+use quorate_node::metrics::LOST_LOG_LINES;
 use quorate_proto::time::rfc3339;
 
 /// Maximum number of lines that wait for each output.
@@ -68,10 +69,11 @@ pub fn set_level(level: Level) {
     }
 }
 
-/// Flushes the log before the process exits, without waiting for a blocked output.
+/// Flushes the log before the process exits, without waiting for a blocked output. Also call it
+/// before the last line is logged, so that a full queue has room for that line.
 pub fn flush() {
     if let Some((_, queues)) = LOG.get() {
-        queues.iter().for_each(Queue::flush);
+        queues.iter().for_each(|queue| queue.flush(LAST_LINES));
     }
 }
 
@@ -90,6 +92,7 @@ pub fn init(config: &Config) -> Result<(), LoggingError> {
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then_some(backtrace);
+        flush();
         tracing::error!(
             backtrace = backtrace.map(tracing::field::display),
             "{panic}"
@@ -119,7 +122,24 @@ fn open(output: &LogOutput) -> Result<Output, LoggingError> {
 #[derive(Clone)]
 struct Queue {
     waiting: SyncSender<Waiting>,
-    lost: Arc<AtomicU64>,
+    state: Arc<OutputState>,
+}
+
+#[derive(Default)]
+struct OutputState {
+    /// Lost lines that the output has not reported yet.
+    lost_lines: AtomicU64,
+    /// Number of items that the writer has taken from the queue.
+    progress: AtomicU64,
+    /// One more than `progress` at the start of the last flush that timed out; 0 if none has.
+    blocked_before: AtomicU64,
+}
+
+impl OutputState {
+    fn count_lost_line(&self) {
+        self.lost_lines.fetch_add(1, Relaxed);
+        LOST_LOG_LINES.fetch_add(1, Relaxed);
+    }
 }
 
 enum Waiting {
@@ -131,49 +151,70 @@ enum Waiting {
 impl Queue {
     fn of(output: Output, format: LogFormat) -> Self {
         let (waiting, lines) = sync_channel(MAX_WAITING);
-        let lost = Arc::<AtomicU64>::default();
+        let state = Arc::<OutputState>::default();
         let queue = Self {
             waiting,
-            lost: lost.clone(),
+            state: state.clone(),
         };
-        std::thread::spawn(move || write_lines(output, &lines, &lost, format));
+        std::thread::spawn(move || write_lines(output, &lines, &state, format));
         queue
     }
 
     fn push(&self, line: &Arc<str>) {
         if self.waiting.try_send(Waiting::Line(line.clone())).is_err() {
-            self.lost.fetch_add(1, Relaxed);
+            self.state.count_lost_line();
         }
     }
 
-    fn flush(&self) {
-        let (written, all_written) = channel();
-        if self.waiting.try_send(Waiting::Flush(written)).is_ok() {
-            let _ = all_written.recv_timeout(LAST_LINES);
+    /// Waits for the queued lines, for at most `timeout`. Does not wait again for an output that is
+    /// still blocked, or each panic in a handler would stall its thread.
+    fn flush(&self, timeout: Duration) {
+        let next_item = self.state.progress.load(Relaxed) + 1;
+        if self.state.blocked_before.load(Relaxed) == next_item {
+            return;
+        }
+        let (began, (written, all_written)) = (Instant::now(), channel());
+        let mut request = Waiting::Flush(written);
+        while let Err(TrySendError::Full(returned)) = self.waiting.try_send(request) {
+            if began.elapsed() >= timeout {
+                break;
+            }
+            request = returned;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let remaining = timeout.saturating_sub(began.elapsed());
+        if all_written.recv_timeout(remaining).is_err() {
+            self.state.blocked_before.store(next_item, Relaxed);
         }
     }
 }
 
-fn write_lines(mut output: Output, lines: &Receiver<Waiting>, lost: &AtomicU64, format: LogFormat) {
+fn write_lines(
+    mut output: Output,
+    lines: &Receiver<Waiting>,
+    state: &OutputState,
+    format: LogFormat,
+) {
     let mut write = |line: &str| {
         output
             .write_all(line.as_bytes())
             .and_then(|()| output.flush())
     };
     for waiting in lines {
-        let line = match waiting {
-            Waiting::Line(line) => line,
+        state.progress.fetch_add(1, Relaxed);
+        let count = state.lost_lines.load(Relaxed);
+        if count > 0 && write(&lost_lines(format, count)).is_ok() {
+            state.lost_lines.fetch_sub(count, Relaxed);
+        }
+        match waiting {
+            Waiting::Line(line) => {
+                if write(&line).is_err() {
+                    state.count_lost_line();
+                }
+            }
             Waiting::Flush(written) => {
                 let _ = written.send(());
-                continue;
             }
-        };
-        let count = lost.load(Relaxed);
-        if count > 0 && write(&lost_lines(format, count)).is_ok() {
-            lost.fetch_sub(count, Relaxed);
-        }
-        if write(&line).is_err() {
-            lost.fetch_add(1, Relaxed);
         }
     }
 }
@@ -358,7 +399,7 @@ mod tests {
         let queues: Vec<_> = outputs.iter().map(queue).collect();
         let (subscriber, handle) = subscriber(config, queues.clone());
         tracing::subscriber::with_default(subscriber, || log(&handle));
-        queues.iter().for_each(Queue::flush);
+        queues.iter().for_each(|queue| queue.flush(Duration::MAX));
         outputs.map(|output| output.take())
     }
 
@@ -487,16 +528,14 @@ mod tests {
             for line in 0..MAX_WAITING + 12 {
                 tracing::info!(line, "a line");
                 if line % 1_000 == 0 {
-                    queues[1].flush();
+                    queues[1].flush(Duration::MAX);
                 }
             }
         });
-        queues[1].flush();
+        queues[1].flush(Duration::MAX);
         assert_eq!(other.take().lines().count(), MAX_WAITING + 12);
         drop(allow);
-        let (written, all_written) = channel();
-        queues[0].waiting.send(Waiting::Flush(written)).unwrap();
-        all_written.recv().unwrap();
+        queues[0].flush(Duration::MAX);
         let text = stuck.take();
         let (written, reports): (Vec<_>, Vec<_>) =
             text.lines().partition(|line| line.contains("a line"));
@@ -507,6 +546,34 @@ mod tests {
         let dropped: usize = reports.iter().map(count).sum();
         assert!(dropped > 0, "LOGLINE-2: {reports:?}");
         assert_eq!(written.len() + dropped, MAX_WAITING + 12);
+        assert!(LOST_LOG_LINES.load(Relaxed) >= dropped as u64);
+    }
+
+    /// Signals that a write has begun, and never finishes it.
+    struct Hung(Sender<()>);
+
+    impl Write for Hung {
+        fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+            self.0.send(()).unwrap();
+            loop {
+                std::thread::park();
+            }
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_flush_waits_only_once_for_a_blocked_output() {
+        let (begin, began) = channel();
+        let queue = Queue::of(Box::new(Hung(begin)), LogFormat::Json);
+        queue.push(&Arc::from("a line\n"));
+        began.recv().unwrap();
+        queue.flush(Duration::ZERO);
+        assert_ne!(queue.state.blocked_before.load(Relaxed), 0);
+        queue.flush(Duration::MAX);
     }
 
     #[test]

@@ -68,9 +68,11 @@ fn run(config: Config, warnings: &[String]) -> ExitCode {
         }
     };
     runtime.spawn(memory::return_unused());
-    match runtime.block_on(serve::run(&config, shutdown_signal(), |_| {
+    let result = runtime.block_on(serve::run(&config, shutdown_signal(), |_| {
         print_examples(&config);
-    })) {
+    }));
+    logging::flush();
+    match result {
         Ok(()) => {
             tracing::info!("stopped");
             ExitCode::SUCCESS

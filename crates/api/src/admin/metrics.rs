@@ -22,7 +22,7 @@ use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
 use crate::web::text_response;
 use quorate_net::limits::Role;
 use quorate_net::tls::MAX_HANDSHAKES;
-use quorate_node::metrics::{CHECKS, Metrics, StepBounds};
+use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
 use quorate_store::Store;
 
@@ -57,7 +57,7 @@ fn render(mut out: Text, node: &Node) -> String {
     shortages(&mut out, node);
     background(&mut out, node);
     backup(&mut out, node);
-    audit(&mut out, node);
+    logs(&mut out, node);
     watches_and_leases(&mut out, node);
     limits(&mut out, node);
     tls(&mut out, node);
@@ -134,11 +134,12 @@ fn backup(out: &mut Text, node: &Node) {
     out.gauge("quorate_backup_full_copy_timestamp_seconds", copied_s);
 }
 
-fn audit(out: &mut Text, node: &Node) {
+fn logs(out: &mut Text, node: &Node) {
     let log = node.process().audit_log();
     let (written, lost) = log.map_or((0, 0), |log| (log.written_lines(), log.lost_lines()));
     out.counter("quorate_audit_lines_written_total", written);
     out.counter("quorate_audit_lines_lost_total", lost);
+    out.counter("quorate_log_lines_lost_total", LOST_LOG_LINES.load(Relaxed));
 }
 
 /// A member without peers has only the first of these metrics.
