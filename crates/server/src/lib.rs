@@ -12,6 +12,7 @@ mod recover;
 pub mod restore;
 pub mod root_password;
 pub mod serve;
+pub mod shutdown;
 pub mod systemd;
 mod traces;
 pub mod util;

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use quorate::config::{self, Config, Invocation, LogOutput, version};
-use quorate::serve::shutdown_signal;
+use quorate::shutdown::{self, Phase};
 use quorate::{logging, memory, restore, serve, util};
 use quorate_net::Scheme;
 use quorate_net::limits;
@@ -35,12 +35,12 @@ fn main() -> ExitCode {
 }
 
 fn migrate(command: &config::Migrate) -> util::Done {
-    quorate_migrate::run(command, shutdown_signal())?;
+    quorate_migrate::run(command, shutdown::next_signal())?;
     Ok(true)
 }
 
 fn demo(flags: &[String]) -> util::Done {
-    quorate_net::runtime()?.block_on(demo::run(flags, shutdown_signal()))
+    quorate_net::runtime()?.block_on(demo::run(flags, shutdown::next_signal()))
 }
 
 fn serve(config: Config, warnings: &[String]) -> ExitCode {
@@ -60,19 +60,19 @@ fn run(config: Config, warnings: &[String]) -> ExitCode {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let runtime = match quorate_net::runtime() {
-        Ok(runtime) => runtime,
+    let started = shutdown::start_watchdog(&config);
+    let (stop, runtime) = match started.and_then(|stop| Ok((stop, quorate_net::runtime()?))) {
+        Ok(started) => started,
         Err(error) => {
             tracing::error!(%error, "cannot create the event loop");
             return ExitCode::FAILURE;
         }
     };
     runtime.spawn(memory::return_unused());
-    let result = runtime.block_on(serve::run(&config, shutdown_signal(), |_| {
-        print_examples(&config);
-    }));
+    let result = runtime.block_on(serve::run(&config, stop, |_| print_examples(&config)));
+    shutdown::enter(Phase::Stopping);
     logging::flush();
-    match result {
+    let exit_code = match result {
         Ok(()) => {
             tracing::info!("stopped");
             ExitCode::SUCCESS
@@ -84,7 +84,10 @@ fn run(config: Config, warnings: &[String]) -> ExitCode {
             }
             ExitCode::from(error.exit_code())
         }
-    }
+    };
+    // Dropping the runtime would wait for its blocking tasks, which may hang.
+    runtime.shutdown_background();
+    exit_code
 }
 
 /// Prints commands to try, if standard output is a terminal.

@@ -15,13 +15,13 @@ use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
 use quorate_node::{ForceError, MemberDir, Node, OpenError, Running};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::ports::{Listeners, Ports};
 use crate::bootstrap::{self, BootError};
 use crate::config::{Config, Console};
 use crate::join::{self, JoinError, WaitingServer, recovery};
 use crate::root_password::{RootPassword, RootPasswordError};
+use crate::shutdown::{self, Phase};
 use crate::traces::{Provider, TracesError};
 use crate::{memory, systemd};
 
@@ -281,6 +281,7 @@ impl Server<'_> {
         let end = end.map(|end| if is_stopping { End::Stopped } else { end });
         node.cluster().hand_over().await;
         if !matches!(end, Ok(End::Expelled | End::Recover)) {
+            shutdown::enter(Phase::Stopping);
             systemd::notify_stopping();
         }
         ports.stopping.send_replace(true);
@@ -297,6 +298,7 @@ impl Server<'_> {
 
 /// Keeps serving while the quorum needs this member, until `limit` or another signal.
 async fn wait_for_quorum(node: &Node, limit: Duration) {
+    shutdown::enter(Phase::WaitingForQuorum);
     let waiting = async {
         // Usually the other members respond at once.
         tokio::time::sleep(limit.min(node.config().election_timeout / 2)).await;
@@ -309,26 +311,8 @@ async fn wait_for_quorum(node: &Node, limit: Duration) {
     tokio::select! {
         () = node.cluster().wait_until_dispensable() => {}
         () = tokio::time::sleep(limit) => tracing::warn!("stopping, although the cluster may lose its quorum"),
-        () = shutdown_signal() => {}
+        () = shutdown::reached(Phase::Stopping) => {}
         () = waiting => {}
-    }
-}
-
-/// Resolves on SIGTERM or SIGINT.
-pub async fn shutdown_signal() {
-    let signals = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-    );
-    let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
-        tracing::warn!(
-            "cannot handle SIGTERM and SIGINT: they will kill this server without a clean shutdown"
-        );
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => tracing::info!("received SIGTERM: stopping"),
-        _ = interrupt.recv() => tracing::info!("received SIGINT: stopping"),
     }
 }
 

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_testkit::{Output, Process, Response, Signal, request, wait_until};
+use quorate_testkit::{Output, Process, Response, Signal, request, run, wait_until};
 use rustix::io::ioctl_fionbio;
 
 use crate::{new_member, quorate};
@@ -56,6 +56,19 @@ fn check_serves_with(output: impl AsFd) {
     });
     process.signal(Signal::TERM);
     process.wait().success();
+}
+
+/// SHUTDOWN-1
+#[test]
+fn a_signal_ends_a_server_whose_start_hangs() {
+    let mut member = new_member();
+    let fifo = member.path("password");
+    run(Command::new("mkfifo").arg(&fifo)).success();
+    member.start(&[&format!("--root-password-file={}", fifo.display())]);
+    // This returns once the server has opened the FIFO. Its read then blocks.
+    let _writer = File::options().write(true).open(&fifo).expect("a FIFO");
+    let log = member.stop().success();
+    assert!(log.contains("received SIGTERM while starting"), "{log}");
 }
 
 fn broken_pipe() -> PipeWriter {
