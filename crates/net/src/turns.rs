@@ -77,8 +77,8 @@ pub(crate) fn is_paused() -> bool {
 /// its client does not read.
 struct Turns;
 
-/// Waits until this thread can begin another long read, which must not wait for anything itself.
-/// Also waits while the client leaves too much of this connection's responses unread (CALLS-2).
+/// Waits until this thread can begin another long read. Also waits while the client leaves too much
+/// of this connection's responses unread (CALLS-2). A read that may wait needs [`while_room`], too.
 pub async fn long_read_turn() {
     thread_turn().await;
     // Checked after the turn, because the reads before this one may have filled the connection.
@@ -215,6 +215,21 @@ pub async fn response_room() {
     gate.await;
 }
 
+/// Runs a long read that may have to wait, for example for the disk. If other reads fill the
+/// connection meanwhile, it is dropped with all that it has loaded, and `None` is returned
+/// (CALLS-2). The caller then waits for [`response_room`], and begins again.
+pub async fn while_room<T>(read: impl Future<Output = T>) -> Option<T> {
+    let mut read = pin!(read);
+    let gated = poll_fn(|context| {
+        if has_response_room() {
+            read.as_mut().poll(context).map(Some)
+        } else {
+            Poll::Ready(None)
+        }
+    });
+    gated.await
+}
+
 impl Turns {
     async fn run(self) {
         loop {
@@ -325,6 +340,25 @@ mod tests {
             assert!(steps.len() > 50, "{steps:?}");
         };
         LocalSet::new().run_until(run).await;
+    }
+
+    /// CALLS-2
+    #[test]
+    fn a_waiting_read_is_dropped_if_its_connection_fills_up() {
+        for is_full in [false, true] {
+            let (disk, loaded) = oneshot::channel();
+            let mut read = pin!(while_room(loaded));
+            assert!(read.as_mut().now_or_never().is_none());
+            let piece = Rc::new(());
+            disk.send(piece.clone()).expect("the read waits");
+            if is_full {
+                let (polled, _) = without_long_reads(|| read.as_mut().now_or_never());
+                assert!(matches!(polled, Some(None)));
+                assert_eq!(Rc::strong_count(&piece), 1, "the piece is freed");
+            } else {
+                assert!(matches!(read.now_or_never(), Some(Some(Ok(_)))));
+            }
+        }
     }
 
     #[tokio::test]

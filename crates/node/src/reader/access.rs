@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
-use quorate_net::long_read_turn;
+use quorate_net::{long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
 use quorate_store::command::Txn;
 use quorate_store::tenant::Status;
@@ -256,10 +256,15 @@ impl Reader {
     /// As [`Self::read`].
     pub async fn read_in_turn<T, E>(
         &self,
-        attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
-        long_read_turn().await;
-        self.read(attempt).await
+        thread_turn().await;
+        loop {
+            response_room().await;
+            if let Some(result) = while_room(self.read(&mut attempt)).await {
+                return result;
+            }
+        }
     }
 
     /// [`Self::read`] for a blocking thread that has entered the runtime.

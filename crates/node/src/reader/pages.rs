@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_net::long_read_turn;
+use quorate_net::{long_read_turn, response_room, while_room};
 use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
     Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,
@@ -125,7 +125,11 @@ impl<E: RangeEncoder> Pages<E> {
                 page.clear();
                 self.fill(&mut page, max_rows, store, values)
             };
-            let (rows, last) = self.pinned.read(fill).await?;
+            let Some(filled) = while_room(self.pinned.read(fill)).await else {
+                response_room().await;
+                continue;
+            };
+            let (rows, last) = filled?;
             self.remaining_rows -= rows;
             match &mut self.rest {
                 Rest::InOrder(range) => *range = range.after(&last),

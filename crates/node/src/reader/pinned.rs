@@ -70,10 +70,13 @@ impl Pinned {
     /// As [`Self::read`].
     pub async fn read_in_turn<T, E: Into<ReadError>>(
         &self,
-        attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, ReadError> {
-        long_read_turn().await;
-        self.read(attempt).await
+        let read = self.reader.read_in_turn(|store, values| {
+            self.check(store)?;
+            attempt(store, values).map_err(Into::into)
+        });
+        read.await
     }
 
     /// Calls `step`, which does bounded work, for as long as it returns true. Other requests are

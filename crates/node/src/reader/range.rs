@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn};
+use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::command::{Range, Txn};
 use quorate_store::{ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values};
 
@@ -168,18 +168,27 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
         read.await
     }
 
+    /// [`Self::within`] for a response of any length, once the connection has room for it.
+    async fn with_room(&self, keys: usize, bytes: usize) -> Result<Option<Bytes>, ReadError> {
+        loop {
+            // A small response needs no room, even if the range has many keys (CALLS-2).
+            if !has_response_room()
+                && let Some(response) = self.within(keys, bytes, SMALL_BYTES).await?
+            {
+                return Ok(Some(response));
+            }
+            response_room().await;
+            if let Some(result) = while_room(self.within(keys, bytes, usize::MAX)).await {
+                return result;
+            }
+        }
+    }
+
     /// Steps 2 to 4 of the module's list.
     async fn large(&self, limits: RangeLimits) -> Result<RangeOutput<E>, ReadError> {
         let RangeLimits { keys, bytes } = limits;
         thread_turn().await;
-        // A small response needs no room, even if the range has many keys (CALLS-2).
-        if !has_response_room()
-            && let Some(response) = self.within(keys, bytes, SMALL_BYTES).await?
-        {
-            return Ok(RangeOutput::Buffered(response));
-        }
-        response_room().await;
-        if let Some(response) = self.within(keys, bytes, usize::MAX).await? {
+        if let Some(response) = self.with_room(keys, bytes).await? {
             return Ok(RangeOutput::Buffered(response));
         }
         for _ in 0..PAGING_ATTEMPTS {
@@ -188,7 +197,7 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
                 result => return result,
             }
         }
-        let response = self.within(usize::MAX, usize::MAX, usize::MAX).await?;
+        let response = self.with_room(usize::MAX, usize::MAX).await?;
         Ok(RangeOutput::Buffered(response.expect("it has no limits")))
     }
 
