@@ -1,6 +1,8 @@
 //! Reads the batches of one segment, and distinguishes a torn end from corruption.
 
 use alloc::format;
+use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
@@ -8,12 +10,15 @@ use quorate_planted::planted;
 
 use crate::batch::{BATCH_HEAD, BatchChecksum, BatchHead, batch_bytes};
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, if_readable};
 use crate::error::FORMAT_VERSION;
 use crate::error::{Corrupt, LogError};
 use crate::position::{BATCH_ALIGN, EntryAt, Link};
 use crate::record::{BadRecord, Records};
 use crate::window::Window;
+
+/// The unit in which a disk's data becomes unreadable, and in which it is overwritten to heal it.
+const BLOCK_BYTES: u32 = 4096;
 
 /// A batch with a valid checksum that follows the previous one.
 pub(crate) struct Batch {
@@ -56,8 +61,8 @@ impl Batch {
 /// What was found at the offset of the next batch.
 pub(crate) enum Step {
     Batch(Batch),
-    /// Only zeros up to the segment's end.
-    End,
+    /// Only zeros up to the segment's end, except for these bad blocks further on (LOG-6).
+    End(Vec<Range<u32>>),
     /// Bytes that are not a valid batch, with no valid batch after them in this segment.
     Torn {
         /// Offset after the last nonzero byte.
@@ -97,10 +102,12 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     /// Reads the next batch, or finds out why there is none.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] for an invalid batch with a valid one after it, or a batch that does
-    /// not follow the previous one.
+    /// [`LogError::Corrupt`] for an invalid batch with a valid one after it, a batch that does
+    /// not follow the previous one, or a bad block that may hide a batch.
     pub(crate) fn step(&mut self) -> Result<Step, LogError> {
-        let Some(batch) = self.batch_at(self.link.at.offset)? else {
+        let offset = self.link.at.offset;
+        let batch = self.batch_at(offset);
+        let Some(batch) = batch.map_err(|error| LogError::of_read(error, offset.into()))? else {
             return self.tail();
         };
         // The batch was written at this offset, but it may belong to another history, for example
@@ -117,7 +124,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     /// Checksum and end of the previous batch, as the header of the batch at the current offset
     /// states them; `None` if there is no valid batch.
     pub(crate) fn first_follows(mut self) -> Result<Option<(u32, EntryAt)>, DiskError> {
-        let first = self.batch_at(self.link.at.offset)?;
+        let first = if_readable(self.batch_at(self.link.at.offset))?.flatten();
         Ok(first.map(|batch| (batch.head.previous, batch.head.synced)))
     }
 
@@ -167,16 +174,25 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         if found.nonzero_end.is_some() && planted!(TornTreatedAsCorrupt) {
             return Err(self.corrupt("an invalid batch"));
         }
+        // LOG-6. Zeros in place of a header show that no batch begins here. Anything else may be
+        // a corrupt batch, and the bad block may hide the valid one after it.
+        if let Some(block) = found.bad_blocks.first()
+            && (found.nonzero_end.is_some()
+                || block.start < self.link.at.offset + BATCH_HEAD as u32)
+        {
+            let offset = block.start.max(self.link.at.offset);
+            return Err(Corrupt::unreadable(self.name, offset.into()).into());
+        }
         Ok(match found.nonzero_end {
             Some(nonzero_end) => Step::Torn { nonzero_end },
-            None => Step::End,
+            None => Step::End(found.bad_blocks),
         })
     }
 
     /// Searches for a valid batch of this segment from `from` on, and does not check which batch it
-    /// follows.
+    /// follows. Skips bad blocks.
     pub(crate) fn scan(&mut self, from: u32) -> Result<Scan, DiskError> {
-        const ZEROS: [u8; 4096] = [0; 4096];
+        const ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
         assert!(
             (from as usize).is_multiple_of(BATCH_ALIGN),
             "a search from another offset finds no batch"
@@ -184,7 +200,14 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         let mut scan = Scan::default();
         let mut at = from;
         while at < self.segment_bytes {
-            let block = self.window.get(u64::from(at), ZEROS.len())?;
+            let first = at - at % BLOCK_BYTES;
+            let extent = first..first.saturating_add(BLOCK_BYTES).min(self.segment_bytes);
+            let block = self.window.get(u64::from(at), (extent.end - at) as usize);
+            let Some(block) = if_readable(block)? else {
+                at = extent.end;
+                scan.bad_blocks.push(extent);
+                continue;
+            };
             if block.is_empty() {
                 break;
             }
@@ -196,9 +219,17 @@ impl<'a, D: Disk> BatchReader<'a, D> {
                 // The length in a bad header is useless, so every aligned offset is a candidate.
                 for start in (0..block.len()).step_by(BATCH_ALIGN) {
                     let offset = at + u32::try_from(start).expect("4,096 at most");
-                    if self.checksum.starts(&block[start..]) && self.batch_at(offset)?.is_some() {
-                        scan.batch = Some(offset);
-                        return Ok(scan);
+                    if !self.checksum.starts(&block[start..]) {
+                        continue;
+                    }
+                    match if_readable(self.batch_at(offset))? {
+                        Some(Some(_)) => {
+                            scan.batch = Some(offset);
+                            return Ok(scan);
+                        }
+                        Some(None) => {}
+                        // The error counts even if the scan can read the same block later.
+                        None => scan.bad_blocks.push(extent.clone()),
                     }
                 }
             }
@@ -209,10 +240,12 @@ impl<'a, D: Disk> BatchReader<'a, D> {
 }
 
 /// The result of [`BatchReader::scan`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Scan {
     /// Offset of the first valid batch.
     pub(crate) batch: Option<u32>,
     /// Offset after the last nonzero byte; `None` if all bytes are zero.
     pub(crate) nonzero_end: Option<u32>,
+    /// The blocks that are unreadable, or in which an unreadable batch begins.
+    pub(crate) bad_blocks: Vec<Range<u32>>,
 }

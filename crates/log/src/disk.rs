@@ -56,6 +56,8 @@ pub enum DiskErrorKind {
     NotFound,
     /// No space is left.
     Full,
+    /// A read has failed because some of its blocks are bad. Other blocks may be readable.
+    Unreadable,
     /// Any other error; the contents of the disk are unknown.
     Other,
 }
@@ -72,6 +74,14 @@ pub struct DiskError {
     pub file: String,
     /// The system's error message.
     pub reason: String,
+}
+
+/// Returns `None` for a read that has failed because of a bad block.
+pub(crate) fn if_readable<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(error) if error.kind == DiskErrorKind::Unreadable => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 /// Replaces a whole small file atomically: a reader sees the old or the new contents, never a

@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use crate::disk::{DiskError, DiskErrorKind};
 
-/// Data that differs from what was written, and is not an incomplete last write.
+/// Data that is unreadable, or differs from what was written and is not an incomplete last write.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{file} is corrupt at offset {offset}: {what}")]
 pub struct Corrupt {
@@ -23,6 +23,10 @@ impl Corrupt {
             offset,
             what: what.into(),
         }
+    }
+
+    pub(crate) fn unreadable(file: impl Into<String>, offset: u64) -> Self {
+        Self::new(file, offset, "the disk cannot read the data")
     }
 }
 
@@ -73,7 +77,18 @@ impl LogError {
     pub fn of_reserve(error: DiskError) -> Self {
         match error.kind {
             DiskErrorKind::Full => Self::Full(error),
-            DiskErrorKind::NotFound | DiskErrorKind::Other => Self::Disk(error),
+            DiskErrorKind::NotFound | DiskErrorKind::Unreadable | DiskErrorKind::Other => {
+                Self::Disk(error)
+            }
+        }
+    }
+
+    /// Converts the error of a read at `offset`: a bad block is corruption.
+    pub(crate) fn of_read(error: DiskError, offset: u64) -> Self {
+        if error.kind == DiskErrorKind::Unreadable {
+            Corrupt::unreadable(error.file, offset).into()
+        } else {
+            Self::Disk(error)
         }
     }
 

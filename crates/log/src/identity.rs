@@ -57,7 +57,8 @@ impl Identity {
             }
             Err(error) => return Err(error.into()),
         }
-        Self::decode(&read_file(disk, NAME)?).map(Some)
+        let bytes = read_file(disk, NAME).map_err(|error| LogError::of_read(error, 0))?;
+        Self::decode(&bytes).map(Some)
     }
 
     /// Initializes a new directory for a member: the first segment, then the identity, with

@@ -677,11 +677,16 @@ fn repair<D: Disk>(disk: &D, replayed: &Replayed) -> Result<(), DiskError> {
         disk.write_at(&name, u64::from(at.offset), bytes)?;
         disk.sync(&name)?;
     }
+    // A disk replaces a bad block when all of it is written. Appending to a part of it would fail.
+    // If this erases the header of the next segment, that is prepared again.
+    for (segment, block) in &replayed.bad_blocks {
+        zero(disk, &segment_name(*segment), block.start, block.end)?;
+    }
     Ok(())
 }
 
 fn zero<D: Disk>(disk: &D, name: &str, from: u32, to: u32) -> Result<(), DiskError> {
-    assert!(from < to, "a torn batch is not empty");
+    assert!(from < to, "a torn batch or a block is not empty");
     let zeros = vec![0; ZEROS_PER_WRITE.min(to - from) as usize];
     let mut offset = from;
     while offset < to {

@@ -42,6 +42,9 @@
 //! Each checksum also covers the batch's location and the previous checksum, so stale or misplaced
 //! data is never taken for a batch.
 //!
+//! A block that the disk cannot read is corruption, too, even in the last batch. Only among the
+//! zeros after the last batch is it harmless. It is then overwritten, so that the disk replaces it.
+//!
 //! A failed write or sync is never retried, because the contents of the file are then unknown. The
 //! journal refuses all further calls, and the member stops.
 //!
@@ -109,6 +112,8 @@
 //! LOG-4: batches are written to a segment only after it is durable under its final name, and after
 //!     the previous segment ends with a durable `Sealed` record.
 //! LOG-5: a checkpoint gets its final name only after all its bytes are durable.
+//! LOG-6: an unreadable block is never taken for a torn batch or for the end of the journal. The
+//!     journal ends only where the next batch's header is readable.
 //!
 //! Formats: docs/formats/log.md, docs/formats/data-dir.md.
 

@@ -206,7 +206,7 @@ impl<D: Disk> CheckpointReader<D> {
     }
 
     fn next_block(&mut self) -> Result<(BlockKind, Bytes), LogError> {
-        let start = self.window.get(self.offset, BLOCK_HEAD)?;
+        let start = self.next_bytes(BLOCK_HEAD)?;
         let mut fields = Fields(&start);
         let (Some(crc), Some(length), Some(kind)) = (fields.u32(), fields.u32(), fields.u32())
         else {
@@ -217,7 +217,7 @@ impl<D: Disk> CheckpointReader<D> {
         if self.offset + bytes as u64 > self.length {
             return Err(self.corrupt("a block is longer than the file"));
         }
-        let block = self.window.get(self.offset, bytes)?;
+        let block = self.next_bytes(bytes)?;
         let kind = BlockKind::decode(kind);
         let good = block.len() == bytes
             && block_crc(self.directory, self.head.index, self.blocks, &block[4..]) == crc;
@@ -227,6 +227,11 @@ impl<D: Disk> CheckpointReader<D> {
         self.offset += bytes as u64;
         self.blocks += 1;
         Ok((kind, block.slice(BLOCK_HEAD..)))
+    }
+
+    fn next_bytes(&mut self, count: usize) -> Result<Bytes, LogError> {
+        let bytes = self.window.get(self.offset, count);
+        bytes.map_err(|error| LogError::of_read(error, self.offset))
     }
 
     fn corrupt(&self, what: &str) -> LogError {
@@ -241,7 +246,8 @@ fn check_file_head<D: Disk>(
     name: &str,
 ) -> Result<(), LogError> {
     let mut found = [0; FILE_HEAD];
-    let read = disk.read_at(name, 0, &mut found)?;
+    let read = disk.read_at(name, 0, &mut found);
+    let read = read.map_err(|error| LogError::of_read(error, 0))?;
     let corrupt = |what: &str| LogError::Corrupt(Corrupt::new(name, 0, what));
     if read < FILE_HEAD || found[..8] != MAGIC {
         return Err(corrupt("the file is not a checkpoint"));

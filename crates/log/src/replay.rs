@@ -5,6 +5,7 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
@@ -77,6 +78,8 @@ pub(crate) struct Replayed {
     pub(crate) segments: Vec<u32>,
     /// Offset after the last nonzero byte of a torn batch.
     pub(crate) torn_end: Option<u32>,
+    /// The bad blocks after the end, each with its segment. They hide no batch (LOG-6).
+    pub(crate) bad_blocks: Vec<(u32, Range<u32>)>,
     /// The last batch and its location; `None` if there is none after the position.
     pub(crate) last: Option<(EntryAt, Bytes)>,
     /// Whether the last batch has no records, or only seals its segment.
@@ -143,7 +146,8 @@ pub(crate) fn replay<D: Disk>(
         };
         // A lost or corrupt seal looks like the end of the journal. The later files tell which it
         // is.
-        check_no_later_batch(disk, directory, link, &segments)?;
+        let later = check_no_later_batch(disk, directory, link, &segments, torn_end.is_some())?;
+        state.bad_blocks.extend(later);
         // A prepared segment after the end is not in use yet.
         segments.retain(|segment| *segment <= link.at.segment);
         if committed.is_none() {
@@ -157,14 +161,16 @@ fn missing(segment: u32) -> LogError {
     Corrupt::new(segment_name(segment), 0, "the segment is missing").into()
 }
 
-/// Fails if there is a valid batch after the end of the journal.
+/// Fails if there is a valid batch after the end of the journal, or a bad block that may hide one.
+/// Returns the other bad blocks of the next segment.
 fn check_no_later_batch<D: Disk>(
     disk: &D,
     directory: DirectoryId,
     link: Link,
     segments: &[u32],
-) -> Result<(), LogError> {
-    let last = link.at.segment;
+    is_torn: bool,
+) -> Result<Vec<(u32, Range<u32>)>, LogError> {
+    let (last, mut bad_blocks) = (link.at.segment, Vec::new());
     for &later in segments.iter().filter(|segment| **segment > last) {
         // Only the very next segment is ever prepared in advance.
         if later > last + 1 {
@@ -181,8 +187,15 @@ fn check_no_later_batch<D: Disk>(
         {
             return Err(unsealed(link, later, good));
         }
+        // LOG-6. What looks like a torn batch may be a corrupt seal.
+        if let Some(block) = scan.bad_blocks.first()
+            && (is_torn || scan.nonzero_end.is_some())
+        {
+            return Err(Corrupt::unreadable(name, block.start.into()).into());
+        }
+        bad_blocks.extend(scan.bad_blocks.into_iter().map(|block| (later, block)));
     }
-    Ok(())
+    Ok(bad_blocks)
 }
 
 /// The error for a segment that ends at `link` without a seal, although `later` has a batch at
@@ -210,6 +223,7 @@ struct ReplayState {
     commit: u64,
     entries: Vec<(Entry, EntryAt)>,
     moved: Vec<CopyLocation>,
+    bad_blocks: Vec<(u32, Range<u32>)>,
     last: Option<(EntryAt, Bytes)>,
     last_empty: bool,
     points: ReplayPoints,
@@ -226,6 +240,7 @@ impl ReplayState {
             commit: from.hard.commit,
             entries: Vec::new(),
             moved: Vec::new(),
+            bad_blocks: Vec::new(),
             last: None,
             // The journal before a position is durable and covered by a checkpoint.
             last_empty: true,
@@ -264,7 +279,10 @@ impl ReplayState {
                         return Ok(SegmentEnd::Sealed);
                     }
                 }
-                Step::End => return Ok(SegmentEnd::Open),
+                Step::End(blocks) => {
+                    self.bad_blocks = blocks.into_iter().map(|block| (segment, block)).collect();
+                    return Ok(SegmentEnd::Open);
+                }
                 Step::Torn { nonzero_end } => return Ok(SegmentEnd::Torn { nonzero_end }),
             }
         }
@@ -395,6 +413,7 @@ impl ReplayState {
             segment_bytes,
             segments,
             torn_end,
+            bad_blocks: self.bad_blocks,
             last: self.last,
             last_empty: self.last_empty,
             points: self.points,

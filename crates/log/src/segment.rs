@@ -124,7 +124,8 @@ pub(crate) fn check_segment<D: Disk>(
     let name = segment_name(number);
     let length = disk.len(&name)?;
     let mut header = [0; SEGMENT_HEAD as usize];
-    let read = disk.read_at(&name, 0, &mut header)?;
+    let read = disk.read_at(&name, 0, &mut header);
+    let read = read.map_err(|error| LogError::of_read(error, 0))?;
     let bad = |offset: u64, what: &str| LogError::Corrupt(Corrupt::new(&name[..], offset, what));
     if read < header.len() {
         return Err(bad(length, "the file is shorter than a segment's header"));

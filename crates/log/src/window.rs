@@ -5,7 +5,7 @@ use alloc::vec;
 
 use bytes::Bytes;
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, if_readable};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -18,6 +18,8 @@ pub(crate) struct Window<D> {
     length: u64,
     start: u64,
     chunk: Bytes,
+    /// The end of the last chunk that had a bad block. Nothing is read ahead before this offset.
+    bad_chunk_end: u64,
 }
 
 impl<D: Disk> Window<D> {
@@ -28,26 +30,43 @@ impl<D: Disk> Window<D> {
             length,
             start: 0,
             chunk: Bytes::new(),
+            bad_chunk_end: 0,
         }
     }
 
-    /// Returns `count` bytes at `offset`, fewer only at the end of the file.
+    /// Returns `count` bytes at `offset`, fewer only at the end of the file. A bad block causes an
+    /// error only if it has some of these bytes.
     pub(crate) fn get(&mut self, offset: u64, count: usize) -> Result<Bytes, DiskError> {
         let from = match self.within(offset, count) {
             Some(from) => from,
             None => {
-                // Read ahead, but allocate no more than the file has, whatever `count` is.
-                let left =
-                    usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
-                let mut chunk = vec![0; count.max(CHUNK_BYTES).min(left)];
-                let read = self.disk.read_at(&self.name, offset, &mut chunk)?;
-                chunk.truncate(read);
-                (self.start, self.chunk) = (offset, chunk.into());
+                self.read_ahead(offset, count)?;
                 0
             }
         };
         let to = self.chunk.len().min(from + count);
         Ok(self.chunk.slice(from..to))
+    }
+
+    fn read_ahead(&mut self, offset: u64, count: usize) -> Result<(), DiskError> {
+        if offset >= self.bad_chunk_end {
+            if if_readable(self.read(offset, count.max(CHUNK_BYTES)))?.is_some() {
+                return Ok(());
+            }
+            // A disk may take seconds to give up on a block, so do not ask for it again and again.
+            self.bad_chunk_end = offset + CHUNK_BYTES as u64;
+        }
+        self.read(offset, count)
+    }
+
+    fn read(&mut self, offset: u64, count: usize) -> Result<(), DiskError> {
+        // Allocate no more than the file has, whatever `count` is.
+        let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut chunk = vec![0; count.min(left)];
+        let read = self.disk.read_at(&self.name, offset, &mut chunk)?;
+        chunk.truncate(read);
+        (self.start, self.chunk) = (offset, chunk.into());
+        Ok(())
     }
 
     fn within(&self, offset: u64, count: usize) -> Option<usize> {

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
+use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, fcntl_setfl, statx};
 use rustix::io::Errno;
 use rustix::process::{
     DumpableBehavior, Resource, Signal, getrlimit, set_dumpable_behavior,
@@ -34,6 +34,15 @@ pub fn allocate(file: &File, len: u64) -> io::Result<()> {
         Err(Errno::OPNOTSUPP) => extend_with_zeros(file, len),
         other => Ok(other?),
     }
+}
+
+/// Makes reads of a file bypass the page cache. Their offsets, lengths and buffers must then be
+/// aligned to the disk's blocks.
+///
+/// # Errors
+/// If the file system does not support that.
+pub fn bypass_cache(file: &File) -> io::Result<()> {
+    Ok(fcntl_setfl(file, OFlags::DIRECT)?)
 }
 
 /// Whether an open file has no name any more.

@@ -28,6 +28,14 @@ pub fn allocate(file: &File, len: u64) -> io::Result<()> {
     extend_with_zeros(file, len)
 }
 
+/// Fails: there is no portable way to bypass the page cache.
+///
+/// # Errors
+/// Always.
+pub fn bypass_cache(_: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Whether an open file has no name any more.
 ///
 /// # Errors

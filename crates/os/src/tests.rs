@@ -32,6 +32,14 @@ macro_rules! test_implementation {
             }
 
             #[test]
+            fn the_page_cache_is_bypassed_unless_that_fails() {
+                let file = tempfile::tempfile().unwrap();
+                let flags = || rustix::fs::fcntl_getfl(&file).unwrap();
+                let before = flags();
+                assert_eq!(os::bypass_cache(&file).is_ok(), flags() != before);
+            }
+
+            #[test]
             fn a_file_without_a_name_is_deleted() {
                 let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
                 assert!(!os::is_deleted(&file).unwrap());

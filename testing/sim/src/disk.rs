@@ -21,6 +21,9 @@ use quorate_log::{Disk, DiskError, DiskErrorKind};
 
 use crate::rng::Rng;
 
+/// The unit in which data becomes unreadable, in bytes.
+pub const BLOCK_BYTES: usize = 4096;
+
 /// Which unsynced writes survive a power failure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Crash {
@@ -78,6 +81,8 @@ struct File {
     durable: Vec<u8>,
     /// Writes since the last sync: offset and bytes.
     unsynced: Vec<(usize, Vec<u8>)>,
+    /// The parts that cannot be read.
+    bad_blocks: Vec<Range<usize>>,
 }
 
 /// A file that was created, renamed or removed.
@@ -195,6 +200,9 @@ impl SimDisk {
                 after.durable_names.clone_from(&after.names);
             }
         }
+        for (file, before) in after.files.iter_mut().zip(&state.files) {
+            file.bad_blocks.clone_from(&before.bad_blocks);
+        }
         Self(Rc::new(RefCell::new(after)))
     }
 
@@ -211,6 +219,15 @@ impl SimDisk {
         let file = state.files.len() - 1;
         state.names.insert(name.to_owned(), file);
         state.durable_names.insert(name.to_owned(), file);
+    }
+
+    /// Makes the block with this byte of a file unreadable, until one write covers all of it.
+    pub fn make_unreadable(&self, name: &str, offset: usize) {
+        let state = &mut *self.0.borrow_mut();
+        let file = &mut state.files[state.names[name]];
+        let start = offset - offset % BLOCK_BYTES;
+        let end = file.content.len().min(start + BLOCK_BYTES);
+        file.bad_blocks.push(start..end);
     }
 
     /// Flips a bit of the newest of at least two checkpoints: a member must be able to start from
@@ -280,9 +297,14 @@ impl Disk for SimDisk {
             let start = usize::try_from(offset).unwrap_or(usize::MAX);
             let rest = file.content.get(start..).unwrap_or_default();
             let count = into.len().min(rest.len());
+            let overlaps = |block: &Range<usize>| start < block.end && block.start < start + count;
+            if file.bad_blocks.iter().any(overlaps) {
+                let kind = DiskErrorKind::Unreadable;
+                return Err(error(kind, "read", name, "a block is bad"));
+            }
             into[..count].copy_from_slice(&rest[..count]);
-            count
-        })
+            Ok(count)
+        })?
     }
 
     fn create(&self, name: &str) -> Result<(), DiskError> {
@@ -299,6 +321,8 @@ impl Disk for SimDisk {
             let file = &mut state.files[*state.names.get(name)?];
             let offset = usize::try_from(offset).expect("simulated files are small");
             overwrite(&mut file.content, offset, bytes);
+            let end = offset + bytes.len();
+            (file.bad_blocks).retain(|block| block.start < offset || end < block.end);
             file.unsynced.push((offset, bytes.to_vec()));
             Some(())
         })
@@ -403,6 +427,7 @@ impl File {
             durable: content.clone(),
             content,
             unsynced: Vec::new(),
+            bad_blocks: Vec::new(),
         }
     }
 

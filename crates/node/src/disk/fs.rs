@@ -3,7 +3,7 @@
 //! Files are opened relative to the directory's descriptor, so the member keeps using a directory
 //! that is moved. A few descriptors stay open, shared by all clones, so that the log, the thread
 //! that prepares segments and a checkpoint can write at the same time. Interrupted calls are
-//! retried, failed ones never: the journal decides whether the disk can still be trusted.
+//! retried, failed writes never: the journal decides whether the disk can still be trusted.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -23,6 +23,9 @@ use crate::mutex::Mutex;
 /// Number of files that stay open. Files with unsynced writes are never closed, so there may be
 /// more.
 const MAX_OPEN_FILES: usize = 8;
+
+/// Alignment of reads that bypass the page cache, in bytes.
+const BLOCK_BYTES: usize = 4096;
 
 /// A data directory. Clones share its descriptors.
 #[derive(Clone, Debug)]
@@ -161,6 +164,14 @@ impl FsDisk {
         Ok(opened?.into())
     }
 
+    /// Repeats a failed read without the page cache. That reads units of up to megabytes (folios),
+    /// so one bad block makes its neighbours fail, too.
+    fn read_uncached(&self, name: &str, offset: u64, into: &mut [u8]) -> Option<usize> {
+        let file = self.open_file(name, OFlags::RDONLY).ok()?;
+        quorate_os::bypass_cache(&file).ok()?;
+        read_aligned(&file, offset, into)
+    }
+
     fn files(&self) -> MutexGuard<'_, Vec<OpenFile>> {
         // A panic leaves the list consistent.
         self.shared.files.lock()
@@ -222,6 +233,21 @@ fn keep(files: &mut Vec<OpenFile>, open: OpenFile) {
     files.push(open);
 }
 
+/// Reads whole blocks to an aligned buffer, and copies the requested part.
+fn read_aligned(file: &File, offset: u64, into: &mut [u8]) -> Option<usize> {
+    let left = file.metadata().ok()?.len().saturating_sub(offset);
+    let count = left.min(into.len() as u64) as usize;
+    let skipped = (offset % BLOCK_BYTES as u64) as usize;
+    let len = (skipped + count).next_multiple_of(BLOCK_BYTES);
+    let mut buffer = vec![0_u8; len + BLOCK_BYTES];
+    let start = BLOCK_BYTES - buffer.as_ptr().addr() % BLOCK_BYTES;
+    let blocks = &mut buffer[start..start + len];
+    let read = file.read_at(blocks, offset - skipped as u64).ok()?;
+    // A short read must not look like the end of the file.
+    into[..count].copy_from_slice(blocks[..read].get(skipped..skipped + count)?);
+    Some(count)
+}
+
 fn is_read_only(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -258,6 +284,14 @@ impl Disk for FsDisk {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+                    return self
+                        .read_uncached(name, offset, into)
+                        .ok_or_else(|| DiskError {
+                            kind: DiskErrorKind::Unreadable,
+                            ..refused("read", name, &error)
+                        });
+                }
                 Err(error) => return Err(refused("read", name, &error)),
             }
         }
@@ -401,6 +435,20 @@ mod tests {
         std::fs::remove_file(parent.path().join("a")).unwrap();
         let refused = disk.sync("a").unwrap_err();
         assert!(refused.reason.contains("deleted"), "{refused}");
+    }
+
+    #[test]
+    fn an_aligned_read_returns_exactly_the_requested_bytes() {
+        let content: Vec<u8> = (0..10_000_u32).map(|at| (at % 251) as u8).collect();
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&content, 0).unwrap();
+        // Some file systems cannot.
+        let _ = quorate_os::bypass_cache(&file);
+        for (offset, len, count) in [(0, 4_096, 4_096), (4_000, 200, 200), (9_000, 5_000, 1_000)] {
+            let mut bytes = vec![0; len];
+            assert_eq!(read_aligned(&file, offset as u64, &mut bytes), Some(count));
+            assert_eq!(bytes[..count], content[offset..offset + count]);
+        }
     }
 
     #[test]

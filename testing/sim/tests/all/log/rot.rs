@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use quorate_log::{
-    Config, Corrupt, Disk, Entry, HardState, Identity, Journal, LogError, segment_name, verify,
+    Batches, Config, Corrupt, Disk, Entry, HardState, Identity, Journal, LogError, prepare_segment,
+    segment_name, verify,
 };
-use quorate_sim::disk::{Crash, SimDisk};
+use quorate_sim::disk::{BLOCK_BYTES, Crash, SimDisk};
 
 use super::member::{Member, Model, Rng, Step, check, entry};
 
@@ -410,4 +411,109 @@ fn replay_of_a_large_segment_starts_at_the_checkpoint() {
         positions.insert(format!("{position:?}"));
     }
     assert!(positions.len() >= 5, "the positions move on: {positions:?}");
+}
+
+const EIGHT_BLOCKS: Config = Config {
+    segment_bytes: 8 * BLOCK_BYTES as u32,
+};
+
+/// Writes a batch with a vote and an entry for each index up to `last`, and prepares the next
+/// segment. Also returns the number of the last segment in use.
+fn written_in_blocks(last: u64) -> (SimDisk, Model, u32) {
+    let (disk, mut model) = (SimDisk::new(), Model::default());
+    let (mut member, _) = Member::open(&disk, EIGHT_BLOCKS).expect("the disk works");
+    for index in 1..=last {
+        let append = Step::Append {
+            hard: Some(HardState {
+                term: index,
+                vote: 1,
+                commit: 0,
+            }),
+            entries: vec![entry(index, index, 2_500)],
+            commit: index - 1,
+        };
+        for step in [append, Step::Sync] {
+            member.step(&step, &mut model).expect("the disk works");
+        }
+    }
+    let (directory, segment) = (member.identity.directory, model.positions[&last].segment);
+    let bytes = EIGHT_BLOCKS.segment_bytes;
+    prepare_segment(&disk, directory, segment + 1, bytes, Batches::Small).expect("the disk works");
+    (disk.survivors(Crash::Lost), model, segment)
+}
+
+/// Copies the disk, and makes the block with this byte of a file unreadable.
+fn with_bad_block(disk: &SimDisk, file: &str, offset: usize) -> SimDisk {
+    let damaged = disk.survivors(Crash::Lost);
+    damaged.make_unreadable(file, offset);
+    damaged
+}
+
+/// LOG-6, SALVAGE-1
+#[test]
+fn an_unreadable_block_never_shortens_the_log() {
+    let (mut healed, mut salvaged, mut refused) = (0, 0, 0);
+    for last in 1..=20 {
+        let (disk, model, last_segment) = written_in_blocks(last);
+        let identity = Identity::load(&disk).expect("it is sound");
+        let directory = identity.expect("it is there").directory;
+        for (number, (file, content)) in (1..).zip(segments(&disk)) {
+            // A replay reads the batches and, in the last segment, the header after them.
+            let end = batches(&content).last().map_or(0, |(_, end)| *end);
+            let needed = end + if number == last_segment { 32 } else { 0 };
+            for offset in (0..content.len()).step_by(BLOCK_BYTES) {
+                let damaged = with_bad_block(&disk, &file, offset);
+                let report = verify(&damaged).expect("a bad block is in the report");
+                assert_eq!(report.is_sound(), offset >= needed, "{report}");
+                match Member::open(&damaged, EIGHT_BLOCKS) {
+                    Ok((_, found)) => {
+                        assert!(offset >= needed && found.recovered.torn.is_none());
+                        check(&damaged, &found, &model);
+                        let is_readable = damaged.read_at(&file, offset as u64, &mut [0]).is_ok();
+                        assert!(is_readable || number < last_segment);
+                        healed += 1;
+                    }
+                    Err(LogError::Corrupt(corrupt)) => {
+                        assert!(offset < needed && corrupt.file == file, "{corrupt}");
+                        let opened = Journal::open_corrupt(damaged, directory, EIGHT_BLOCKS, None);
+                        if let Some((_, found)) = opened.expect("the rest of the disk works") {
+                            assert_eq!((found.last_index, found.hard.term), (last, last));
+                            salvaged += 1;
+                        } else {
+                            refused += 1;
+                        }
+                    }
+                    Err(other) => panic!("another failure: {other}"),
+                }
+            }
+        }
+    }
+    let counts = [healed, salvaged, refused];
+    assert!(counts.iter().all(|count| *count >= 20), "{counts:?}");
+}
+
+/// LOG-6
+#[test]
+fn an_invalid_batch_before_an_unreadable_block_is_not_discarded_as_torn() {
+    let (disk, model, segment) = written_in_blocks(3);
+    let offset = model.positions[&3].offset as usize;
+    let torn = flipped(&disk, &segment_name(segment), offset, 0);
+    for file in [segment, segment + 1].map(segment_name) {
+        let found = corrupt(&with_bad_block(&torn, &file, 5 * BLOCK_BYTES));
+        assert_eq!((found.file, found.offset), (file, 5 * BLOCK_BYTES as u64));
+    }
+}
+
+#[test]
+fn an_unreadable_checkpoint_falls_back_to_the_older_one() {
+    let (disk, mut model) = written(true, true);
+    model.finished = Some(15);
+    let newer = "00000000000000000023.checkpoint";
+    let length = disk.content(newer).expect("it is there").len();
+    for offset in (0..length).step_by(BLOCK_BYTES) {
+        let damaged = with_bad_block(&disk, newer, offset);
+        let (_, found) = Member::open(&damaged, CONFIG).expect("the older one is there");
+        assert_eq!(found.rejected[0].file, newer);
+        check(&damaged, &found, &model);
+    }
 }
