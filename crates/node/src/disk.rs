@@ -8,6 +8,7 @@ mod files;
 mod fs;
 mod lock;
 mod log_thread;
+mod residency;
 mod segments;
 mod sigbus;
 

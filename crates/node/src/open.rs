@@ -100,10 +100,7 @@ impl Running {
             AuditLog::open(audit).map_err(|error| OpenError::AuditLog { path, error })
         });
         let audit_log = audit_log.transpose()?.map(Arc::new);
-        // Half of the memory is expected to cache the log. The other half is for the index and for
-        // requests.
-        let resident_bytes = quorate_os::memory_limit_bytes() / 2;
-        let segments = Segments::open(&disk, resident_bytes).map_err(LogError::from)?;
+        let segments = Segments::open(&disk).map_err(LogError::from)?;
 
         let directory = identity.directory;
         let (log_disk, log_times) = disk.timed();

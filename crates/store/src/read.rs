@@ -357,6 +357,13 @@ fn within(revision: Revision, min: i64, max: i64) -> bool {
     (min == 0 || revision >= min) && (max == 0 || revision <= max)
 }
 
+/// Announces the values of all rows, after one of them could not be read.
+pub(crate) fn prefetch(rows: &[Row<'_>], values: &dyn Values) {
+    for row in rows {
+        row.version.prefetch(values);
+    }
+}
+
 fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<(), ValueError> {
     let descending = request.sort.descending;
     // Stable, so that ties stay in key order in both directions.
@@ -378,7 +385,8 @@ fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<()
             // Read each value once, not once per comparison.
             let mut keyed = Vec::with_capacity(rows.len());
             for row in rows.iter() {
-                let value: Cow<'_, [u8]> = row.version.read(row.key, values)?;
+                let value = row.version.read(row.key, values);
+                let value: Cow<'_, [u8]> = value.inspect_err(|_| prefetch(rows, values))?;
                 keyed.push((value, *row));
             }
             keyed.sort_by(|(a, _), (b, _)| order(a.cmp(b)));

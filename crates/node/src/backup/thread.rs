@@ -222,8 +222,6 @@ struct LogReader<'a>(&'a State, RefCell<&'a mut Unlocked>);
 impl Values for LogReader<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
         let mut unlocked = self.1.borrow_mut();
-        let reader = self.0.segments.reader(&mut unlocked);
-        let bytes = reader.bytes(*at)?.to_vec();
-        Ok(bytes.into())
+        self.0.segments.copy(&mut unlocked, *at).map(Cow::Owned)
     }
 }

@@ -175,7 +175,7 @@ mod tests {
         let disk = FsDisk::open(directory).unwrap();
         let identity = Identity::create(&disk, CONFIG, [7; 16], 1, 2).unwrap();
         let (journal, _) = Journal::open(disk.clone(), identity.directory, CONFIG, None).unwrap();
-        let segments = Segments::open(&disk, u64::MAX).unwrap();
+        let segments = Segments::open(&disk).unwrap();
         (journal, segments)
     }
 
@@ -222,7 +222,7 @@ mod tests {
         let identity = Identity::create(&disk, CONFIG, [7; 16], 1, 2).unwrap();
         let (timed, stats) = disk.timed();
         let (journal, _) = Journal::open(timed, identity.directory, CONFIG, None).unwrap();
-        let segments = Segments::open(&disk, u64::MAX).unwrap();
+        let segments = Segments::open(&disk).unwrap();
         let (report, reports) = mpsc::channel();
         let (queue, thread) = start(journal, &segments, move |done| {
             report.send(done.unwrap()).unwrap();

@@ -4,13 +4,13 @@
 //! stays mapped until it is freed. Values are read through a [`Reader`], which locks the table of
 //! mappings for one request or one chunk of work. The log thread changes the table between readers.
 //!
-//! Reading a page that is not in memory blocks the thread. A blocking reader accepts that. A
-//! non-blocking reader reports the missing bytes instead, so that another thread can load them.
-//! This check costs a system call per value, so it is skipped for the newest segments, up to a
-//! total size that is expected to stay in memory.
+//! A mapping is read only where its pages are in memory (`residency`). Any other page would block
+//! the thread or, if the disk cannot read it, end the process ([`sigbus`]). A non-blocking reader
+//! reports such bytes, so that another thread can load them. A blocking reader loads them itself.
+//! Both use a system call, so a bad block is an error, and its value is repaired like corrupt data.
 //!
-//! `unsafe` is used here and in [`sigbus`]: readers hold slices of files that the log thread still
-//! writes to.
+//! `unsafe` is used here, in `residency` and in [`sigbus`]: readers hold slices of files that the
+//! log thread still writes to.
 //!
 //! SEGMENTS-1: a place (segment, offset and length) that the log thread has reported lies in a
 //!     mapped segment, until that segment is freed.
@@ -20,30 +20,34 @@
 //! same lock of the state machine under which its place was found, because its segment may be freed
 //! afterwards.
 
-use std::cell::RefCell;
+use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Instant;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 use quorate_log::{Disk, DiskError, segment_name, segment_number};
 use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
-use rustix::param::page_size;
 
+use super::residency::Residency;
 use super::{FsDisk, sigbus};
 use crate::unlocked::Unlocked;
 
 /// Minimum number of bytes to read when a single span is fetched: as many as a page fault loads.
 const FETCH_BYTES: usize = 128 << 10;
+/// A reader looks at the clock once for this many spans.
+const SPANS_PER_CLOCK_READ: u64 = 8;
 
 /// The mapped segments of a data directory.
 #[derive(Debug)]
 pub struct Segments {
     disk: FsDisk,
-    /// Bytes of the log that the system is expected to keep in memory.
-    resident_bytes: u64,
+    /// The origin of the times for [`Residency`].
+    opened: Instant,
     table: RwLock<Table>,
 }
 
@@ -51,8 +55,6 @@ pub struct Segments {
 struct Table {
     /// Ordered by number.
     mappings: Vec<Mapping>,
-    /// Segments with smaller numbers may have been evicted from memory.
-    first_resident: u32,
 }
 
 #[derive(Debug)]
@@ -61,6 +63,7 @@ struct Mapping {
     /// The inode of the mapped file, since another file may have its name by now.
     inode: u64,
     map: MmapRaw,
+    residency: Residency,
     _watched: Option<sigbus::Watched>,
 }
 
@@ -68,16 +71,15 @@ struct Mapping {
 pub type Fetched = BTreeMap<ValueAt, Vec<u8>>;
 
 impl Segments {
-    /// Maps the segments of a data directory. The newest `resident_bytes` of the log count as
-    /// resident.
+    /// Maps the segments of a data directory.
     ///
     /// # Errors
     /// If a system call fails.
-    pub fn open(disk: &FsDisk, resident_bytes: u64) -> Result<Arc<Self>, DiskError> {
+    pub fn open(disk: &FsDisk) -> Result<Arc<Self>, DiskError> {
         sigbus::install();
         let segments = Self {
             disk: disk.untimed(),
-            resident_bytes,
+            opened: Instant::now(),
             table: RwLock::default(),
         };
         for number in disk.list()?.iter().filter_map(|name| segment_number(name)) {
@@ -94,15 +96,17 @@ impl Segments {
     /// A blocking reader, for bounded work: the log thread waits until it is dropped (SEGMENTS-2).
     pub fn reader<'a>(&'a self, _: &'a mut Unlocked) -> Reader<'a> {
         Reader {
+            segments: self,
             table: self.table(),
+            span_count: Cell::new(0),
+            now_ms: Cell::new(0),
             fetched: None,
             cold: RefCell::default(),
             corrupt: RefCell::default(),
         }
     }
 
-    /// A non-blocking reader: of bytes that may have been evicted, it reads only `fetched` spans
-    /// and pages in memory.
+    /// A non-blocking reader: it reads only `fetched` spans and pages in memory.
     pub fn nonblocking_reader<'a>(
         &'a self,
         unlocked: &'a mut Unlocked,
@@ -133,15 +137,29 @@ impl Segments {
         spans.iter().map(|span| self.read(*span, 0)).collect()
     }
 
+    /// Copies a span. Unlike a blocking reader, it holds no lock while it waits for the disk: the
+    /// log thread would wait for that lock, and all other readers behind the log thread.
+    pub(crate) fn copy(&self, thread: &mut Unlocked, span: ValueAt) -> Result<Vec<u8>, BytesError> {
+        let resident = self.reader(thread).bytes(span).map(<[u8]>::to_vec);
+        match resident {
+            Err(BytesError::NotResident) => Ok(self.read(span, FETCH_BYTES)),
+            result => result,
+        }
+    }
+
     fn read(&self, cold: ValueAt, min_bytes: usize) -> Vec<u8> {
-        let name = segment_name(cold.segment);
-        let mut bytes = vec![0; min_bytes.max(cold.len as usize)];
-        let read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
+        let (name, len) = (segment_name(cold.segment), cold.len as usize);
+        let mut bytes = vec![0; min_bytes.max(len)];
+        let mut read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
+        if read.is_err() && len < min_bytes {
+            // The bad block may come after the span.
+            read = (self.disk).read_at(&name, cold.offset.into(), &mut bytes[..len]);
+        }
         let count = read.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read a value");
+            tracing::error!(%error, offset = cold.offset, "cannot read a value");
             0
         });
-        bytes.truncate(count.min(cold.len as usize));
+        bytes.truncate(count.min(len));
         bytes.shrink_to_fit();
         bytes
     }
@@ -164,6 +182,7 @@ impl Segments {
             number,
             inode,
             _watched: sigbus::watch(map.as_ptr().addr(), map.len(), number),
+            residency: Residency::new(map.len()),
             map,
         };
         let mut table = self.table_mut();
@@ -172,7 +191,6 @@ impl Segments {
             Ok(at) => table.mappings[at] = mapping,
             Err(at) => table.mappings.insert(at, mapping),
         }
-        table.warm(self.resident_bytes);
     }
 
     /// Maps a segment unless this very file is mapped. The journal creates segments, and replaces
@@ -211,7 +229,6 @@ impl Segments {
         let mut table = self.table_mut();
         let is_freed = |mapping: &mut Mapping| freed.contains(&mapping.number);
         let gone: Vec<Mapping> = table.mappings.extract_if(.., is_freed).collect();
-        table.warm(self.resident_bytes);
         // Unmap without the lock, so that readers do not wait for the system call.
         drop(table);
         drop(gone);
@@ -232,22 +249,16 @@ impl Table {
         self.mappings
             .binary_search_by_key(&number, |mapping| mapping.number)
     }
-
-    /// Determines which segments count as resident: the newest that fit into `resident_bytes`.
-    fn warm(&mut self, resident_bytes: u64) {
-        let mut bytes = 0;
-        let cold = self.mappings.iter().rfind(|mapping| {
-            bytes += mapping.map.len() as u64;
-            bytes > resident_bytes
-        });
-        self.first_resident = cold.map_or(0, |mapping| mapping.number + 1);
-    }
 }
 
 /// A view of the mapped segments. Its slices live as long as the reader.
 #[derive(Debug)]
 pub struct Reader<'a> {
+    segments: &'a Segments,
     table: RwLockReadGuard<'a, Table>,
+    /// The number of spans whose residency it has looked up.
+    span_count: Cell<u64>,
+    now_ms: Cell<u64>,
     /// The loaded spans of a non-blocking reader; `None` for a blocking one.
     fetched: Option<&'a Fetched>,
     cold: RefCell<BTreeSet<ValueAt>>,
@@ -255,32 +266,41 @@ pub struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The bytes of a span, without checking a checksum.
+    /// As [`Self::bytes`], but a blocking reader loads a span that is not in memory.
+    #[inline]
+    pub(crate) fn value(&self, span: ValueAt) -> Result<Cow<'_, [u8]>, BytesError> {
+        match self.bytes(span) {
+            Err(BytesError::NotResident) if self.fetched.is_none() => {
+                Ok(Cow::Owned(self.segments.read(span, FETCH_BYTES)))
+            }
+            result => result.map(Cow::Borrowed),
+        }
+    }
+
+    /// The bytes of a span that is in memory, without checking a checksum.
     ///
     /// Only for places that the journal has returned and reported as durable: their bytes are not
     /// written again while anything can refer to them.
     ///
     /// # Errors
-    /// [`BytesError`]; a blocking reader returns only [`BytesError::Missing`].
+    /// [`BytesError`].
     #[inline]
     pub(crate) fn bytes(&self, span: ValueAt) -> Result<&[u8], BytesError> {
         let at = self.table.find(span.segment);
-        let map = &self.table.mappings[at.map_err(|_| BytesError::Missing)?].map;
+        let Mapping { map, residency, .. } =
+            &self.table.mappings[at.or(Err(BytesError::Missing))?];
         let (offset, len) = (span.offset as usize, span.len as usize);
         if offset + len > map.len() {
             return Err(BytesError::Missing);
         }
-        if let Some(fetched) = self
-            .fetched
-            .filter(|_| span.segment < self.table.first_resident)
-        {
-            if let Some(bytes) = fetched.get(&span) {
-                return Ok(bytes);
-            }
-            if !is_resident(map, offset, len) {
+        if let Some(bytes) = self.fetched.and_then(|fetched| fetched.get(&span)) {
+            return Ok(bytes);
+        }
+        if !residency.contains(map, offset, len, self.recent_time_ms()) {
+            if self.fetched.is_some() {
                 self.cold.borrow_mut().insert(span);
-                return Err(BytesError::NotResident);
             }
+            return Err(BytesError::NotResident);
         }
         #[allow(unsafe_code)]
         // SAFETY: The range lies within the mapping, which lives as long as `self` locks the table:
@@ -294,6 +314,17 @@ impl Reader<'_> {
         // tail and rewrites the last batch (with the same bytes) before there is a reader. The
         // directory's lock keeps other processes out.
         Ok(unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), len) })
+    }
+
+    /// The time, as of a few spans ago. It must advance, because this reader may have been blocked.
+    #[inline]
+    fn recent_time_ms(&self) -> u64 {
+        let count = self.span_count.replace(self.span_count.get() + 1);
+        if count.is_multiple_of(SPANS_PER_CLOCK_READ) {
+            let now = self.segments.opened.elapsed();
+            self.now_ms.set(now.as_millis() as u64);
+        }
+        self.now_ms.get()
     }
 
     /// Records a corrupt value, which was read through this reader.
@@ -312,34 +343,12 @@ impl Reader<'_> {
     }
 }
 
-/// Whether all pages of a range of a mapping are in memory. If the system does not know, they count
-/// as resident, and reading them may block.
-fn is_resident(map: &MmapRaw, offset: usize, len: usize) -> bool {
-    let (page, end) = (page_size(), offset + len);
-    let mut start = offset / page * page;
-    while start < end {
-        let mut pages = [0_u8; 64];
-        let length = (end - start).min(pages.len() * page);
-        #[allow(unsafe_code)]
-        // SAFETY: The range lies within the mapping and begins on a page; `pages` has a byte for
-        // each page of it. Only `pages` is written.
-        let answered = unsafe {
-            let address = map.as_mut_ptr().add(start);
-            libc::mincore(address.cast(), length, pages.as_mut_ptr().cast())
-        };
-        let pages = &pages[..length.div_ceil(page)];
-        if answered == 0 && pages.iter().any(|page| page & 1 == 0) {
-            return false;
-        }
-        start += length;
-    }
-    true
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;
     use std::path::{Path, PathBuf};
+
+    use rustix::param::page_size;
 
     use super::*;
 
@@ -348,7 +357,7 @@ mod tests {
         let path = directory.path().join(segment_name(number));
         std::fs::write(&path, [0; 8192]).unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
-        let segments = Segments::open(&disk, u64::MAX).unwrap();
+        let segments = Segments::open(&disk).unwrap();
         (directory, path, segments)
     }
 
@@ -435,7 +444,7 @@ mod tests {
     }
 
     /// Three sparse segments without data: pages that were never read are not in memory.
-    fn cold(resident_bytes: u64) -> (tempfile::TempDir, Arc<Segments>) {
+    fn cold() -> (tempfile::TempDir, Arc<Segments>) {
         let directory = tempfile::tempdir().unwrap();
         for number in 1..=3 {
             let path = directory.path().join(segment_name(number));
@@ -443,13 +452,13 @@ mod tests {
             file.set_len(segment_bytes()).unwrap();
         }
         let disk = FsDisk::open(directory.path()).unwrap();
-        let segments = Segments::open(&disk, resident_bytes).unwrap();
+        let segments = Segments::open(&disk).unwrap();
         (directory, segments)
     }
 
     #[test]
     fn nonblocking_reader_reports_missing_spans_and_reads_fetched_ones() {
-        let (directory, segments) = cold(0);
+        let (directory, segments) = cold();
         let page = page_size() as u32;
         // Half a page, 65 whole pages, and half a page.
         let first = directory.path().join(segment_name(1));
@@ -473,33 +482,20 @@ mod tests {
         let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
         assert_eq!(reader.bytes(over_the_edge), Ok(&expected[..]));
         drop(reader);
-        assert_eq!(
-            segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)),
-            Ok(&[0][..])
-        );
+        let reader = segments.reader(Unlocked::for_test());
+        assert_eq!(reader.value(span(3, 0, 1)).as_deref(), Ok(&[0_u8][..]));
+        drop(reader);
         assert!(segments.fetch(&[span(9, 0, 1)])[0].is_empty());
     }
 
+    /// Touching such a page would end the process.
     #[test]
-    fn residency_is_checked_only_beyond_the_resident_limit() {
-        let (directory, segments) = cold(2 * segment_bytes());
-        let fetched = Fetched::new();
-        let cold_ones = |segments: &Segments| {
-            let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
-            let cold = (1..=4).filter(|number| {
-                reader.bytes(span(*number, 8192, 1)) == Err(BytesError::NotResident)
-            });
-            cold.collect::<Vec<u32>>()
-        };
-        assert_eq!(cold_ones(&segments), [1]);
-        let path = directory.path().join(segment_name(4));
-        File::create(path)
-            .unwrap()
-            .set_len(segment_bytes())
-            .unwrap();
-        segments.map(4);
-        assert_eq!(cold_ones(&segments), [1, 2]);
-        segments.unmap(&[4, 1]);
-        assert_eq!(cold_ones(&segments), [0; 0]);
+    fn no_reader_touches_a_page_that_cannot_be_loaded() {
+        let (directory, segments) = cold();
+        File::create(directory.path().join(segment_name(1))).unwrap();
+        let lost = span(1, 8192, 100);
+        assert_eq!(segments.copy(Unlocked::for_test(), lost), Ok(Vec::new()));
+        let reader = segments.reader(Unlocked::for_test());
+        assert_eq!(reader.value(lost).as_deref(), Ok(&[0_u8; 0][..]));
     }
 }

@@ -1,8 +1,12 @@
 //! Reports which segment could not be read when the disk fails under a mapping.
 //!
-//! The kernel then sends SIGBUS to the reading thread, which ends the process: the member must not
-//! answer with a value that it cannot read. The handler only writes the segment and the offset. It
-//! allocates nothing, takes no lock, and calls only `poll`, `write` and `raise`.
+//! Readers touch only pages that were in memory a moment ago, so this takes a page that is evicted
+//! right after its use, and is unreadable, too. The kernel then sends SIGBUS to the reading thread,
+//! which ends the process; the next start repairs the block. Continuing with a page of zeros would
+//! be wrong, because the reader may have verified the value's checksum already (P6).
+//!
+//! The handler only writes the segment and the offset. It allocates nothing, takes no lock, and
+//! calls only `poll`, `write` and `raise`.
 
 use std::io::{Cursor, Write as _};
 use std::sync::Once;

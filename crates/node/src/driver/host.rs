@@ -11,7 +11,7 @@ use quorate_log::ReserveState;
 use quorate_member::{
     Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
 };
-use quorate_store::{Store, StoreId, ValueAt, Values as _};
+use quorate_store::{Store, StoreId, ValueAt};
 
 use super::EventLoop;
 use crate::disk::FsDisk;
@@ -117,10 +117,8 @@ impl Host for Server<'_> {
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
         let (segments, inbox) = (self.parts.state.segments.clone(), self.parts.inbox.clone());
         spawn_blocking(move |thread| {
-            let reader = segments.reader(thread);
-            let read = |at| Some(Bytes::copy_from_slice(&reader.read(at).ok()?));
-            let entries = locations.iter().map(read).collect();
-            drop(reader);
+            let read = |at| segments.copy(thread, at).ok().map(Bytes::from);
+            let entries = locations.into_iter().map(read).collect();
             inbox.step(Input::Fetched { first, entries });
         });
     }

@@ -14,7 +14,7 @@ use crate::unlocked::Unlocked;
 
 impl Values for Reader<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
-        self.bytes(*at).map(Cow::Borrowed)
+        self.value(*at)
     }
 
     fn prefetch(&self, at: &ValueAt) {
@@ -89,7 +89,7 @@ mod tests {
             .set_len(1 << 20)
             .unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
-        let segments = Segments::open(&disk, 0).unwrap();
+        let segments = Segments::open(&disk).unwrap();
         let state_machine = StateMachine::genesis([]);
         (
             directory,

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_testkit::{Output, Process, Response, Signal, request, run, wait_until};
+use quorate_testkit::{Member, Output, Process, Signal, request, run, wait_until};
 use rustix::io::ioctl_fionbio;
 
 use crate::{new_member, quorate};
@@ -15,24 +15,46 @@ use crate::{new_member, quorate};
 /// Long enough to be stored in the log, not in the index.
 const VALUE: &str = "a value of which the index holds no more than its place in the log";
 
-/// A truncated segment file simulates a disk with unreadable pages.
+/// Simulates a disk with unreadable pages.
+fn truncate_segment(member: &Member) {
+    let segment = member.data_dir().join("0000000001.segment");
+    let segment = File::options().write(true).open(segment);
+    segment.expect("a segment").set_len(0).expect("cut");
+}
+
 #[test]
-fn an_unreadable_mapped_page_stops_the_member_with_an_error() {
+fn a_read_of_an_unreadable_value_names_its_key_file_and_offset() {
     let mut member = new_member();
     member.start(&[]);
     member.wait_ready();
-    let put = member.v2("PUT", "keys/a", &format!("value={VALUE}")).text();
-    assert!(put.contains(VALUE), "{put}");
-    let segment = member.data_dir().join("0000000001.segment");
-    let segment = File::options().write(true).open(segment);
-    let segment = segment.expect("a segment");
-    // The member may extend the file again with zeros. Reads then return an error.
-    while member.process().is_running() {
-        segment.set_len(0).expect("cut");
-        let response = request(member.client.number, "GET", "/v2/keys/a", &[], b"");
-        let text = response.map(Response::text).unwrap_or_default();
-        assert!(!text.contains(VALUE), "{text}");
+    member.put("/a", VALUE);
+    truncate_segment(&member);
+    let error = member.v2("GET", "keys/a", "").text();
+    for part in ["key /a", "segment 0000000001, offset "] {
+        assert!(error.contains(part), "{error}");
     }
+    assert!(member.process().is_running());
+}
+
+#[test]
+fn a_page_that_is_lost_right_after_its_use_stops_the_member_with_an_error() {
+    let mut member = new_member();
+    member.start(&[]);
+    member.wait_ready();
+    // A read returns an error instead if it comes late, or the member has extended the file again.
+    for number in 0_u64.. {
+        let path = format!("/v2/keys/{number}");
+        let form = format!("value={VALUE}");
+        // Its response has the value, so the page is used.
+        let put = member.v2("PUT", &format!("keys/{number}"), &form).text();
+        assert!(put.contains(VALUE), "{put}");
+        truncate_segment(&member);
+        let Ok(response) = request(member.client.number, "GET", &path, &[], b"") else {
+            break;
+        };
+        assert!(!response.text().contains(VALUE));
+    }
+    wait_until("the end of the member", || !member.process().is_running());
     let status = member.process().status().expect("it has ended");
     assert_eq!(status.signal(), Some(Signal::BUS.as_raw()));
     let log = member.log();

@@ -15,6 +15,7 @@ use core::mem;
 
 use super::deletion::Deletion;
 use crate::command::{Compare, Op, Operand, Range, Relation, Txn};
+use crate::read::prefetch;
 use crate::store::WriteBatch;
 use crate::{
     Action, Key, KeyVersion, RangeReply, ReadError, Refusal, Reply, Revision, Store, TxnReply,
@@ -187,7 +188,9 @@ impl Store {
         for row in &result.rows {
             let mut kv = Self::without_value(row.key, row.version);
             if !range.keys_only {
-                kv.value = Bytes::from(row.version.read(row.key, values)?.into_owned());
+                let value = row.version.read(row.key, values);
+                let value = value.inspect_err(|_| prefetch(&result.rows, values))?;
+                kv.value = Bytes::from(value.into_owned());
             }
             kvs.push(kv);
         }
