@@ -37,7 +37,7 @@ pub struct Turn {
 }
 
 /// The surroundings of a driver: the server or the simulator. No method waits for I/O, except that
-/// [`Self::apply`] may read values.
+/// [`Self::apply`] reads values if it cannot pause for them (APPLY-4).
 pub trait Host: Shared {
     /// Runs `work` under the locks of the state and the `Member`.
     fn view<T>(&mut self, work: impl FnOnce(&Store, &Member, Now) -> T + RefUnwindSafe) -> T;

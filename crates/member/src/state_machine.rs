@@ -1,6 +1,7 @@
 //! Applies committed entries to the store, in order.
 //!
-//! A command that deletes many keys is applied in slices, and later entries wait in a queue.
+//! A command that deletes many keys is applied in slices, and later entries wait in a queue. They
+//! also wait there while a command's values are loaded from the disk.
 //!
 //! APPLY-1: a change of the members never waits in that queue. Raft would continue with a
 //!     configuration that is several committed changes old (RAFT-4).
@@ -8,6 +9,8 @@
 //!     be far longer than their command, and only the member that proposes it reserves the memory.
 //! APPLY-3: an entry that fails may have changed the store in part, so no walk that begins after it
 //!     succeeds. Such a state reaches no peer, checkpoint or backup.
+//! APPLY-4: a command pauses instead of reading an earlier value that is not in memory, except for
+//!     APPLY-1. Its outcome is the same.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,6 +28,7 @@ use crate::Halt;
 use crate::effect::Committed;
 use crate::hold::{Hold, HoldPurpose, Holds};
 use crate::reclaim::LiveValue;
+use crate::values::Blocking;
 
 /// The format of a new or restored state. Version 0.1.0 can read it.
 pub(crate) const FIRST_FORMAT: u8 = 3;
@@ -45,7 +49,7 @@ pub struct StateMachine {
     failed: Option<Halt>,
     /// The paused command, if there is one.
     paused: Option<(Started, Box<Paused>)>,
-    /// Its entry, and the entries after it.
+    /// Its entry or one that could not begin yet, and the entries after it.
     queue: VecDeque<Committed>,
     /// How many of the last applied entries are not in the log yet.
     unsynced: u64,
@@ -131,7 +135,7 @@ pub struct Notice {
     pub term: u64,
     /// How many of the last applied entries are not in this member's log yet.
     pub unsynced: u64,
-    /// The next entry is partly applied, and others may wait behind it.
+    /// The next entry is partly applied or waits for values, and others may wait behind it.
     pub is_paused: bool,
     /// The highest cluster time in an applied entry.
     pub time: ClusterTime,
@@ -286,9 +290,10 @@ impl StateMachine {
         self.apply_slice(batch.to_vec(), values, usize::MAX, Recipients::All)
     }
 
-    /// As [`Self::apply`], but pauses once deletions have visited `max_keys` keys (at least 1).
-    /// While [`Notice::is_paused`] is true, calls with entries only queue these, and each call
-    /// without entries applies another slice.
+    /// As [`Self::apply`], but pauses once deletions have visited `max_keys` keys, or if a command
+    /// must wait for values ([`Values::must_wait`]). While [`Notice::is_paused`] is true, calls
+    /// with entries only queue these, and each call without entries applies another slice. If
+    /// `max_keys` is 0, it only queues entries, too: that is for calls while values are loaded.
     ///
     /// # Errors
     /// As [`Self::apply`].
@@ -304,12 +309,15 @@ impl StateMachine {
             return Err(halt.clone());
         }
         let changes_members = |entry: &Committed| Command::changes_members(&entry.data);
-        let budget = match batch.iter().any(changes_members) {
+        let blocking = Blocking(values);
+        let (values, budget): (&dyn Values, usize) = if batch.iter().any(changes_members) {
             // APPLY-1.
-            true => usize::MAX,
+            (&blocking, usize::MAX)
+        } else if !self.queue.is_empty() && !batch.is_empty() {
             // A turn may bring many batches, and must not take a slice for each.
-            false if self.paused.is_some() && !batch.is_empty() => 0,
-            false => max_keys,
+            (values, 0)
+        } else {
+            (values, max_keys)
         };
         match self.queue.is_empty() {
             true => self.queue = batch.into(),
@@ -326,13 +334,14 @@ impl StateMachine {
         mut budget: usize,
         recipients: Recipients,
     ) -> Result<Applied, Halt> {
+        let only_queues = budget == 0;
         let mut applied = Applied {
             entries: Vec::with_capacity(self.queue.len().min(budget)),
             located: Vec::new(),
             outcomes: Vec::with_capacity(self.queue.len().min(budget)),
             notice: Notice::default(),
         };
-        while let Some(entry) = self.queue.pop_front() {
+        while !only_queues && let Some(entry) = self.queue.pop_front() {
             let is_location = self.unsynced > 0 && entry.location.is_some();
             assert_eq!(
                 entry.index + if is_location { self.unsynced } else { 0 },
@@ -365,7 +374,7 @@ impl StateMachine {
         self.locate(&applied.located);
         let notice = &mut applied.notice;
         (notice.index, notice.term) = self.applied;
-        (notice.unsynced, notice.is_paused) = (self.unsynced, self.paused.is_some());
+        (notice.unsynced, notice.is_paused) = (self.unsynced, !self.queue.is_empty());
         (notice.time, notice.format) = (self.time, self.format);
         notice.size = self.store.cluster_size().map(|size| size.voters);
         for (id, changed) in &mut notice.stores {
@@ -403,6 +412,9 @@ impl StateMachine {
                 if command.time < self.time {
                     let term = entry.term;
                     return Err(Halt::Contradiction { index, term });
+                }
+                if self.store.must_wait(&command, values) {
+                    return Ok(false);
                 }
                 let started = self.start(&command, notice);
                 let position = position_of(entry);

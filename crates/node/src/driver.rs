@@ -6,6 +6,7 @@
 mod apply;
 mod host;
 mod jobs;
+mod loader;
 mod publish;
 mod reads;
 mod report;
@@ -37,6 +38,7 @@ use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
 use crate::unlocked::{Unlocked, unlocked};
 pub(crate) use jobs::Jobs;
+use loader::Loader;
 use reads::Reads;
 
 /// How much a job does in one step.
@@ -70,6 +72,7 @@ pub(crate) struct EventLoop {
 #[derive(Default)]
 pub(crate) struct TurnState {
     reads: Reads,
+    loader: Arc<Loader>,
     /// Input for the driver about connections.
     network: Vec<NetworkInput>,
     /// Only kept if requests are traced.
@@ -154,7 +157,8 @@ impl EventLoop {
             self.before_tick(unlocked);
         }
         let turn = self.collect(unlocked, is_tick)?;
-        let is_due = self.drive(driver, unlocked, turn)?;
+        // A command that waits for values continues when the loader wakes the driver.
+        let is_due = self.drive(driver, unlocked, turn)? && !self.turns.loader.is_running();
         let is_purged = self.cluster.member.with(|member| member.is_purged());
         self.state.publish_purge(is_purged);
         self.proposer.release_lanes();

@@ -11,6 +11,7 @@ mod mirror;
 mod reply;
 mod tenant;
 mod txn;
+mod wait;
 
 use alloc::boxed::Box;
 
@@ -34,7 +35,8 @@ enum Step {
 }
 
 impl Store {
-    /// Applies a command: the only way to change the replicated state.
+    /// Applies a command: the only way to change the replicated state. `values` must not make it
+    /// wait ([`Values::must_wait`]).
     ///
     /// # Errors
     /// [`ValueError`] if the command needs a value that cannot be read. This member must then stop,
@@ -47,12 +49,12 @@ impl Store {
     ) -> Result<Outcome, ValueError> {
         match self.apply_slice(command, position, values, &mut { usize::MAX })? {
             Sliced::Done(outcome) => Ok(outcome),
-            Sliced::Paused(_) => unreachable!("the budget is unlimited"),
+            Sliced::Paused(_) => unreachable!("the budget is unlimited, and the values never wait"),
         }
     }
 
     /// As [`Self::apply`], but subtracts the keys that deletions visit from `budget`, and pauses
-    /// the command if that does not suffice.
+    /// the command if that does not suffice, or if it must wait for values.
     ///
     /// # Errors
     /// As [`Self::apply`].

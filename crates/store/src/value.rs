@@ -180,6 +180,13 @@ pub trait Values {
     /// bytes when it is repeated, so that all can be loaded together.
     fn prefetch(&self, _at: &ValueAt) {}
 
+    /// Whether the command that is being applied must pause, because these values are not in memory
+    /// and another thread should load them. The command asks again when it continues, and must get
+    /// `false` in the end, even if they cannot be loaded. Only then does it read them.
+    fn must_wait(&self, _needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
+        false
+    }
+
     /// Called for a value that is missing or corrupt.
     fn corrupt(&self, _value: &CorruptValue) {}
 }

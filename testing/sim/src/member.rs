@@ -1,6 +1,7 @@
 //! One member on one thread: the production driver, with a simulated disk, sockets and threads.
 
 mod apply;
+mod cold;
 mod faults;
 mod files;
 mod host;
@@ -24,6 +25,7 @@ use quorate_store::{Operation, Outcome, StoreId};
 use crate::disk::SimDisk;
 use crate::network::{Dial, Socket};
 use crate::rng::Rng;
+use cold::SimLoader;
 use files::SimFiles;
 pub(crate) use open::{ALONE, Bootstrap, ForceRequest, RecoveredState, first_member};
 use snapshot::Snapshot;
@@ -110,6 +112,7 @@ pub(crate) struct SimMember {
     log: LogWriter<SimDisk, SimFiles>,
     incarnation: u64,
     slice_keys: usize,
+    loader: SimLoader,
     /// Requests for the log thread.
     requests: VecDeque<LogRequest>,
     /// What has arrived for the next turn.

@@ -23,6 +23,8 @@ pub struct Plan {
     pub chunk_keys: usize,
     /// Keys that deletions visit per turn.
     pub slice_keys: usize,
+    /// Whether commands sometimes wait for values that are not in memory.
+    pub has_cold_values: bool,
     /// Changes purged per turn after a compaction.
     pub purge_chunk: usize,
     /// Maximum length of a written value, in bytes.
@@ -52,6 +54,7 @@ impl Plan {
             max_unsynced_bytes: [64 << 10, 64 << 20, 64 << 20][(seed % 3) as usize],
             chunk_keys: 1 + rng.below(12) as usize,
             slice_keys: [2_048, 1, 4, 2_048, 12][(seed / 3 % 5) as usize],
+            has_cold_values: seed % 7 == 3,
             purge_chunk: 1 + rng.below(8) as usize,
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),
             sector_bytes: *rng.pick(&[512, 4096]),

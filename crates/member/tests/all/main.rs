@@ -1,5 +1,6 @@
 //! Tests one member's state machines through their inputs and effects.
 
+mod cold;
 mod common;
 mod expiry;
 mod forged;

@@ -121,12 +121,23 @@ impl Segments {
     /// Reads the spans that a non-blocking reader needs from the disk. Unreadable bytes are missing
     /// from a result, which therefore fails its checksum.
     pub fn fetch(&self, spans: &[ValueAt]) -> Vec<Vec<u8>> {
-        if let [span] = spans {
-            // The reader has not announced what it needs next. That often follows in the log.
-            return vec![self.read(*span, FETCH_BYTES)];
-        }
+        self.read_all(spans).collect()
+    }
+
+    /// Brings spans into the page cache.
+    pub(crate) fn load(&self, spans: &[ValueAt]) {
+        self.read_all(spans).for_each(drop);
+    }
+
+    fn read_all(&self, spans: &[ValueAt]) -> impl Iterator<Item = Vec<u8>> {
+        // A reader with one span has not announced what it needs next. That often follows in the
+        // log.
+        let (announced, min_bytes) = match spans {
+            [_] => (&spans[..0], FETCH_BYTES),
+            _ => (spans, 0),
+        };
         // All requests are queued at the disk before the first one is awaited.
-        for span in spans {
+        for span in announced {
             let table = self.table();
             if let Ok(at) = table.find(span.segment) {
                 let (offset, len) = (span.offset as usize, span.len as usize);
@@ -134,7 +145,7 @@ impl Segments {
                 let _ = (table.mappings[at].map).advise_range(Advice::WillNeed, offset, len);
             }
         }
-        spans.iter().map(|span| self.read(*span, 0)).collect()
+        spans.iter().map(move |span| self.read(*span, min_bytes))
     }
 
     /// Copies a span. Unlike a blocking reader, it holds no lock while it waits for the disk: the

@@ -1,7 +1,7 @@
 //! The steps of applying a batch. [`apply_batch`] decides their order (DRIVER-1).
 
 use std::mem::take;
-use std::sync::RwLockWriteGuard;
+use std::sync::{Arc, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use quorate_member::{
@@ -80,9 +80,17 @@ impl EventLoop {
 impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         let state_machine = self.state_machine.as_mut().expect("DRIVER-1");
-        let values = self.values.as_ref().expect("DRIVER-1");
+        let loader = &self.event_loop.turns.loader;
+        let values = loader.values(self.values.as_ref().expect("DRIVER-1"));
+        let max_keys = if loader.is_running() { 0 } else { SLICE_KEYS };
         let batch = take(&mut self.batch);
-        let applied = state_machine.apply_slice(batch, values, SLICE_KEYS, self.recipients)?;
+        let applied = state_machine.apply_slice(batch, &values, max_keys, self.recipients)?;
+        let cold = values.into_cold();
+        if !cold.is_empty() {
+            let segments = self.event_loop.state.segments.clone();
+            let inbox = self.event_loop.inbox.clone();
+            Arc::clone(loader).start(segments, cold, move || inbox.wake());
+        }
         self.timing.1 = self.timing.0.elapsed();
         if self.event_loop.process.config().backup.is_some() {
             self.event_loop.backups.backlog.add(&applied.entries);

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::wait::must_wait_for;
 use crate::command::DeleteRange;
 use crate::store::WriteBatch;
 use crate::{KeyValue, Reply, Store, V2Event, ValueError, Values};
@@ -32,7 +33,8 @@ impl Deletion {
 }
 
 impl Store {
-    /// Returns `None` if the budget is used up. The next call continues.
+    /// Returns `None` if the budget is used up, or it must wait for a value. The next call
+    /// continues.
     pub(super) fn delete_range(
         &mut self,
         deletion: &mut Deletion,
@@ -44,7 +46,7 @@ impl Store {
         let (mut keys, mut rest) = (Vec::new(), None);
         let chains = deletion.rest.range.bounds().map(|it| self.keys.range(it));
         for (key, chain) in chains.into_iter().flatten() {
-            if *budget == 0 {
+            if *budget == 0 || (deletion.rest.prev_kv && must_wait_for(chain.live(), values)) {
                 rest = Some(deletion.rest.range.starting_at(key));
                 break;
             }

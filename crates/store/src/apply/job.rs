@@ -1,4 +1,4 @@
-//! Commands that may delete any number of keys, and are therefore applied in slices.
+//! Commands that may delete or read any number of keys, and are therefore applied in slices.
 //!
 //! Between two slices the command is *paused*. Its versions have a revision that the store has not
 //! reached yet, so reads do not find them, and the member can serve clients and peers meanwhile.

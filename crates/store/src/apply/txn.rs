@@ -8,18 +8,19 @@
 //! Source: docs/spec/v3-api.md §2.5.
 
 use alloc::collections::VecDeque;
-use alloc::vec::{self, Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Ordering;
 use core::mem;
 
 use super::deletion::Deletion;
-use crate::command::{Compare, Op, Operand, Range, Relation, Txn};
+use super::wait::must_wait_for;
+use crate::command::{Compare, Op, Operand, Range, Relation, SortTarget, Txn};
 use crate::read::prefetch;
 use crate::store::WriteBatch;
 use crate::{
-    Action, Key, KeyVersion, RangeReply, ReadError, Refusal, Reply, Revision, Store, TxnReply,
-    V2Event, ValueError, Values,
+    Action, Key, KeyVersion, RangeReply, RangeRows, ReadError, Refusal, Reply, Revision, Store,
+    TxnReply, V2Event, ValueError, Values,
 };
 
 /// Whether each txn, outer before inner, takes its success branch.
@@ -40,7 +41,7 @@ pub(crate) struct TxnJob {
 /// The operations that are left of one txn, and the replies to the others.
 #[derive(Debug)]
 struct Branch {
-    ops: vec::IntoIter<Op>,
+    ops: VecDeque<Op>,
     succeeded: bool,
     responses: Vec<(Revision, Reply)>,
 }
@@ -51,7 +52,7 @@ impl Branch {
         let ops = if succeeded { txn.success } else { txn.failure };
         Self {
             responses: Vec::with_capacity(ops.len()),
-            ops: ops.into_iter(),
+            ops: ops.into(),
             succeeded,
         }
     }
@@ -120,7 +121,8 @@ impl Store {
         self.resolve_revision(requested).map(|_| ())
     }
 
-    /// Returns `None` if a deletion has used up the budget. The next call continues it.
+    /// Returns `None` if a deletion has used up the budget, or an operation must wait for values.
+    /// The next call continues it.
     pub(super) fn execute(
         &mut self,
         job: &mut TxnJob,
@@ -136,8 +138,18 @@ impl Store {
                 job.deletion = None;
                 reply
             } else {
-                match job.branch.ops.next() {
-                    Some(Op::Range(range)) => Reply::Range(self.range_in_txn(&range, values)?),
+                match job.branch.ops.pop_front() {
+                    Some(Op::Range(range)) => {
+                        let Some(reply) = self.range_in_txn(&range, values)? else {
+                            job.branch.ops.push_front(Op::Range(range));
+                            return Ok(None);
+                        };
+                        Reply::Range(reply)
+                    }
+                    Some(Op::Put(put)) if self.put_must_wait(&put, values) => {
+                        job.branch.ops.push_front(Op::Put(put));
+                        return Ok(None);
+                    }
                     Some(Op::Put(put)) => self.put(put, batch, values)?,
                     Some(Op::DeleteRange(delete)) => {
                         let v2_event = V2Event::visible(Action::Delete);
@@ -169,13 +181,32 @@ impl Store {
         }
     }
 
-    fn range_in_txn(&self, range: &Range, values: &dyn Values) -> Result<RangeReply, ValueError> {
-        match self.range_reply(range, values) {
-            Ok(reply) => Ok(reply),
-            Err(ReadError::Value(error)) => Err(error),
+    /// Returns `None` if it must wait for values.
+    fn range_in_txn(
+        &self,
+        range: &Range,
+        values: &dyn Values,
+    ) -> Result<Option<RangeReply>, ValueError> {
+        // Sorting reads the values of all rows, also of those beyond the limit.
+        let sorts_values = range.sort.target == SortTarget::Value && !range.count_only;
+        if sorts_values {
+            let revision = self.resolve_revision(range.revision).expect("TXN-2");
+            let versions = self.scan(&range.range, revision).map(|row| row.version);
+            if must_wait_for(versions.filter(|version| range.admits(version)), values) {
+                return Ok(None);
+            }
+        }
+        let result = match self.range(range, values) {
+            Ok(result) => result,
+            Err(ReadError::Value(error)) => return Err(error),
             // `check_path` has accepted this range's revision.
             Err(ReadError::Refused(refusal)) => unreachable!("TXN-2: {refusal}"),
+        };
+        let versions = result.rows.iter().map(|row| row.version);
+        if !sorts_values && !range.keys_only && must_wait_for(versions, values) {
+            return Ok(None);
         }
+        Self::with_values(&result, range, values).map(Some)
     }
 
     /// A range with its values.
@@ -184,6 +215,14 @@ impl Store {
     /// As [`Store::range`].
     pub fn range_reply(&self, range: &Range, values: &dyn Values) -> Result<RangeReply, ReadError> {
         let result = self.range(range, values)?;
+        Ok(Self::with_values(&result, range, values)?)
+    }
+
+    fn with_values(
+        result: &RangeRows<'_>,
+        range: &Range,
+        values: &dyn Values,
+    ) -> Result<RangeReply, ValueError> {
         let mut kvs = Vec::with_capacity(result.rows.len());
         for row in &result.rows {
             let mut kv = Self::without_value(row.key, row.version);

@@ -120,7 +120,7 @@ impl ClusterPlan {
     /// Changes the plan to three permanent members without faults.
     pub fn quiet(mut self) -> Self {
         // A simulated turn takes milliseconds. With a key for each, a member falls behind the load.
-        self.sizes.slice_keys = 2_048;
+        (self.sizes.slice_keys, self.sizes.has_cold_values) = (2_048, false);
         Self {
             members: 3,
             newcomers: 0,

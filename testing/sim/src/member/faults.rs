@@ -10,6 +10,7 @@ use quorate_store::command::{Operation, Proposal};
 use quorate_store::{Command, StoreId};
 
 use super::SimMember;
+use super::cold::SliceValues;
 use crate::rng::Rng;
 
 impl SimMember {
@@ -116,13 +117,16 @@ impl SimMember {
             self.missed = Some(missed.clone());
             missed.data = without_effect(&missed.data);
         }
+        let max_keys = if self.loader.advance() {
+            0
+        } else {
+            self.slice_keys
+        };
+        let values = SliceValues(&self.values, &self.loader);
         // Unlike the server, it keeps all replies: the ledger compares them.
-        let mut applied = self.state_machine.apply_slice(
-            batch,
-            &self.values,
-            self.slice_keys,
-            Recipients::All,
-        )?;
+        let mut applied =
+            self.state_machine
+                .apply_slice(batch, &values, max_keys, Recipients::All)?;
         // The ledger compares the entries with those of the other members.
         for entry in &mut applied.entries {
             if let Some(missed) = self.missed.take_if(|missed| missed.index == entry.index) {

@@ -12,6 +12,7 @@ use quorate_member::{
 };
 use quorate_store::MemberInfo;
 
+use super::cold::SimLoader;
 use super::files::SimFiles;
 use super::sockets::Sockets;
 use super::{SimMember, StopReason, TICK_MS};
@@ -183,6 +184,7 @@ impl SimMember {
         let reserve = Reserve::new(disk.clone(), directory, plan.segment_bytes, growth, false);
         let upkeep = Upkeep::new(identity.member, limits, now.monotonic);
         let driver = Driver::new(driver_settings(plan, directory), upkeep);
+        let cold_rng = (plan.has_cold_values).then(|| Rng::new(plan.seed ^ identity.incarnation));
         let member = Self {
             id: identity.member,
             state_machine: opened.state_machine,
@@ -199,6 +201,7 @@ impl SimMember {
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
             incarnation: identity.incarnation,
             slice_keys: plan.slice_keys,
+            loader: SimLoader::new(cold_rng),
             requests: VecDeque::new(),
             turn: Turn::default(),
             sockets: Sockets::default(),
