@@ -106,8 +106,6 @@ pub struct Consensus {
     /// Commit index at the last tick.
     committed_before: u64,
     applied: u64,
-    /// The entry after that one is partly applied.
-    pub(crate) is_paused: bool,
     /// No more entries may be applied before they are durable here (CONSENSUS-4).
     pub(crate) awaits_sync: bool,
     last_contact: BTreeMap<u64, Monotonic>,
@@ -173,7 +171,6 @@ impl Consensus {
             suspension_index: 0,
             committed_before: 0,
             applied: boot.applied,
-            is_paused: false,
             awaits_sync: false,
             last_contact: BTreeMap::new(),
             agreement: Agreement::starting_at(boot.applied, boot.digest),
@@ -204,6 +201,11 @@ impl Consensus {
             is_stalled: self.is_stalled(),
             is_disk_hung: self.is_disk_hung(),
         }
+    }
+
+    /// See [`Notice::is_paused`].
+    pub(crate) fn is_paused(&self) -> bool {
+        self.raft.is_paused
     }
 
     /// The cluster time as this member knows it.
@@ -267,7 +269,7 @@ impl Consensus {
     pub fn reads_at_once(&self) -> bool {
         let has_applied = self.led_from.is_none() || planted!(LoneReadsBeforeApply);
         let is_lone_voter = self.raft.is_lone_voter() || planted!(ReadsAsLoneVoter);
-        has_applied && !self.is_paused && self.raft.knows_commit() && is_lone_voter
+        has_applied && !self.raft.is_paused && self.raft.knows_commit() && is_lone_voter
     }
 
     /// All members, according to the applied entries.
@@ -305,7 +307,7 @@ impl Consensus {
     /// so until the first comparison of states, which a new leader begins at once.
     pub(crate) fn is_behind(&self) -> bool {
         // A long command delays all members alike.
-        let lags = self.agreement.is_behind() && !self.is_paused;
+        let lags = self.agreement.is_behind() && !self.raft.is_paused;
         !self.raft.is_leader() && (lags || !self.agreement.has_caught_up())
     }
 
@@ -475,7 +477,10 @@ impl Consensus {
             notice.time >= self.time,
             "CONSENSUS-2: cluster time never steps back"
         );
-        self.is_paused = notice.is_paused;
+        self.raft.is_paused = notice.is_paused;
+        if notice.index > self.applied || notice.changes > 0 {
+            self.lag.note_applied();
+        }
         self.raft.applied(notice.index - notice.unsynced);
         if std::mem::replace(&mut self.applied, notice.index) == notice.index {
             return Ok(());

@@ -204,7 +204,7 @@ impl Member {
     /// Whether a command is partly applied, or waits for values. Each turn continues it, so the
     /// next one is due at once, or when the values are loaded.
     pub fn is_paused(&self) -> bool {
-        self.consensus.is_paused
+        self.consensus.is_paused()
     }
 
     /// Processes an input, and appends what the owner must do to `out`.

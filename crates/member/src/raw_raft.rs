@@ -10,8 +10,8 @@
 //!     is durable.
 //! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a
 //!     time (`consensus::commands`), and the library is informed when it is applied.
-//! RAFT-5: While [`crate::Settings::max_unsynced_bytes`] wait for the disk, the log takes no more
-//!     entries.
+//! RAFT-5: While [`crate::Settings::max_unsynced_bytes`] wait for the disk, or behind a paused
+//!     command, the log takes no more entries.
 
 mod codec;
 mod ready;
@@ -75,6 +75,8 @@ pub(crate) struct RawRaft {
     installing: bool,
     /// See [`crate::Input::Throttle`]. The leader sends the dropped entries again.
     pub(crate) is_throttled: bool,
+    /// See [`crate::Notice::is_paused`].
+    pub(crate) is_paused: bool,
     /// This member is non-electable: it leads only if no other member wins an election, and only
     /// until another member has its log.
     non_electable: bool,
@@ -129,6 +131,7 @@ impl RawRaft {
             role,
             installing: false,
             is_throttled: false,
+            is_paused: false,
             non_electable: false,
             skipped_elections: 0,
             succession_ticks: 0,
@@ -644,9 +647,11 @@ impl RawRaft {
         !self.outstanding.is_empty()
     }
 
-    /// Whether too much waits for the disk (RAFT-5).
+    /// Whether too much waits to be synced or applied (RAFT-5).
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.unsynced_bytes >= self.max_unsynced_bytes && !planted!(OutrunsDisk)
+        let unapplied_bytes = usize::from(self.is_paused) * self.node.store().excess_bytes();
+        self.unsynced_bytes.max(unapplied_bytes) >= self.max_unsynced_bytes
+            && !planted!(OutrunsDisk)
     }
 
     /// Index of the last entry that is applied, and durable here.

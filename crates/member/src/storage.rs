@@ -138,6 +138,11 @@ impl RaftStorage {
         self.slots.iter().rev().map(|slot| &slot.entry.data)
     }
 
+    /// The length of the entries in memory beyond those that are kept for other members, in bytes.
+    pub(crate) fn excess_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.recent_bytes)
+    }
+
     /// Keeps more applied entries in memory, to apply them to a received state.
     pub(crate) fn keep_more_entries(&mut self) {
         self.recent_bytes = QUARANTINE_BYTES;

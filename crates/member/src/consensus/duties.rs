@@ -22,7 +22,7 @@ impl Consensus {
         if now.monotonic.0 >= self.next_tick {
             self.next_tick = now.monotonic.0 + self.tick_ms;
             self.raft.tick()?;
-            self.check_lag();
+            self.check_lag(now);
             self.check_disk_stall(now, out);
             self.advance_hand_over(now);
         }

@@ -10,11 +10,14 @@
 //!     had an entry to apply nor learned that it has all of them.
 //! LAG-1: a voter is stalled if it has a leader, and has been behind it for as long without any
 //!     progress, or if its disk has stalled and its log takes no more entries (RAFT-5).
+//! LAG-2: so is a member of a cluster whose paused command makes no progress for as long, because a
+//!     value cannot be read. If it leads, it transfers leadership.
 
 use quorate_planted::planted;
 use quorate_store::Role;
 
 use super::Consensus;
+use crate::clocks::Now;
 
 const STALLED_ELECTIONS: u64 = 4;
 
@@ -26,11 +29,29 @@ pub(super) struct Lag {
     delivered: u64,
     /// Ticks without progress. Time in which the process was suspended does not count.
     ticks: u64,
+    /// Ticks for which a paused command has made no progress.
+    paused_ticks: u64,
+}
+
+impl Lag {
+    /// The state machine has made progress.
+    pub(super) fn note_applied(&mut self) {
+        self.paused_ticks = 0;
+    }
 }
 
 impl Consensus {
     /// Called once per tick.
-    pub(super) fn check_lag(&mut self) {
+    pub(super) fn check_lag(&mut self, now: Now) {
+        // The clients of a lone member have nowhere else to go.
+        self.lag.paused_ticks += u64::from(self.raft.is_paused && self.members.len() > 1);
+        if self.is_stalled()
+            && self.may_transfer(now)
+            && let Some(member) = self.successors(now).first()
+        {
+            self.delay_next_transfer(now);
+            self.raft.transfer(*member);
+        }
         let own = self.members.iter().find(|member| member.id == self.member);
         let (role, delivered) = (own.map(|own| own.role), self.raft.delivered());
         let is_current = match role {
@@ -40,7 +61,9 @@ impl Consensus {
                 (self.reads.newest_index.take()).is_some_and(|index| index <= delivered)
                     || planted!(ReplicaTrustsHeartbeats) && self.raft.leader().is_some()
             }
-            Some(Role::Voter) => !self.follows() || !self.agreement.is_behind() || self.is_paused,
+            Some(Role::Voter) => {
+                !self.follows() || !self.agreement.is_behind() || self.raft.is_paused
+            }
             Some(Role::Learner | Role::Joining) | None => true,
         };
         let has_advanced = std::mem::replace(&mut self.lag.delivered, delivered) != delivered;
@@ -56,10 +79,11 @@ impl Consensus {
         self.raft.leader().is_some_and(|id| id != self.member)
     }
 
-    /// REPLICA-1, LAG-1.
+    /// REPLICA-1, LAG-1, LAG-2.
     pub(super) fn is_stalled(&self) -> bool {
         let is_full = self.raft.is_backlogged() && self.disk_wait_ms() >= self.election_ms;
         is_full && self.follows()
-            || self.lag.ticks * self.tick_ms >= STALLED_ELECTIONS * self.election_ms
+            || self.lag.ticks.max(self.lag.paused_ticks) * self.tick_ms
+                >= STALLED_ELECTIONS * self.election_ms
     }
 }

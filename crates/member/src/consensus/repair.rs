@@ -110,7 +110,7 @@ impl Consensus {
     /// Handles an entry that could not be applied. After this step, Raft messages are ignored
     /// (REPAIR-2).
     pub(super) fn apply_failed(&mut self) {
-        self.is_paused = false;
+        self.raft.is_paused = false;
         let index = self.raft.last_index();
         let term = self.raft.term_of(index);
         self.enter_quarantine(Quarantine::Lost { term, index }, &[]);

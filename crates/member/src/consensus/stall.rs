@@ -89,6 +89,11 @@ impl Consensus {
         self.stall.not_before = Monotonic(now.monotonic.0 + apart_ms);
     }
 
+    /// STALL-2.
+    pub(super) fn may_transfer(&self, now: Now) -> bool {
+        now.monotonic >= self.stall.not_before
+    }
+
     /// Called once per tick.
     pub(super) fn check_disk_stall(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.stall.ticks += u64::from(self.raft.awaits_disk());
@@ -137,7 +142,7 @@ impl Consensus {
         let candidates: Vec<_> = candidates.collect();
         let best = candidates.iter().max_by_key(|peer| peer.matched)?;
         // STALL-1: `progress` excludes this member, so this is a quorum without it.
-        let may = candidates.len() >= quorum(voters) && now.monotonic >= self.stall.not_before;
+        let may = candidates.len() >= quorum(voters) && self.may_transfer(now);
         may.then_some(best.member)
     }
 }

@@ -322,3 +322,41 @@ fn rounds_of_reads_overlap_only_on_a_slow_network_and_up_to_a_limit() {
     };
     assert_eq!([1, 100].map(requests_after), [1, 32]);
 }
+
+/// LAG-2, RAFT-5
+#[test]
+fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
+    const HEARTBEAT_RESPONSE: u8 = 4;
+    const TIMEOUT_NOW: u8 = 9;
+    let (mut consensus, mut now) = leading(3);
+    let notice = Notice {
+        index: 2,
+        term: 2,
+        is_paused: true,
+        digests: vec![0],
+        format: quorate_store::command::FORMAT,
+        ..Notice::default()
+    };
+    step(&mut consensus, now, Input::Applied(notice));
+    for counter in 1..=300 {
+        step(
+            &mut consensus,
+            now,
+            Input::Propose(vec![large_put(1, counter)]),
+        );
+        let last = consensus.last_index();
+        step(&mut consensus, now, response(3, APPEND_RESPONSE, last));
+    }
+    assert_eq!(consensus.last_index(), 2 + 64);
+    let mut effects = Vec::new();
+    for _ in 0..110 {
+        now = after(now, 100);
+        step(&mut consensus, now, response(3, HEARTBEAT_RESPONSE, 0));
+        consensus
+            .step(now, Input::Tick, &mut effects)
+            .expect("no halt");
+    }
+    assert!(consensus.status().is_stalled);
+    assert!(effects.iter().any(|effect| matches!(effect,
+        Effect::Send { member: 3, frame } if frame[0] == 1 && frame[9] == TIMEOUT_NOW)));
+}
