@@ -167,9 +167,6 @@ impl Proposer {
         operation: &Operation,
     ) -> Result<Submitted, Unavailable> {
         self.reader.admit()?;
-        if *requester != Requester::Member {
-            self.cluster.check_not_stalled()?;
-        }
         let mut lease_checks = 0;
         if self.reader.is_limited() {
             let checked = self.state.view(|state_machine| {

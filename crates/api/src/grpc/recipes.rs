@@ -301,7 +301,7 @@ impl Api {
             biased;
             outcome = decided => outcome,
             () = client.closed() => Ok(None),
-            status = self.over(false) => Err(unknown(status)),
+            status = self.over(false, false) => Err(unknown(status)),
         }
     }
 

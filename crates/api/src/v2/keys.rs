@@ -215,6 +215,7 @@ async fn write(
     request: tree::Request,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
+    node.cluster().check_not_stalled().map_err(unavailable)?;
     let kind = WriteKind::from(&request.op);
     let proposed = node
         .proposer()

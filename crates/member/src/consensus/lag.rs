@@ -44,7 +44,8 @@ impl Consensus {
     /// Called once per tick.
     pub(super) fn check_lag(&mut self, now: Now) {
         // The clients of a lone member have nowhere else to go.
-        self.lag.paused_ticks += u64::from(self.raft.is_paused && self.members.len() > 1);
+        let is_waiting = self.raft.is_paused && self.members.len() > 1;
+        self.lag.paused_ticks = u64::from(is_waiting) * (self.lag.paused_ticks + 1);
         if self.is_stalled()
             && self.may_transfer(now)
             && let Some(member) = self.successors(now).first()

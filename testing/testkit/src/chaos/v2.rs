@@ -18,7 +18,7 @@ use crate::http::HttpResponse;
 const NOT_DONE: [&str; 3] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
-    "there is no connection available",
+    "etcdserver: this member does not receive the cluster's changes: use another endpoint",
 ];
 
 /// Sends a request and reads its response.
