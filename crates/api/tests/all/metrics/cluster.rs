@@ -13,7 +13,8 @@ use quorate_proto::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Request, Status};
 
@@ -27,14 +28,41 @@ const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 pub(crate) struct Cluster {
     pub(crate) peers: Vec<ReservedUrl>,
     pub(crate) members: Vec<Member>,
+    /// The delay of everything that members send each other.
+    pub(crate) delay: Duration,
+}
+
+/// Forwards the connections of a listener, and delays each piece of their data.
+async fn forward_slowly(listener: TcpListener, to: ReservedUrl, delay: Duration) {
+    let copy = move |mut read: OwnedReadHalf, mut write: OwnedWriteHalf| async move {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(length @ 1..) = read.read(&mut buffer).await {
+            tokio::time::sleep(delay).await;
+            write.write_all(&buffer[..length]).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    while let Ok((incoming, _)) = listener.accept().await {
+        if let Ok(onward) = TcpStream::connect(to.address).await {
+            let (incoming, onward) = (incoming.into_split(), onward.into_split());
+            tokio::spawn(copy(incoming.0, onward.1));
+            tokio::spawn(copy(onward.0, incoming.1));
+        }
+    }
 }
 
 impl Cluster {
     pub(crate) async fn start(count: usize) -> Self {
+        Self::with_delay(count, Duration::ZERO).await
+    }
+
+    /// The followers apply a write `delay` after the leader has responded.
+    pub(crate) async fn with_delay(count: usize, delay: Duration) -> Self {
         let peers: Vec<_> = (0..count).map(|_| ReservedUrl::new()).collect();
         let mut cluster = Self {
             peers,
             members: Vec::new(),
+            delay,
         };
         let members = (0..count).map(|at| cluster.start_member(at, ClusterState::New));
         cluster.members = join_all(members).await;
@@ -45,9 +73,18 @@ impl Cluster {
         let urls = self.peers.iter().enumerate();
         let urls = urls.map(|(at, peer)| format!("m{}={}", at + 1, peer.url));
         let all = parse_peer_urls(&Vec::from_iter(urls).join(",")).expect("URLs");
+        let mut listen_url = self.peers[at].to_listen_url();
+        if !self.delay.is_zero() {
+            let listener = TcpListener::bind(listen_url.address)
+                .await
+                .expect("reserved");
+            let inner = ReservedUrl::new();
+            listen_url = inner.to_listen_url();
+            tokio::spawn(forward_slowly(listener, inner, self.delay));
+        }
         Member::start_with(|config: &mut Config| {
             config.member.name = format!("m{}", at + 1);
-            config.listen_peer_urls = vec![self.peers[at].to_listen_url()];
+            config.listen_peer_urls = vec![listen_url];
             config.member.advertise_peer_urls = vec![self.peers[at].url.clone()];
             config.initial_cluster = InitialCluster::Static(all);
             config.initial_cluster_state = state;
@@ -494,11 +531,11 @@ async fn progress(member: &Member) -> i64 {
 #[test]
 fn a_follower_catches_up_before_it_answers_a_progress_request() {
     block_on(async {
-        let cluster = Cluster::with_delay(3, Duration::from_secs(3_600)).await;
+        let cluster = Cluster::with_delay(3, Duration::from_millis(10)).await;
         let (leader, _) = cluster.leader_and_follower().await;
         let mut kv = KvClient::new(cluster.members[leader].channel().await);
-        // A slow member answers without waiting, so try again. Without the wait, the follower
-        // outside the quorum is always behind.
+        // A slow member answers without waiting, so try again. Without the wait, the followers
+        // are behind.
         for attempt in 0.. {
             assert!(attempt < 100, "the answers were never up to date");
             for member in &cluster.members {

@@ -41,6 +41,7 @@ async fn read_head(stream: &mut TcpStream) -> String {
 /// The first of two members, which waits for the other one.
 async fn start_first() -> (Cluster, Member) {
     let cluster = Cluster {
+        delay: Default::default(),
         peers: vec![ReservedUrl::new(), ReservedUrl::new()],
         members: Vec::new(),
     };

@@ -17,7 +17,7 @@ use crate::metrics::cluster::Cluster;
 #[test]
 fn a_member_that_lags_catches_up_before_it_refuses_a_tenant() {
     block_on(async {
-        let mut cluster = Cluster::start(3).await;
+        let mut cluster = Cluster::with_delay(3, Duration::from_millis(10)).await;
         let (leader, follower) = cluster.leader_and_follower().await;
         for id in 1..=10 {
             create(&cluster.members[leader].node, id, &format!("t{id}"), true).await;
