@@ -3,10 +3,10 @@
 //! A member with a slow disk applies committed entries before its own sync. A leader whose disk has
 //! stalled also transfers leadership, because it can run ahead of its disk only so far.
 //!
-//! STALL-1: A leader does so only if a majority without it has made entries durable during the stall. One
-//!     of these members takes over.
+//! STALL-1: A leader does so only if a majority without it has made entries durable during the
+//!     stall. One of these members takes over.
 //! STALL-2: Two such transfers in a cluster are at least [`HAND_OVERS_APART`] election timeouts
-//! apart.
+//!     apart.
 
 use quorate_store::command::Operation;
 

@@ -1,4 +1,4 @@
-//! One member dies, freezes, flaps or has a hung disk. The clients of the others must hardly notice.
+//! One member dies, freezes, flaps or has a hung disk. Clients must hardly notice.
 
 use quorate_member::Input;
 use quorate_store::command::{Operation, RequestId};
@@ -7,6 +7,7 @@ use quorate_store::{MemberChange, Role};
 use super::stalls::{SETTLED_MS, calm};
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::member::IMPATIENT_EVERY;
+use crate::rng::Rng;
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
@@ -80,7 +81,7 @@ pub fn flapping_links(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
 /// entries without a limit (RAFT-5, LAG-1).
 pub fn hung_follower(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     // While a checkpoint is due, clients do wait for the disk.
-    (plan.sizes.checkpoint_growth, plan.sizes.max_unsynced_bytes) = (1 << 30, 64 << 10);
+    (plan.sizes.checkpoint_growth, plan.sizes.max_unsynced_bytes) = (256 << 10, 64 << 10);
     let mut cluster = calm(plan, trace);
     cluster.rest_for(SETTLED_MS);
     let (leader, [hung, healthy]) = cluster.leader_and_followers();
@@ -115,7 +116,7 @@ pub fn hung_follower(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
 /// If that read misses a write of the next leader (READS-2).
 pub fn read_in_minority(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut plan = plan.quiet();
-    let has_learner = (plan.seed / crate::runs::KINDS).is_multiple_of(2);
+    let has_learner = Rng::new(plan.seed).one_in(2);
     (plan.members, plan.change_every) = (if has_learner { 3 } else { 5 }, u64::MAX);
     let mut cluster = Cluster::new(plan, trace);
     cluster.run_until(5_000);

@@ -270,7 +270,7 @@ fn a_hung_checkpoint_does_not_block_the_purge() {
     run_all(hung_checkpoint, seeds(4));
 }
 
-/// SUCCESSION-2, RETRY-1, RETRY-2
+/// SUCCESSION-2, RETRY-1, RETRY-2, RETRY-3
 #[test]
 fn no_write_fails_when_the_leader_dies_or_freezes() {
     run_all(lost_leader, seeds(16));
@@ -291,5 +291,5 @@ fn a_follower_with_a_hung_disk_serves_up_to_a_bound_and_counts_for_no_quorum() {
 /// READS-1, READS-2
 #[test]
 fn a_minority_confirms_no_read() {
-    run_all(read_in_minority, 15..17);
+    run_all(read_in_minority, seeds(16));
 }
