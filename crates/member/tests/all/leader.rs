@@ -44,7 +44,7 @@ fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
 }
 
 fn describe_append(to: u64, frame: Bytes) -> Option<String> {
-    if (frame[0], frame[9]) != (1, APPEND) {
+    if frame[0] != 1 || frame[9] != APPEND {
         return None;
     }
     let mut read = Read::new(frame.slice(10..));

@@ -579,7 +579,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     assert_eq!(v3.message().expect("a response")["result"]["created"], true);
     let mut v2 = replica.http("GET", "/v2/keys/key?wait=true", &[], "");
     voters.iter_mut().for_each(Member::kill);
-    assert!(v3.text().contains("no leader"));
+    assert!(v3.text().contains("use another endpoint"));
     assert_eq!(v2.message(), None);
 
     // It is a survivor like any other.
