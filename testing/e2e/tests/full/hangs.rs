@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_testkit::chaos::delay_syncs;
-use quorate_testkit::{Member, Signal};
+use quorate_testkit::{Member, Signal, http, start_all, wait_until};
 use serde_json::json;
 
 #[test]
@@ -56,6 +56,50 @@ fn a_second_signal_ends_a_hung_shutdown() -> Result<()> {
     let output = member.stop();
     assert_eq!(output.code, Some(1), "{}", output.text);
     assert!(output.text.contains("received SIGTERM while stopping"));
+    Ok(())
+}
+
+/// RAFT-5, LAG-1
+#[test]
+fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_elsewhere()
+-> Result<()> {
+    let (dir, mut members) = (tempfile::tempdir()?, Member::group::<3>());
+    for member in &mut members {
+        delay_syncs(dir.path(), member, Duration::ZERO)?;
+    }
+    let mut members = start_all(members, &[]);
+    members[0].put("key", "value");
+    members.sort_by_cached_key(Member::is_leader);
+    let [hung, _, leader] = &mut members;
+    std::fs::write(hung.path("stall"), "")?;
+    hung.put("key", "before the sync");
+    let port = hung.client.number;
+    let is_ready = || http::get(port, "/readyz").is_ok_and(|response| response.status == 200);
+    wait_until("an unready member", || !is_ready());
+    hung.process()
+        .wait_for_log("the disk has not finished a sync");
+    let finding = format!("writing the log of {}", hung.name);
+    wait_until("a finding", || {
+        leader.ctl(&["doctor"]).text.contains(&finding)
+    });
+
+    let create = json!({"create_request": {"key": "YQ=="}}).to_string();
+    let mut watch = hung.stream("watch", &create)?;
+    assert_eq!(
+        watch.message().expect("a response")["result"]["created"],
+        true
+    );
+    let value = "v".repeat(1_000_000);
+    for _ in 0..80 {
+        leader.put("key", &value);
+    }
+    assert!(watch.text().contains("use another endpoint"));
+    let refusal = hung.try_call("kv/put", json!({"key": "YQ=="}));
+    assert!(refusal.is_err_and(|text| text.contains("there is no connection available")));
+
+    std::fs::remove_file(hung.path("stall"))?;
+    wait_until("a ready member", is_ready);
+    assert_eq!((hung.get("a"), hung.get("key")), (None, Some(value)));
     Ok(())
 }
 
