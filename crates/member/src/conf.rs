@@ -21,8 +21,10 @@ pub(crate) struct ClusterView<'a> {
     /// Other members that were not heard from for so long that a server may replace them.
     pub(crate) silent: &'a [u64],
     pub(crate) progress: &'a [PeerProgress],
-    /// A removal counts on another voter only if it has acknowledged this entry.
+    /// A removal counts on a voter only if it has synced this entry.
     pub(crate) probe_index: u64,
+    /// The last entry that the leader itself has synced.
+    pub(crate) synced_index: u64,
     pub(crate) last_index: u64,
     pub(crate) is_strict: bool,
 }
@@ -149,8 +151,9 @@ impl ClusterView<'_> {
     /// A member whose disk hangs is active, but acknowledges nothing.
     fn is_working(&self, id: u64) -> bool {
         let progress = self.progress.iter().find(|peer| peer.member == id);
-        let matched = progress.map_or(0, |peer| peer.matched);
-        id == self.own || self.is_active(id) && matched >= self.probe_index
+        let own = (id == self.own).then_some(self.synced_index);
+        let synced = own.or(progress.map(|peer| peer.matched)).unwrap_or(0);
+        self.is_active(id) && synced >= self.probe_index
     }
 
     fn is_active(&self, id: u64) -> bool {
@@ -178,6 +181,7 @@ mod tests {
                 silent: &[],
                 progress: &[],
                 probe_index: 0,
+                synced_index: 0,
                 last_index: 9,
                 is_strict: true,
             };

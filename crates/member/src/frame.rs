@@ -66,7 +66,7 @@ pub(crate) enum Presence {
     Behind = 1,
     /// It was asked to stop, and has not decided yet.
     Waiting = 2,
-    /// It stops.
+    /// It stops, or was asked to and has not caught up.
     Leaving = 3,
 }
 

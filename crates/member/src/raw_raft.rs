@@ -654,9 +654,9 @@ impl RawRaft {
             && !planted!(OutrunsDisk)
     }
 
-    /// Index of the last entry that is applied, and durable here.
-    pub(crate) fn last_durably_applied(&self) -> u64 {
-        self.node.raft.raft_log.applied
+    /// Index of the last entry that is durable here.
+    pub(crate) fn last_synced(&self) -> u64 {
+        self.node.raft.raft_log.persisted
     }
 
     pub(crate) fn applied(&mut self, index: u64) {

@@ -42,10 +42,11 @@ impl Consensus {
         (id, change): &(u64, MemberChange),
         index: u64,
     ) -> Decision {
-        let (result, needs_others) = self.with_view(now, |view| {
-            let mut alone = *view;
-            alone.probe_index = u64::MAX;
-            (view.check(*id, change), alone.check(*id, change).is_err())
+        let (result, needs_probe) = self.with_view(now, |view| {
+            // Would the change be refused if no disk worked?
+            let mut hung = *view;
+            hung.probe_index = u64::MAX;
+            (view.check(*id, change), hung.check(*id, change).is_err())
         });
         match (result, self.probe.deadline.take()) {
             (Err(_), Some(deadline)) if now.monotonic < deadline => {
@@ -53,7 +54,7 @@ impl Consensus {
                 Decision::Wait
             }
             (Err(reason), _) => Decision::Refuse(reason),
-            (Ok(()), None) if needs_others && !planted!(RemovesBesideHungDisk) => {
+            (Ok(()), None) if needs_probe && !planted!(RemovesBesideHungDisk) => {
                 let deadline = Some(Monotonic(now.monotonic.0 + self.election_ms));
                 self.probe = Probe { index, deadline };
                 Decision::Probe
@@ -85,6 +86,7 @@ impl Consensus {
             silent: &Vec::from_iter(others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS))),
             progress: &self.raft.progress(),
             probe_index: self.probe.index,
+            synced_index: self.raft.last_synced(),
             last_index: self.raft.last_index(),
             is_strict: self.is_strict,
         })

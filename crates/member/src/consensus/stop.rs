@@ -82,8 +82,11 @@ impl Consensus {
         out: &mut Vec<Effect>,
     ) {
         self.log_up_to(now, index);
-        let has_synced = self.raft.last_durably_applied() >= index || planted!(StopsBesideHungDisk);
-        let is_ready = self.raft.leader().is_some() && self.quarantine.is_none() && has_synced;
+        let has_synced = self.raft.last_synced() >= index || planted!(StopsBesideHungDisk);
+        let is_ready = self.raft.leader().is_some()
+            && self.quarantine.is_none()
+            && has_synced
+            && self.applied >= index;
         let presence = match &mut self.stop {
             None if is_ready => Presence::Staying,
             None => Presence::Behind,
@@ -91,9 +94,17 @@ impl Consensus {
             Some(stop) => {
                 // Only an entry of a member that has responded: it knows that this one is stopping.
                 if let Some(peer) = stop.peers.get_mut(&member) {
-                    *peer = (Presence::Waiting, now.monotonic);
+                    peer.0 = match peer.0 {
+                        Presence::Staying | Presence::Waiting => Presence::Waiting,
+                        Presence::Behind | Presence::Leaving => Presence::Leaving,
+                    };
                 }
-                Presence::Waiting
+                // The other one must not count on it.
+                if is_ready {
+                    Presence::Waiting
+                } else {
+                    Presence::Leaving
+                }
             }
         };
         let frame = Frame::StopResponse(presence).encode();

@@ -110,6 +110,21 @@ pub fn hung_follower(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     cluster.settle_and_end()
 }
 
+/// The disk of the leader hangs in an idle cluster, and a follower is removed.
+///
+/// # Panics
+/// If that succeeds, although the quorum would need the leader (JOIN-4).
+pub fn removal_at_hung_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = calm(plan, trace);
+    let (leader, [id, _]) = cluster.leader_and_followers();
+    cluster.stall(leader, u64::MAX);
+    let change = MemberChange::Remove;
+    cluster.propose(leader, &Operation::Member { id, change });
+    cluster.rest_for(5 * ELECTION_MS);
+    assert_eq!(cluster.ledger.store().voters().count(), 3, "JOIN-4");
+    cluster.settle_and_end()
+}
+
 /// The leader is cut off together with one of five voters, or with a learner, which reads.
 ///
 /// # Panics
