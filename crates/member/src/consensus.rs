@@ -96,6 +96,8 @@ pub struct Consensus {
     members: Vec<MemberInfo>,
     /// The number of voters that the cluster keeps by itself, if any.
     size: Option<u32>,
+    /// When this leader may try again to hand over, so that it can be removed.
+    next_shrink: Monotonic,
     /// Since when this leader would have heard each member.
     watched_since: BTreeMap<u64, Monotonic>,
     /// Last entry that may change the configuration; the next change waits until it is applied.
@@ -165,6 +167,7 @@ impl Consensus {
             stop: None,
             members: boot.members.clone(),
             size: boot.size,
+            next_shrink: Monotonic(0),
             watched_since: BTreeMap::new(),
             conf_index: 0,
             probe: Probe::default(),

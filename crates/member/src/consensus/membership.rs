@@ -172,9 +172,18 @@ impl Consensus {
             return self.propose_own(now, &Operation::Member { id, change });
         }
         // The successor removes this member, so clients do not wait for an election.
-        let successors = self.successors(now);
-        if let Some(lowest) = voting.iter().find(|member| successors.contains(&member.id)) {
+        let (mut successors, progress) = (self.successors(now), self.raft.progress());
+        let lagging = progress
+            .iter()
+            .filter(|peer| peer.matched < self.committed_before);
+        lagging.for_each(|peer| successors.retain(|id| *id != peer.member));
+        let lowest = voting.iter().find(|member| successors.contains(&member.id));
+        if let Some(lowest) = lowest.filter(|_| now.monotonic >= self.next_shrink) {
             self.raft.transfer(lowest.id);
+            // If its disk hangs, writes must resume before the next attempt. This entry then shows
+            // that it lags.
+            self.next_shrink = Monotonic(now.monotonic.0 + 2 * self.election_ms);
+            self.propose_own(now, &Operation::Tick);
         }
     }
 }
