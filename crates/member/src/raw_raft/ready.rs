@@ -13,6 +13,8 @@ use crate::log_writer::Persist;
 
 /// The memory of a waiting entry or message without its data, in bytes (approximate).
 const OVERHEAD_BYTES: usize = 128;
+/// Messages that wait for one write, at most. Further ones are dropped.
+const MAX_WAITING_MESSAGES: usize = 4_096;
 
 /// What must be done for one Ready of the library.
 #[derive(Debug)]
@@ -202,6 +204,8 @@ impl RawRaft {
             };
             match self.outstanding.back_mut() {
                 // Wait for the newest write in flight: it covers all earlier ones.
+                // Raft tolerates lost messages. If a term is not durable, each heartbeat adds one.
+                Some(last) if !leaves_at_once && last.out.len() >= MAX_WAITING_MESSAGES => {}
                 Some(last) if !leaves_at_once => {
                     last.out.push(outgoing);
                     last.bytes += OVERHEAD_BYTES;

@@ -360,3 +360,20 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
     assert!(effects.iter().any(|effect| matches!(effect,
         Effect::Send { member: 3, frame } if frame[0] == 1 && frame[9] == TIMEOUT_NOW)));
 }
+
+#[test]
+fn a_member_whose_term_is_not_synced_keeps_a_bounded_number_of_responses() {
+    let (mut consensus, now) = (crate::common::consensus(3), Now::default());
+    let mut effects = Vec::new();
+    for _ in 0..100_000 {
+        let stepped = consensus.step(now, response(2, HEARTBEAT, 0), &mut effects);
+        stepped.expect("no halt");
+    }
+    let [Effect::Persist(persist)] = &effects[..] else {
+        panic!("only the term is written: {} effects", effects.len());
+    };
+    let (ready, at) = (persist.ready, Vec::new());
+    let stepped = consensus.step(now, Input::Persisted(Persisted { ready, at }), &mut effects);
+    stepped.expect("no halt");
+    assert_eq!(effects.len(), 1 + 4_096);
+}
