@@ -591,7 +591,7 @@ impl Consensus {
             Frame::Forward(term, commands) => self.receive_forwarded(from, term, &commands, out),
             // Request counters of an earlier run of this member are unrelated.
             Frame::NotDone(incarnation, counter, reason) if incarnation == self.incarnation => {
-                self.receive_refusal(from, counter, reason, out);
+                self.receive_refusal(counter, reason, out);
             }
             Frame::NotDone(..) => {}
             Frame::ReadIndexRequest(round) if self.raft.is_leader() => {

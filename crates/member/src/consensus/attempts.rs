@@ -23,7 +23,8 @@ pub(super) struct Attempts {
     /// The counters and commands that were sent, in order. `None` is one that has ended.
     sent: VecDeque<(u64, Option<Bytes>)>,
     term: u64,
-    leader: u64,
+    /// The highest counter of a command that was sent again.
+    last_retried: u64,
     /// The owner was asked which of them to send again.
     is_lost: bool,
 }
@@ -34,15 +35,16 @@ impl Attempts {
         self.sent.is_empty() || self.term == term
     }
 
-    pub(super) fn add(&mut self, term: u64, leader: u64, counter: u64, command: Bytes) {
+    pub(super) fn add(&mut self, term: u64, counter: u64, command: Bytes) {
         assert!(self.may_send(term), "RETRY-2");
-        (self.term, self.leader) = (term, leader);
+        self.term = term;
         self.sent.push_back((counter, Some(command)));
     }
 
-    /// Ends an attempt that its leader has refused. Returns false if the refusal is outdated.
-    pub(super) fn refuse(&mut self, from: u64, counter: u64) -> bool {
-        from == self.leader && self.end(counter)
+    /// Ends a first attempt that its leader has refused. Returns false for a later one: attempts
+    /// share their id, so the refusal may be that of an earlier one.
+    pub(super) fn refuse(&mut self, counter: u64) -> bool {
+        counter > self.last_retried && self.end(counter)
     }
 
     /// Returns whether the attempt was open.
@@ -104,6 +106,7 @@ impl Attempts {
         if !std::mem::take(&mut self.is_lost) {
             return;
         }
+        self.last_retried = counters.last().copied().unwrap_or(0).max(self.last_retried);
         for (counter, command) in self.sent.drain(..).rev() {
             if let Some(command) = command.filter(|_| counters.binary_search(&counter).is_ok()) {
                 let proposal = Proposal::received(&command).expect("it was a proposal");

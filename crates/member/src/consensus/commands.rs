@@ -86,15 +86,9 @@ impl Consensus {
     }
 
     /// Handles a leader's refusal of a command of this member's clients.
-    pub(super) fn receive_refusal(
-        &mut self,
-        from: u64,
-        counter: u64,
-        reason: NotDone,
-        out: &mut Vec<Effect>,
-    ) {
-        // RETRY-1: a former leader may mean an earlier attempt, and a later term follows anyway.
-        let is_final = reason != NotDone::LeaderChanged && self.attempts.refuse(from, counter);
+    pub(super) fn receive_refusal(&mut self, counter: u64, reason: NotDone, out: &mut Vec<Effect>) {
+        // RETRY-1: if the leader has changed, a later term follows, and then the retry.
+        let is_final = reason != NotDone::LeaderChanged && self.attempts.refuse(counter);
         if is_final || planted!(TrustsLateRefusal) {
             out.push(reason.of(counter));
         }
@@ -227,7 +221,7 @@ impl Consensus {
             let id = Command::id_of(&entry).expect("it was a proposal");
             // The leader's own commands have no client (FORWARD-2).
             if id.member == self.member && id.counter > 0 {
-                (self.attempts).add(self.raft.term(), self.member, id.counter, entry);
+                (self.attempts).add(self.raft.term(), id.counter, entry);
             }
         }
         Ok(true)
@@ -259,7 +253,7 @@ impl Consensus {
                     "FORWARD-2: only commands of this member's clients are forwarded"
                 );
                 let command = proposal.into_bytes();
-                self.attempts.add(term, leader, counter, command.clone());
+                self.attempts.add(term, counter, command.clone());
                 commands.push(command);
             }
             out.push(Frame::Forward(term, commands).send_to(leader));
