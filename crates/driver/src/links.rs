@@ -46,7 +46,7 @@ struct Link {
 /// What the connections say about the peer's process (DRIVER-6).
 #[derive(Clone, Copy, Debug, Default)]
 struct Liveness {
-    /// That of the last connection; `None` before the first.
+    /// That of the last connection; `None` if the peer must not be reported.
     incarnation: Option<u64>,
     is_gone: bool,
     distrust_ticks: u64,
@@ -113,7 +113,9 @@ impl Links {
                 link.errors.clear();
             }
             let liveness = &mut link.liveness;
-            if liveness.incarnation.replace(peer.incarnation) != Some(peer.incarnation) {
+            // Version 0.1.0, which has no keepalives, renews leases until a timeout has passed.
+            let incarnation = peer.has_keepalives.then_some(peer.incarnation);
+            if std::mem::replace(&mut liveness.incarnation, incarnation) != incarnation {
                 liveness.distrust_ticks = 0;
             } else if liveness.is_gone && !planted!(TrustsFlappingLink) {
                 liveness.distrust_ticks = settings.ticks(DISTRUST_ELECTIONS * settings.election_ms);
