@@ -71,10 +71,7 @@ impl Cluster {
     /// Waits until no write of this member's clients is in flight, for at most an election timeout.
     pub async fn finish_writes(&self) {
         let deadline = Instant::now() + self.process.config().election_timeout;
-        while self.inbox.lock().waiters.len() > 0
-            && self.status().leader.is_some()
-            && Instant::now() < deadline
-        {
+        while self.inbox.lock().waiters.len() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
