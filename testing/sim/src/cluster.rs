@@ -41,7 +41,6 @@ pub(crate) use backups::{Barrier, Ticket};
 pub use connections::{forgotten_connections, late_forward};
 pub use failover::{
     flapping_links, hung_follower, lost_leader, read_in_minority, removal_at_hung_leader,
-    shrink_beside_hung_disk,
 };
 pub use faults::{last_of_two, third_of_three};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};

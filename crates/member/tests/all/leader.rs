@@ -15,8 +15,10 @@ const READ_INDEX_RESPONSE_FRAME: u8 = 5;
 const APPEND: u8 = 1;
 const APPEND_RESPONSE: u8 = 2;
 const HEARTBEAT: u8 = 3;
+const HEARTBEAT_RESPONSE: u8 = 4;
 const VOTE_RESPONSE: u8 = 6;
 const PRE_VOTE_RESPONSE: u8 = 8;
+const TIMEOUT_NOW: u8 = 9;
 
 /// Performs an input, and the writes to disk that it causes. Returns the appends that are sent.
 fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
@@ -326,8 +328,6 @@ fn rounds_of_reads_overlap_only_on_a_slow_network_and_up_to_a_limit() {
 /// LAG-2, RAFT-5
 #[test]
 fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
-    const HEARTBEAT_RESPONSE: u8 = 4;
-    const TIMEOUT_NOW: u8 = 9;
     let (mut consensus, mut now) = leading(3);
     let notice = Notice {
         index: 2,
@@ -376,4 +376,41 @@ fn a_member_whose_term_is_not_synced_keeps_a_bounded_number_of_responses() {
     let stepped = consensus.step(now, Input::Persisted(Persisted { ready, at }), &mut effects);
     stepped.expect("no halt");
     assert_eq!(effects.len(), 1 + 4_096);
+}
+
+/// JOIN-4
+#[test]
+fn a_shrink_passes_over_a_successor_that_syncs_nothing() {
+    let (mut consensus, mut now) = leading(3);
+    let mut members = crate::common::genesis(3).members();
+    for (member, name) in members.iter_mut().zip(["q-2", "q-0", "q-1"]) {
+        member.name = name.into();
+    }
+    let notice = Notice {
+        index: 2,
+        term: 2,
+        digests: vec![0],
+        members: Some(members),
+        size: Some(2),
+        ..Notice::default()
+    };
+    step(&mut consensus, now, Input::Applied(notice));
+    let mut successors = Vec::new();
+    for _ in 0..50 {
+        now = after(now, 100);
+        let last = consensus.last_index();
+        step(&mut consensus, now, response(2, HEARTBEAT_RESPONSE, 0));
+        step(&mut consensus, now, response(3, APPEND_RESPONSE, last));
+        let mut effects = Vec::new();
+        consensus
+            .step(now, Input::Tick, &mut effects)
+            .expect("no halt");
+        successors.extend(effects.iter().filter_map(|effect| match effect {
+            Effect::Send { member, frame } if frame[0] == 1 && frame[9] == TIMEOUT_NOW => {
+                Some(*member)
+            }
+            _ => None,
+        }));
+    }
+    assert_eq!(successors[..2], [2, 3]);
 }

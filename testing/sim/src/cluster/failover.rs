@@ -125,28 +125,6 @@ pub fn removal_at_hung_leader(plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
     cluster.settle_and_end()
 }
 
-/// The cluster shrinks by its leader, while the disk of the first successor hangs.
-///
-/// # Panics
-/// If the leader keeps choosing that one, and so logs no more writes.
-pub fn shrink_beside_hung_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
-    let mut plan = plan.quiet();
-    plan.members = 4;
-    let mut cluster = Cluster::new(plan, trace);
-    while cluster.leader() != Some(4) {
-        let (leader, _) = cluster.leader_and_followers();
-        cluster.input(leader, Input::Transfer { member: 4 });
-        cluster.run_until(cluster.now_ms + 2 * ELECTION_MS);
-    }
-    cluster.stall(1, u64::MAX);
-    let change = MemberChange::RESIZE;
-    cluster.execute(&Operation::Member { id: 0, change });
-    cluster.wait("three voters (JOIN-4)", |cluster| {
-        cluster.ledger.store().voters().count() == 3
-    });
-    cluster.settle_and_end()
-}
-
 /// The leader is cut off together with one of five voters, or with a learner, which reads.
 ///
 /// # Panics

@@ -10,8 +10,7 @@ use quorate_sim::cluster::{
     hung_checkpoint_on_small_disk, hung_checkpoint_with_little_memory, hung_follower,
     hung_receiver, late_newcomer, lost_leader, lost_sender, missed_put, newcomer_with_small_disk,
     orphaned_alarm, quarantined_successor, read_in_minority, removal_at_hung_leader,
-    returning_voter_with_full_disk, shared_lock, shrink_beside_hung_disk, slow_disk, slow_disks,
-    stopped_leader,
+    returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks, stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -293,12 +292,6 @@ fn a_follower_with_a_hung_disk_serves_up_to_a_bound_and_counts_for_no_quorum() {
 #[test]
 fn a_leader_with_a_hung_disk_counts_for_no_removal() {
     run_all(removal_at_hung_leader, seeds(8));
-}
-
-/// JOIN-4
-#[test]
-fn a_shrink_passes_over_a_successor_with_a_hung_disk() {
-    run_all(shrink_beside_hung_disk, seeds(8));
 }
 
 /// READS-1, READS-2
