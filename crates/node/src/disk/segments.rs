@@ -124,12 +124,8 @@ impl Segments {
         self.read_all(spans).collect()
     }
 
-    /// Brings spans into the page cache.
-    pub(crate) fn load(&self, spans: &[ValueAt]) {
-        self.read_all(spans).for_each(drop);
-    }
-
-    fn read_all(&self, spans: &[ValueAt]) -> impl Iterator<Item = Vec<u8>> {
+    /// As [`Self::fetch`], but returns each span as soon as it is read.
+    pub(crate) fn read_all(&self, spans: &[ValueAt]) -> impl Iterator<Item = Vec<u8>> {
         // A reader with one span has not announced what it needs next. That often follows in the
         // log.
         let (announced, min_bytes) = match spans {

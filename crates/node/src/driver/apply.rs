@@ -84,8 +84,12 @@ impl Applier for Applying<'_> {
         let values = loader.values(self.values.as_ref().expect("DRIVER-1"));
         let max_keys = if loader.is_running() { 0 } else { SLICE_KEYS };
         let batch = take(&mut self.batch);
-        let applied = state_machine.apply_slice(batch, &values, max_keys, self.recipients)?;
+        let applied = state_machine.apply_slice(batch, &values, max_keys, self.recipients);
         let cold = values.into_cold();
+        let applied = applied.inspect_err(|_| loader.clear())?;
+        if !applied.notice.is_paused || !applied.entries.is_empty() {
+            loader.clear();
+        }
         if !cold.is_empty() {
             let segments = self.event_loop.state.segments.clone();
             let inbox = self.event_loop.inbox.clone();

@@ -2,21 +2,26 @@
 //!
 //! LOADER-1: after a load, the command reads its values even if they are still not in memory. They
 //!     may be unreadable, or too large for the page cache.
+//! LOADER-2: the command gets the result of the load, so it never repeats a read that has failed.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use quorate_store::{BytesError, ValueAt, Values};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::disk::{Reader, Segments};
+use crate::disk::{Fetched, Reader, Segments};
+use crate::mutex::Mutex;
 
 /// A load that takes longer is logged.
 const SLOW_LOAD: Duration = Duration::from_secs(1);
+/// Maximum size of the result of a load. Further values are only in the page cache.
+const MAX_FETCHED_BYTES: usize = 16 << 20;
 
 /// Runs one load at a time.
 #[derive(Default)]
@@ -24,14 +29,17 @@ pub(super) struct Loader {
     is_running: AtomicBool,
     /// A load has ended, and its command has not continued yet.
     has_loaded: AtomicBool,
+    /// The result of the last load. An unreadable value is empty, and fails its checksum.
+    fetched: Mutex<Fetched>,
 }
 
 /// The values for one slice of commands.
 pub(super) struct SliceValues<'a> {
     loader: &'a Loader,
     reader: &'a Reader<'a>,
+    fetched: MutexGuard<'a, Fetched>,
     /// The spans that the paused command waits for.
-    cold: RefCell<Vec<ValueAt>>,
+    cold: RefCell<BTreeSet<ValueAt>>,
 }
 
 impl Loader {
@@ -44,6 +52,7 @@ impl Loader {
         SliceValues {
             loader: self,
             reader,
+            fetched: self.fetched.lock(),
             cold: RefCell::default(),
         }
     }
@@ -57,8 +66,8 @@ impl Loader {
     ) {
         self.is_running.store(true, Ordering::Release);
         tokio::spawn(async move {
-            let count = spans.len();
-            let mut load = spawn_blocking(move || segments.load(&spans));
+            let (count, loader) = (spans.len(), self.clone());
+            let mut load = spawn_blocking(move || loader.load(&segments, &spans));
             if timeout(SLOW_LOAD, &mut load).await.is_err() {
                 tracing::warn!(
                     values = count,
@@ -72,18 +81,41 @@ impl Loader {
             wake();
         });
     }
+
+    /// Frees the result of the last load, once its command is complete.
+    pub(super) fn clear(&self) {
+        self.fetched.lock().clear();
+    }
+
+    fn load(&self, segments: &Segments, spans: &[ValueAt]) {
+        let (mut fetched, mut free_bytes) = (Fetched::new(), MAX_FETCHED_BYTES);
+        for (span, bytes) in spans.iter().zip(segments.read_all(spans)) {
+            if bytes.len() <= free_bytes {
+                free_bytes -= bytes.len();
+                fetched.insert(*span, bytes);
+            }
+        }
+        *self.fetched.lock() = fetched;
+    }
 }
 
 impl SliceValues<'_> {
     /// The spans to load; none if no command waits.
     pub(super) fn into_cold(self) -> Vec<ValueAt> {
-        self.cold.into_inner()
+        self.cold.into_inner().into_iter().collect()
+    }
+
+    fn is_cold(&self, at: &ValueAt) -> bool {
+        matches!(self.reader.bytes(*at), Err(BytesError::NotResident))
     }
 }
 
 impl Values for SliceValues<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
-        self.reader.value(*at)
+        match self.fetched.get(at) {
+            Some(bytes) => Ok(Cow::Borrowed(bytes)),
+            None => self.reader.value(*at),
+        }
     }
 
     fn must_wait(&self, needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
@@ -91,10 +123,13 @@ impl Values for SliceValues<'_> {
         if self.loader.has_loaded.swap(false, Ordering::Relaxed) {
             return false;
         }
-        let is_cold = |at: &ValueAt| matches!(self.reader.bytes(*at), Err(BytesError::NotResident));
-        let mut cold = self.cold.borrow_mut();
-        cold.extend(needed.filter(is_cold));
-        !cold.is_empty()
+        let cold: Vec<ValueAt> = needed.filter(|at| self.is_cold(at)).collect();
+        let must_wait = cold.iter().any(|at| !self.fetched.contains_key(at));
+        if must_wait {
+            // Also the fetched ones, because the next load replaces them.
+            self.cold.borrow_mut().extend(cold);
+        }
+        must_wait
     }
 }
 
@@ -108,13 +143,19 @@ mod tests {
     use crate::disk::FsDisk;
     use crate::unlocked::Unlocked;
 
-    /// LOADER-1
-    #[tokio::test]
-    async fn a_command_waits_only_once_for_a_value_that_cannot_be_loaded() {
+    /// A sparse segment without data: pages that were never read are not in memory.
+    fn cold_segment() -> (tempfile::TempDir, File, Arc<Segments>) {
         let directory = tempfile::tempdir().unwrap();
         let file = File::create(directory.path().join(quorate_log::segment_name(1))).unwrap();
-        file.set_len(1 << 20).unwrap();
+        file.set_len(2 << 20).unwrap();
         let segments = Segments::open(&FsDisk::open(directory.path()).unwrap()).unwrap();
+        (directory, file, segments)
+    }
+
+    /// LOADER-1, LOADER-2
+    #[tokio::test]
+    async fn a_command_waits_only_once_for_a_value_that_cannot_be_loaded() {
+        let (_directory, file, segments) = cold_segment();
         file.set_len(0).unwrap();
         let (loader, at) = (Arc::new(Loader::default()), ValueAt::of(1, 0, b"value"));
         let ask = || {
@@ -124,6 +165,10 @@ mod tests {
             let cold = values.into_cold();
             (must_wait, cold)
         };
+        let read_len = || {
+            let reader = segments.reader(Unlocked::for_test());
+            loader.values(&reader).read(&at).map(|bytes| bytes.len())
+        };
         assert_eq!(ask(), (true, vec![at]));
         let (sender, woken) = oneshot::channel();
         let wake = move || sender.send(()).unwrap();
@@ -131,7 +176,30 @@ mod tests {
         assert!(loader.is_running());
         woken.await.unwrap();
         assert!(!loader.is_running());
-        assert_eq!(ask(), (false, Vec::new()));
+        file.set_len(2 << 20).unwrap();
+        for _ in 0..2 {
+            assert_eq!(ask(), (false, Vec::new()));
+            assert_eq!(read_len(), Ok(0), "the disk is not read again");
+        }
+        loader.clear();
         assert_eq!(ask(), (true, vec![at]), "the next command waits again");
+        assert_eq!(read_len(), Ok(5));
+    }
+
+    #[test]
+    fn the_result_of_a_load_is_bounded_but_has_every_failure() {
+        let (_directory, _file, segments) = cold_segment();
+        let large = ValueAt::of(1, 0, &vec![0; 1 << 20]);
+        let mut spans: Vec<_> = (0..32).map(|offset| ValueAt { offset, ..large }).collect();
+        let missing = ValueAt::of(2, 0, b"value");
+        spans.push(missing);
+        let loader = Loader::default();
+        loader.load(&segments, &spans);
+        let fetched = loader.fetched.lock();
+        assert_eq!(
+            fetched.values().map(Vec::len).sum::<usize>(),
+            MAX_FETCHED_BYTES
+        );
+        assert!(fetched[&missing].is_empty());
     }
 }
