@@ -45,6 +45,23 @@ pub fn bypass_cache(file: &File) -> io::Result<()> {
     Ok(fcntl_setfl(file, OFlags::DIRECT)?)
 }
 
+/// Loads the pages of a part of a mapping. Unlike reading them, this never causes SIGBUS.
+///
+/// # Errors
+/// If they cannot be loaded, or before Linux 5.14.
+pub fn populate_mapping(address: *const u8, len: usize) -> io::Result<()> {
+    let padding = address.addr() % rustix::param::page_size();
+    let start = address.wrapping_sub(padding).cast_mut();
+    #[allow(unsafe_code)]
+    // SAFETY: This advice changes no memory, and fails if the range is not mapped.
+    let status = unsafe { libc::madvise(start.cast(), padding + len, libc::MADV_POPULATE_READ) };
+    if status == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
+}
+
 /// Whether an open file has no name any more.
 ///
 /// # Errors

@@ -36,6 +36,14 @@ pub fn bypass_cache(_: &File) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Fails: there is no portable way to load the pages of a mapping without the risk of SIGBUS.
+///
+/// # Errors
+/// Always.
+pub fn populate_mapping(_: *const u8, _: usize) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Whether an open file has no name any more.
 ///
 /// # Errors

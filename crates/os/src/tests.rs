@@ -40,6 +40,11 @@ macro_rules! test_implementation {
             }
 
             #[test]
+            fn populating_an_unmapped_page_is_an_error() {
+                assert!(os::populate_mapping(std::ptr::null(), 1).is_err());
+            }
+
+            #[test]
             fn a_file_without_a_name_is_deleted() {
                 let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
                 assert!(!os::is_deleted(&file).unwrap());

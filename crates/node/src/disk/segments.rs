@@ -62,7 +62,8 @@ struct Mapping {
     number: u32,
     /// The inode of the mapped file, since another file may have its name by now.
     inode: u64,
-    map: MmapRaw,
+    /// Shared with threads that load its pages, which must not lock the table meanwhile.
+    map: Arc<MmapRaw>,
     residency: Residency,
     _watched: Option<sigbus::Watched>,
 }
@@ -134,14 +135,38 @@ impl Segments {
         };
         // All requests are queued at the disk before the first one is awaited.
         for span in announced {
-            let table = self.table();
-            if let Ok(at) = table.find(span.segment) {
-                let (offset, len) = (span.offset as usize, span.len as usize);
+            if let Some(map) = self.mapping_if_cold(*span) {
                 // It is only a hint.
-                let _ = (table.mappings[at].map).advise_range(Advice::WillNeed, offset, len);
+                let _ = map.advise_range(Advice::WillNeed, span.offset as usize, span.len as usize);
             }
         }
-        spans.iter().map(move |span| self.read(*span, min_bytes))
+        spans.iter().map(move |span| {
+            let bytes = self.read(*span, min_bytes);
+            if bytes.len() == span.len as usize {
+                // After an error, the next reader only has to fetch the span again.
+                let _ = self.populate(*span);
+            }
+            bytes
+        })
+    }
+
+    /// Brings a span into the page cache, which reading it does not on file systems such as ZFS.
+    fn populate(&self, span: ValueAt) -> io::Result<()> {
+        let Some(map) = self.mapping_if_cold(span) else {
+            return Ok(());
+        };
+        let address = map.as_ptr().wrapping_add(span.offset as usize);
+        quorate_os::populate_mapping(address, span.len as usize)
+    }
+
+    /// The mapping of a span that is not in memory.
+    fn mapping_if_cold(&self, span: ValueAt) -> Option<Arc<MmapRaw>> {
+        let table = self.table();
+        let Mapping { map, residency, .. } = &table.mappings[table.find(span.segment).ok()?];
+        let (offset, len) = (span.offset as usize, span.len as usize);
+        let now_ms = self.opened.elapsed().as_millis() as u64;
+        let is_cold = offset + len <= map.len() && !residency.contains(map, offset, len, now_ms);
+        is_cold.then(|| map.clone())
     }
 
     /// Copies a span. Unlike a blocking reader, it holds no lock while it waits for the disk: the
@@ -190,7 +215,7 @@ impl Segments {
             inode,
             _watched: sigbus::watch(map.as_ptr().addr(), map.len(), number),
             residency: Residency::new(map.len()),
-            map,
+            map: Arc::new(map),
         };
         let mut table = self.table_mut();
         match table.find(number) {
@@ -493,6 +518,17 @@ mod tests {
         assert_eq!(reader.value(span(3, 0, 1)).as_deref(), Ok(&[0_u8][..]));
         drop(reader);
         assert!(segments.fetch(&[span(9, 0, 1)])[0].is_empty());
+    }
+
+    #[test]
+    fn populating_a_span_makes_it_resident_or_fails() {
+        let (directory, segments) = cold();
+        File::create(directory.path().join(segment_name(1))).unwrap();
+        assert!(segments.populate(span(1, 5000, 100)).is_err());
+        // Not every system can do it.
+        let is_populated = segments.populate(span(2, 5000, 100)).is_ok();
+        let reader = segments.reader(Unlocked::for_test());
+        assert_eq!(reader.bytes(span(2, 5000, 100)).is_ok(), is_populated);
     }
 
     /// Touching such a page would end the process.
