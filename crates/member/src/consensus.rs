@@ -481,7 +481,7 @@ impl Consensus {
             "CONSENSUS-2: cluster time never steps back"
         );
         self.raft.is_paused = notice.is_paused;
-        if notice.index > self.applied || notice.changes > 0 {
+        if notice.index > self.applied || notice.changes > 0 || notice.has_loaded_values {
             self.lag.note_applied();
         }
         self.raft.applied(notice.index - notice.unsynced);

@@ -137,6 +137,8 @@ pub struct Notice {
     pub unsynced: u64,
     /// The next entry is partly applied or waits for values, and others may wait behind it.
     pub is_paused: bool,
+    /// Some of those values were read since the last notice. The owner that loads them sets this.
+    pub has_loaded_values: bool,
     /// The highest cluster time in an applied entry.
     pub time: ClusterTime,
     /// Newest command format applied.

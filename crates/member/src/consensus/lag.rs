@@ -11,7 +11,7 @@
 //! LAG-1: a voter is stalled if it has a leader, and has been behind it for as long without any
 //!     progress, or if its disk has stalled and its log takes no more entries (RAFT-5).
 //! LAG-2: so is a member of a cluster whose paused command makes no progress for as long, because a
-//!     value cannot be read. If it leads, it transfers leadership.
+//!     value cannot be read. If it leads, it transfers leadership. Each loaded value is progress.
 
 use quorate_planted::planted;
 use quorate_store::Role;

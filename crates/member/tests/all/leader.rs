@@ -337,7 +337,7 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
         format: quorate_store::command::FORMAT,
         ..Notice::default()
     };
-    step(&mut consensus, now, Input::Applied(notice));
+    step(&mut consensus, now, Input::Applied(notice.clone()));
     for counter in 1..=300 {
         step(
             &mut consensus,
@@ -348,6 +348,18 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
         step(&mut consensus, now, response(3, APPEND_RESPONSE, last));
     }
     assert_eq!(consensus.last_index(), 2 + 64);
+    // A slow load is not a stall.
+    for _ in 0..50 {
+        now = after(now, 100);
+        let notice = Notice {
+            has_loaded_values: true,
+            ..notice.clone()
+        };
+        step(&mut consensus, now, Input::Applied(notice));
+        step(&mut consensus, now, response(3, HEARTBEAT_RESPONSE, 0));
+        step(&mut consensus, now, Input::Tick);
+        assert!(!consensus.status().is_stalled);
+    }
     let mut effects = Vec::new();
     for _ in 0..110 {
         now = after(now, 100);

@@ -86,7 +86,8 @@ impl Applier for Applying<'_> {
         let batch = take(&mut self.batch);
         let applied = state_machine.apply_slice(batch, &values, max_keys, self.recipients);
         let cold = values.into_cold();
-        let applied = applied.inspect_err(|_| loader.clear())?;
+        let mut applied = applied.inspect_err(|_| loader.clear())?;
+        applied.notice.has_loaded_values = loader.take_progress();
         if !applied.notice.is_paused || !applied.entries.is_empty() {
             loader.clear();
         }

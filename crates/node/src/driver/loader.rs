@@ -22,6 +22,8 @@ use crate::mutex::Mutex;
 const SLOW_LOAD: Duration = Duration::from_secs(1);
 /// Maximum size of the result of a load. Further values are only in the page cache.
 const MAX_FETCHED_BYTES: usize = 16 << 20;
+/// Spans that are queued at the disk together. Queueing blocks, and shows no progress meanwhile.
+const BATCH_SPANS: usize = 64;
 
 /// Runs one load at a time.
 #[derive(Default)]
@@ -29,6 +31,7 @@ pub(super) struct Loader {
     is_running: AtomicBool,
     /// A load has ended, and its command has not continued yet.
     has_loaded: AtomicBool,
+    has_progressed: AtomicBool,
     /// The result of the last load. An unreadable value is empty, and fails its checksum.
     fetched: Mutex<Fetched>,
 }
@@ -46,6 +49,11 @@ impl Loader {
     /// Whether the paused command cannot continue yet.
     pub(super) fn is_running(&self) -> bool {
         self.is_running.load(Ordering::Acquire)
+    }
+
+    /// Whether a value was read from the disk since the last call.
+    pub(super) fn take_progress(&self) -> bool {
+        self.has_progressed.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn values<'a>(&'a self, reader: &'a Reader<'a>) -> SliceValues<'a> {
@@ -89,7 +97,12 @@ impl Loader {
 
     fn load(&self, segments: &Segments, spans: &[ValueAt]) {
         let (mut fetched, mut free_bytes) = (Fetched::new(), MAX_FETCHED_BYTES);
-        for (span, bytes) in spans.iter().zip(segments.read_all(spans)) {
+        let batches = spans.chunks(BATCH_SPANS);
+        let results = batches.flat_map(|batch| segments.read_all(batch));
+        for (span, bytes) in spans.iter().zip(results) {
+            if bytes.len() == span.len as usize {
+                self.has_progressed.store(true, Ordering::Relaxed);
+            }
             if bytes.len() <= free_bytes {
                 free_bytes -= bytes.len();
                 fetched.insert(*span, bytes);
@@ -184,6 +197,19 @@ mod tests {
         loader.clear();
         assert_eq!(ask(), (true, vec![at]), "the next command waits again");
         assert_eq!(read_len(), Ok(5));
+    }
+
+    #[test]
+    fn only_a_successful_read_counts_as_progress() {
+        let (_directory, _file, segments) = cold_segment();
+        let loader = Loader::default();
+        let mut spans = vec![ValueAt::of(2, 0, b"value"); 2 * BATCH_SPANS];
+        loader.load(&segments, &spans);
+        assert!(!loader.take_progress());
+        spans.push(ValueAt::of(1, 0, b"value"));
+        loader.load(&segments, &spans);
+        assert!(loader.take_progress());
+        assert!(!loader.take_progress());
     }
 
     #[test]
