@@ -177,7 +177,8 @@ pub trait Values {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError>;
 
     /// Announces that a read which has failed with [`BytesError::NotResident`] also needs these
-    /// bytes when it is repeated, so that all can be loaded together.
+    /// bytes when it is repeated, so that all can be loaded together. The same applies to a command
+    /// that must wait ([`Self::must_wait`]).
     fn prefetch(&self, _at: &ValueAt) {}
 
     /// Whether the command that is being applied must pause, because these values are not in memory

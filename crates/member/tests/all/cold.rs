@@ -34,6 +34,10 @@ impl Values for ColdLog {
         Ok(entry[at.offset as usize..][..at.len as usize].into())
     }
 
+    fn prefetch(&self, at: &ValueAt) {
+        self.loaded.borrow_mut().insert(*at);
+    }
+
     fn must_wait(&self, needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
         let mut loaded = self.loaded.borrow_mut();
         let before = loaded.len();
@@ -142,6 +146,27 @@ fn a_command_pauses_for_its_values_and_has_the_same_result() {
         assert_eq!(applied.outcomes, expected.outcomes);
         assert_eq!(state.store().digest(), warm.store().digest());
     }
+}
+
+#[test]
+fn a_deletion_waits_for_many_values_at_once() {
+    let (mut state, mut log) = (StateMachine::default(), ColdLog::default());
+    for number in 0..2_500 {
+        let key = format!("/{number}").into();
+        let batch = log.append(&Operation::Put(Put { key, ..put("") }));
+        log.apply(&mut state, batch, 1);
+    }
+    let mut batch = log.append(&Operation::DeleteRange(DeleteRange {
+        range: KeyRange::from_parts("/".into(), "0".into()),
+        prev_kv: true,
+    }));
+    for loaded_count in [1_024, 2_048, 2_500] {
+        let applied = log.apply(&mut state, std::mem::take(&mut batch), usize::MAX);
+        assert!(applied.notice.is_paused);
+        assert_eq!(log.loaded.borrow().len(), loaded_count);
+    }
+    assert!(!log.apply(&mut state, batch, usize::MAX).notice.is_paused);
+    assert_eq!(log.blocking_reads.get(), 0);
 }
 
 /// APPLY-1

@@ -131,6 +131,12 @@ impl Values for SliceValues<'_> {
         }
     }
 
+    fn prefetch(&self, at: &ValueAt) {
+        if self.is_cold(at) {
+            self.cold.borrow_mut().insert(*at);
+        }
+    }
+
     fn must_wait(&self, needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
         // LOADER-1. A command that continues first repeats the question at which it has paused.
         if self.loader.has_loaded.swap(false, Ordering::Relaxed) {

@@ -5,10 +5,12 @@ use alloc::vec::Vec;
 use super::wait::must_wait_for;
 use crate::command::DeleteRange;
 use crate::store::WriteBatch;
-use crate::{KeyValue, Reply, Store, V2Event, ValueError, Values};
+use crate::{KeyRange, KeyValue, Reply, Store, V2Event, ValueError, Values};
 
 /// Reading this many bytes of a previous value takes about as long as deleting a key.
 const BYTES_PER_KEY: usize = 2_048;
+/// A deletion that waits for a value announces those of this many keys, counted as in a slice.
+const PREFETCH_KEYS: usize = 1_024;
 
 /// The deletion of a range.
 #[derive(Debug)]
@@ -47,7 +49,10 @@ impl Store {
         let chains = deletion.rest.range.bounds().map(|it| self.keys.range(it));
         for (key, chain) in chains.into_iter().flatten() {
             if *budget == 0 || (deletion.rest.prev_kv && must_wait_for(chain.live(), values)) {
-                rest = Some(deletion.rest.range.starting_at(key));
+                let range = rest.insert(deletion.rest.range.starting_at(key));
+                if *budget > 0 {
+                    self.prefetch_deleted(range, values);
+                }
                 break;
             }
             // Keys that were deleted earlier count, too: visiting them takes time.
@@ -73,5 +78,21 @@ impl Store {
         }
         let (count, prev) = (deletion.count, core::mem::take(&mut deletion.prev));
         Ok(Some(Reply::Deleted { count, prev }))
+    }
+
+    /// Announces the values at the start of a range, so that one pause loads them all.
+    fn prefetch_deleted(&self, range: &KeyRange, values: &dyn Values) {
+        let mut key_count = 0;
+        let chains = range.bounds().map(|bounds| self.keys.range(bounds));
+        for (_, chain) in chains.into_iter().flatten() {
+            if let Some(version) = chain.live() {
+                version.prefetch(values);
+                key_count += version.value.len() / BYTES_PER_KEY;
+            }
+            key_count += 1;
+            if key_count >= PREFETCH_KEYS {
+                break;
+            }
+        }
     }
 }
