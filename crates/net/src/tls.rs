@@ -32,6 +32,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::net::TcpStream;
@@ -65,7 +66,7 @@ pub struct Tls {
     clients: Option<Arc<Endpoint>>,
     peers: Arc<Endpoint>,
     secrets: Option<Arc<JoinSecrets>>,
-    /// For each of the above that has files, and the role whose handshakes need them. They are
+    /// For the files of the above, with the role whose handshakes need them. They are
     /// separate because the files may be on different volumes.
     reloaders: Vec<(Role, Reloader)>,
     /// Limits the number of concurrent handshakes with clients.
@@ -268,9 +269,7 @@ impl Tls {
         let clients = self.clients.clone().map(|clients| (Role::Client, clients));
         let peers = (Role::Peer, self.peers.clone());
         for (role, endpoint) in clients.into_iter().chain([peers]) {
-            let files = endpoint.file_names();
-            if !files.is_empty() {
-                let reloader = Reloader::start(files, move || endpoint.refresh())?;
+            for reloader in endpoint.start_reloaders()? {
                 self.reloaders.push((role, reloader));
             }
         }
@@ -287,12 +286,10 @@ impl Tls {
 
     /// Waits until the files for a handshake are up to date, unless they hang (CERTFILE-3).
     async fn reload(&self, role: Role) {
-        for (owner, reloader) in &self.reloaders {
-            // The metrics port uses the files for clients.
-            if (*owner == Role::Peer) == (role == Role::Peer) {
-                reloader.check().await;
-            }
-        }
+        // The metrics port uses the files for clients.
+        let is_needed = |owner: Role| (owner == Role::Peer) == (role == Role::Peer);
+        let reloaders = self.reloaders.iter().filter(|(owner, _)| is_needed(*owner));
+        join_all(reloaders.map(|(_, reloader)| reloader.check())).await;
     }
 
     fn accepts(&self, role: Role, is_secret_only: bool) -> Accepts<'_> {

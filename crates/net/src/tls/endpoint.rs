@@ -6,6 +6,7 @@
 //!     the newest authorities and revocations.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -15,6 +16,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::files::{self, Authorities, FlagFile, Read, Reloading, Revoked};
+use super::reloader::Reloader;
 use super::verify::{ClientVerifier, Rules, ServerVerifier};
 use super::{CertificateFile, Settings, TlsError, TlsVersion, Transport, certificate};
 use crate::Url;
@@ -41,6 +43,9 @@ struct State {
     server: Option<Arc<ServerConfig>>,
     client: Option<Arc<ClientConfig>>,
 }
+
+/// Selects files that are read together.
+type Field<T> = fn(&mut State) -> &mut Option<Reloading<T>>;
 
 impl Endpoint {
     /// Reads all files. The names of their flags begin with `prefix`. `generated` is the
@@ -174,28 +179,40 @@ impl Endpoint {
         !self.transport.skip_client_san
     }
 
-    /// The paths of its files, for the log; empty if it has none.
-    pub(super) fn file_names(&self) -> String {
-        let state = self.state();
-        let names = [
-            state.identity.as_ref().map(Reloading::names),
-            state.other_identity.as_ref().map(Reloading::names),
-            state.authorities.as_ref().map(Reloading::names),
-            state.revoked.as_ref().map(Reloading::names),
-        ];
-        names.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    /// Starts one thread for each identity, the authorities and the revocations, because their
+    /// files may be on different volumes.
+    pub(super) fn start_reloaders(self: &Arc<Self>) -> io::Result<Vec<Reloader>> {
+        let mut reloaders = Vec::new();
+        reloaders.extend(self.start_reloader(|state| &mut state.identity)?);
+        reloaders.extend(self.start_reloader(|state| &mut state.other_identity)?);
+        reloaders.extend(self.start_reloader(|state| &mut state.revoked)?);
+        let authorities: Field<Authorities> = |state| &mut state.authorities;
+        if let Some(reloader) = self.start_reloader(authorities)? {
+            reloaders.push(reloader);
+        } else if !reloaders.is_empty() {
+            // The file of the system is opened only when a handshake needs it.
+            let (endpoint, name) = (self.clone(), "the system's authorities".to_owned());
+            reloaders.push(Reloader::start(name, move || {
+                endpoint.refresh(authorities)
+            })?);
+        }
+        Ok(reloaders)
     }
 
-    /// Reads the files that have changed, and drops the configurations if there are any. Blocks.
-    /// Only one thread may call this.
-    pub(super) fn refresh(&self) {
-        self.refresh_field(|state| &mut state.identity);
-        self.refresh_field(|state| &mut state.other_identity);
-        self.refresh_field(|state| &mut state.authorities);
-        self.refresh_field(|state| &mut state.revoked);
+    /// Returns `None` if the field has no files.
+    fn start_reloader<T: 'static>(
+        self: &Arc<Self>,
+        field: Field<T>,
+    ) -> io::Result<Option<Reloader>> {
+        let names = field(&mut self.state()).as_ref().map(Reloading::names);
+        let endpoint = self.clone();
+        let start = |names| Reloader::start(names, move || endpoint.refresh(field));
+        names.map(start).transpose()
     }
 
-    fn refresh_field<T>(&self, field: fn(&mut State) -> &mut Option<Reloading<T>>) {
+    /// Reads the files of a field if they have changed, and then drops the configurations. Blocks.
+    /// Only one thread may call this for each field.
+    fn refresh<T>(&self, field: Field<T>) {
         let files = field(&mut self.state()).clone();
         let Some(mut files) = files else {
             return;

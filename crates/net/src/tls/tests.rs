@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 
 use rcgen::{
@@ -361,6 +362,23 @@ async fn a_revocation_takes_effect_at_the_next_handshake() {
     assert_refused(&server, &client, "Revoked").await;
     ours.revoke(&[]);
     assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
+}
+
+/// CERTFILE-3
+#[tokio::test]
+async fn a_revocation_takes_effect_while_the_certificate_file_hangs() {
+    let ours = Authority::new("ours");
+    let server = member(Transport {
+        crl_file: Some(ours.revoke(&[])),
+        ..ours.sign("m1", &["127.0.0.1"], 1)
+    });
+    let client = member(ours.sign("m2", &["127.0.0.1"], 2));
+    // Opening a FIFO for reading blocks until it has a writer.
+    let created = Command::new("mkfifo").arg(ours.path("fifo")).status();
+    assert!(created.unwrap().success());
+    std::fs::rename(ours.path("fifo"), ours.path("m1.crt")).unwrap();
+    ours.revoke(&[2]);
+    assert_refused(&server, &client, "Revoked").await;
 }
 
 #[tokio::test]
