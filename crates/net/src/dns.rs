@@ -7,6 +7,8 @@
 //! DNS-1: each name has at most one lookup in flight, and the number of names is bounded.
 //! DNS-2: while a lookup is slow, callers get the previous addresses of the name. They wait only if
 //!     there are none.
+//! DNS-3: previous addresses expire once lookups have failed or hung for [`MAX_OUTAGE`], so that a
+//!     deleted name no longer authorizes a peer's certificate.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -25,6 +27,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 const SLOW: Duration = Duration::from_millis(500);
 /// How long addresses are used without a new lookup, so that [`prefetch`] costs no second one.
 const MAX_AGE: Duration = Duration::from_millis(500);
+/// How long previous addresses are used while no lookup succeeds.
+const MAX_OUTAGE: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of stored names, and therefore of threads.
 const MAX_NAMES: usize = 256;
 
@@ -70,6 +74,8 @@ struct Resolver {
 struct Entry {
     /// The result of the last successful lookup, and when it arrived.
     addresses: Option<(Addresses, Instant)>,
+    /// When `addresses` expire, unless a lookup succeeds. The first lookup after them sets it.
+    expires: Option<Instant>,
     in_flight: Option<Lookup>,
     /// Whether a slow lookup was logged, and no fast one has followed.
     is_slow: bool,
@@ -88,7 +94,7 @@ impl Resolver {
     }
 
     async fn lookup(&'static self, host: &str) -> io::Result<Addresses> {
-        let previous = (self.names().get(host)).and_then(|entry| entry.addresses.clone());
+        let previous = (self.names().get(host)).and_then(Entry::unexpired_addresses);
         if let Some((addresses, arrived)) = &previous
             && arrived.elapsed() < MAX_AGE
         {
@@ -122,6 +128,7 @@ impl Resolver {
         }
         let (sender, result) = watch::channel(None);
         let (began, host) = (Instant::now(), host.to_owned());
+        entry.expires.get_or_insert(began + MAX_OUTAGE);
         let run = move || {
             let addresses = (self.query)(&host).map_err(Arc::new);
             if let Some(entry) = self.names().get_mut(&host) {
@@ -129,6 +136,7 @@ impl Resolver {
                 entry.is_slow &= began.elapsed() >= SLOW;
                 if let Ok(addresses) = &addresses {
                     entry.addresses = Some((addresses.clone(), Instant::now()));
+                    entry.expires = None;
                 }
             }
             sender.send_replace(Some(addresses));
@@ -147,6 +155,13 @@ impl Resolver {
 
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Entry {
+    fn unexpired_addresses(&self) -> Option<(Addresses, Instant)> {
+        let is_valid = self.expires.is_none_or(|expires| Instant::now() < expires);
+        self.addresses.clone().filter(|_| is_valid)
     }
 }
 
@@ -190,6 +205,27 @@ mod tests {
         drop(hang);
         assert_eq!(HUNG.lookup("0").await.unwrap(), addresses(1));
         assert_eq!(HUNG.lookup("new").await.unwrap(), addresses(1));
+    }
+
+    #[tokio::test]
+    async fn dns_3_previous_addresses_expire_while_lookups_fail() {
+        static QUERIES: AtomicU8 = AtomicU8::new(0);
+        static DELETED: Resolver = Resolver::new(|_| match QUERIES.fetch_add(1, SeqCst) {
+            0 => Ok(addresses(1)),
+            _ => Err(io::ErrorKind::NotFound.into()),
+        });
+        let expiry_after_lookup = async || {
+            let mut lookup = DELETED.join_or_start("peer").unwrap();
+            assert!(lookup.wait(TIMEOUT).await.is_some());
+            DELETED.names()["peer"].expires
+        };
+        assert_eq!(expiry_after_lookup().await, None);
+        let expires = expiry_after_lookup().await.unwrap();
+        assert_eq!(expiry_after_lookup().await, Some(expires));
+        assert!(DELETED.names()["peer"].unexpired_addresses().is_some());
+
+        DELETED.names().get_mut("peer").unwrap().expires = Some(expires - MAX_OUTAGE);
+        assert!(DELETED.lookup("peer").await.is_err());
     }
 
     #[tokio::test]
