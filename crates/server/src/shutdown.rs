@@ -11,7 +11,7 @@
 
 use std::future::pending;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, process, thread};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -24,6 +24,9 @@ use crate::logging;
 /// Time for a shutdown after the wait for the quorum, in addition to two election timeouts. The
 /// timeouts for the last backup, open requests, the audit log and traces add up to 10 s.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// A signal this soon after another one is a duplicate. For example, GNU `timeout` signals its
+/// child and then the child's process group.
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 /// The phase of the process, once the watchdog runs.
 static PHASE: OnceLock<watch::Sender<Phase>> = OnceLock::new();
@@ -112,11 +115,11 @@ async fn handle_signals(mut signals: Signals) -> i32 {
     }
     tracing::info!("received {name}: stopping");
     enter(Phase::Signalled);
-    let mut name = signals.next().await;
+    let mut name = signals.next_after_duplicates().await;
     if is_in(Phase::WaitingForQuorum) {
         tracing::info!("received {name}: no longer waiting for the quorum");
         enter(Phase::Stopping);
-        name = signals.next().await;
+        name = signals.next_after_duplicates().await;
     }
     tracing::error!("received {name} while stopping: exiting without a clean shutdown");
     1
@@ -153,6 +156,17 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+
+    /// As [`Self::next`], but ignores duplicates of the signal that has just arrived.
+    async fn next_after_duplicates(&mut self) -> &'static str {
+        let received = Instant::now();
+        loop {
+            let name = self.next().await;
+            if received.elapsed() >= DUPLICATE_WINDOW {
+                return name;
+            }
         }
     }
 }

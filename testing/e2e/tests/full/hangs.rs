@@ -51,9 +51,12 @@ fn a_shutdown_with_a_hung_disk_times_out_and_loses_nothing() -> Result<()> {
 fn a_second_signal_ends_a_hung_shutdown() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut member = member_with_hung_sync(dir.path())?;
-    member.signal(Signal::TERM);
-    member.process().wait_for_log("received SIGTERM: stopping");
-    let output = member.stop();
+    // Signals right after the first one count as its duplicates.
+    wait_until("the exit", || {
+        member.signal(Signal::TERM);
+        !member.process().is_running()
+    });
+    let output = member.process().wait();
     assert_eq!(output.code, Some(1), "{}", output.text);
     assert!(output.text.contains("received SIGTERM while stopping"));
     Ok(())

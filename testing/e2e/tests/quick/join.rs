@@ -441,8 +441,15 @@ fn a_member_that_the_quorum_needs_stops_when_the_other_is_back_or_at_a_second_si
 
     first.signal(Signal::TERM);
     first.process().wait_for_log("not stopping yet");
-    first.signal(Signal::TERM);
-    assert_eq!(first.process().wait().code, Some(0));
+    // Signals right after the first one count as its duplicates.
+    wait_until("the end of the wait", || {
+        first.signal(Signal::TERM);
+        first.log().contains("no longer waiting for the quorum")
+    });
+    let output = first.process().wait();
+    // If this thread was delayed, its last signal has counted as a third one.
+    let is_aborted = output.text.contains("received SIGTERM while stopping");
+    assert!(output.code == Some(0) || is_aborted, "{}", output.text);
     // Without a quorum, there is nothing to wait for.
     assert_eq!(third.stop().code, Some(0));
 }
