@@ -36,7 +36,7 @@ use crate::reader::Reader;
 use crate::space::Space;
 use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
-use crate::unlocked::{Unlocked, unlocked};
+use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
 pub(crate) use jobs::Jobs;
 use loader::Loader;
 use reads::Reads;
@@ -126,9 +126,13 @@ impl EventLoop {
         for scope in self.state.scopes.all() {
             scope.hubs.tree.close();
         }
-        // Blocking is harmless here: the member has already stopped.
-        self.jobs.join();
-        if let Err(error) = self.log.stop() {
+        // If the disk hangs, the main thread must still start the deadline of the shutdown.
+        let (jobs, log) = (self.jobs, self.log);
+        let joined = spawn_blocking(move |_| {
+            jobs.join();
+            log.stop()
+        });
+        if let Ok(Err(error)) = joined.await {
             tracing::error!(%error, "could not write the last batch of the log");
         }
     }

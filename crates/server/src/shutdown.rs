@@ -1,6 +1,6 @@
 //! Handles SIGTERM and SIGINT, and ends the process if its shutdown hangs.
 //!
-//! A shutdown joins threads that use the disk, so the main thread may block forever. A watchdog
+//! A shutdown waits for threads that use the disk, and the main thread may block, too. A watchdog
 //! thread therefore receives the signals, and exits the process after a deadline or another signal.
 //! That is as safe as a crash: acknowledged writes are on disk already.
 //!
