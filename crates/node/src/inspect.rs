@@ -12,6 +12,7 @@ use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_net::tls::Tls;
 use quorate_proto::inspect::{Certificate, MemberStatus, WorkProblem};
+use tokio::time::timeout;
 
 use crate::backup::Backups;
 use crate::cluster::Cluster;
@@ -29,6 +30,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// How long to wait for the status of another member.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a report waits for the sizes on the disk. The previous ones are used after that.
+const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 const DAY_S: i64 = 24 * 60 * 60;
 
 /// The answer of another member to a request for its status.
@@ -51,6 +54,36 @@ pub struct Inspector {
     pub(crate) tls: Arc<Tls>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) background: Mutex<Background>,
+    pub(crate) disk_usage: Arc<DiskUsage>,
+}
+
+/// The last measured sizes on the disk.
+#[derive(Default)]
+pub(crate) struct DiskUsage {
+    /// Locked during a measurement, so that a hung disk blocks only one thread.
+    measuring: Arc<tokio::sync::Mutex<()>>,
+    directory_bytes: Mutex<Option<u64>>,
+    free_bytes: Mutex<Option<u64>>,
+}
+
+impl DiskUsage {
+    /// Stores the size of the directory and the free space. Waits at most for [`DISK_TIMEOUT`].
+    async fn update(
+        self: Arc<Self>,
+        measure: impl FnOnce() -> (Option<u64>, Option<u64>) + Send + 'static,
+    ) {
+        let update = async {
+            let guard = self.measuring.clone().lock_owned().await;
+            let updated = spawn_blocking(move |_| {
+                let (directory_bytes, free_bytes) = measure();
+                *self.directory_bytes.lock() = directory_bytes;
+                *self.free_bytes.lock() = free_bytes;
+                drop(guard);
+            });
+            updated.await
+        };
+        let _ = timeout(DISK_TIMEOUT, update).await;
+    }
 }
 
 /// The driver's background work, as of its last tick.
@@ -68,9 +101,16 @@ impl Inspector {
         self.background.lock().clone()
     }
 
-    /// Total size of the files in the data directory, in bytes.
+    /// Measures the data directory and the free space. Gives up if the disk is slow or hangs.
+    pub async fn measure_disk(&self) {
+        let space = self.space.clone();
+        let measure = move || (space.directory_bytes(), space.free_bytes());
+        self.disk_usage.clone().update(measure).await;
+    }
+
+    /// Total size of the files in the data directory, in bytes, as of [`Self::measure_disk`].
     pub fn directory_bytes(&self) -> Option<u64> {
-        self.space.directory_bytes()
+        *self.disk_usage.directory_bytes.lock()
     }
 
     /// The state of the reserve for a full disk; `None` before it is known.
@@ -85,8 +125,9 @@ impl Inspector {
 
     /// This member's status.
     pub async fn own_status(self: &Arc<Self>) -> MemberStatus {
+        self.measure_disk().await;
         let inspector = self.clone();
-        // This lists the data directory and reads certificates, which may block.
+        // This parses certificates, which may take long.
         let status = spawn_blocking(move |thread| inspector.read_status(thread)).await;
         status.expect("reading the status does not panic")
     }
@@ -122,6 +163,7 @@ impl Inspector {
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let live_bytes = self.state.read(thread).store().live_bytes();
+        let free_bytes = *self.disk_usage.free_bytes.lock();
         MemberStatus {
             version: VERSION.to_owned(),
             raft_term: raft.term,
@@ -130,7 +172,7 @@ impl Inspector {
             db_size: self.directory_bytes().unwrap_or(0),
             db_size_in_use: live_bytes,
             quota: config.quota_bytes.unwrap_or(0),
-            disk_free: self.space.free_bytes().unwrap_or(0),
+            disk_free: free_bytes.unwrap_or(0),
             is_disk_short: self
                 .disk_reserve()
                 .is_some_and(|reserve| reserve.is_low_on_space),
@@ -192,5 +234,18 @@ mod tests {
         for (theirs, ahead) in [(0, 0), (100, 0), (110, 0), (99, -6), (5_105, 5_000)] {
             assert_eq!(clock_ahead(theirs, 100, 110), ahead, "{theirs}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_hung_disk_blocks_one_thread_and_no_report() {
+        let usage = Arc::new(DiskUsage::default());
+        let (resume, hang) = std::sync::mpsc::channel();
+        let hung = usage.clone().update(move || (hang.recv().ok(), None));
+        let next = usage.clone().update(|| (Some(2), None));
+        tokio::join!(biased; hung, next);
+        assert_eq!(*usage.directory_bytes.lock(), None);
+        resume.send(1).unwrap();
+        drop(usage.measuring.lock().await);
+        assert_eq!(*usage.directory_bytes.lock(), Some(1));
     }
 }

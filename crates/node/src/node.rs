@@ -161,6 +161,7 @@ impl Node {
             tls: tls.clone(),
             backups: backups.clone(),
             background: Default::default(),
+            disk_usage: Arc::default(),
         });
         let activity = Arc::new(Activity {
             process: process.clone(),

@@ -36,7 +36,8 @@ pub(super) async fn respond(node: &Node, port: Role) -> Response<Body> {
     if port == Role::Metrics {
         tenants::render(&mut out, &node).await;
     }
-    // This lists the process's open files and the data directory, which may block.
+    node.inspector().measure_disk().await;
+    // This lists the process's open files, which may take long.
     let rendered = tokio::task::spawn_blocking(move || render(out, &node)).await;
     let Ok(text) = rendered else {
         return text_response(
