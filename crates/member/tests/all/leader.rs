@@ -426,3 +426,18 @@ fn a_shrink_passes_over_a_successor_that_syncs_nothing() {
     }
     assert_eq!(successors[..2], [2, 3]);
 }
+
+#[test]
+fn a_silent_leader_is_given_up_after_eleven_ticks_although_they_jitter() {
+    let (mut consensus, start) = (crate::common::consensus(3), Now::default());
+    step(&mut consensus, start, response(2, HEARTBEAT, 0));
+    for tick in 1..=11 {
+        assert_eq!(consensus.status().leader, Some(2), "before tick {tick}");
+        step(
+            &mut consensus,
+            after(start, 100 * tick + tick % 2),
+            Input::Tick,
+        );
+    }
+    assert_eq!(consensus.status().leader, None);
+}
