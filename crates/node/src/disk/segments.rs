@@ -39,6 +39,8 @@ use crate::unlocked::Unlocked;
 
 /// Minimum number of bytes to read when a single span is fetched: as many as a page fault loads.
 const FETCH_BYTES: usize = 128 << 10;
+/// Reads that one fetch has queued at the disk, at most. A sync of the log may wait behind them.
+const QUEUED_READS: usize = 8;
 /// A reader looks at the clock once for this many spans.
 const SPANS_PER_CLOCK_READ: u64 = 8;
 
@@ -133,14 +135,16 @@ impl Segments {
             [_] => (&spans[..0], FETCH_BYTES),
             _ => (spans, 0),
         };
-        // All requests are queued at the disk before the first one is awaited.
-        for span in announced {
-            if let Some(map) = self.mapping_if_cold(*span) {
-                // It is only a hint.
-                let _ = map.advise_range(Advice::WillNeed, span.offset as usize, span.len as usize);
+        let mut unqueued = announced.iter();
+        spans.iter().enumerate().map(move |(position, span)| {
+            let count = if position == 0 { QUEUED_READS } else { 1 };
+            for span in unqueued.by_ref().take(count) {
+                if let Some(map) = self.mapping_if_cold(*span) {
+                    // It is only a hint.
+                    let (offset, len) = (span.offset as usize, span.len as usize);
+                    let _ = map.advise_range(Advice::WillNeed, offset, len);
+                }
             }
-        }
-        spans.iter().map(move |span| {
             let bytes = self.read(*span, min_bytes);
             if bytes.len() == span.len as usize {
                 // After an error, the next reader only has to fetch the span again.

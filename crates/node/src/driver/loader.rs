@@ -22,8 +22,6 @@ use crate::mutex::Mutex;
 const SLOW_LOAD: Duration = Duration::from_secs(1);
 /// Maximum size of the result of a load. Further values are only in the page cache.
 const MAX_FETCHED_BYTES: usize = 16 << 20;
-/// Spans that are queued at the disk together. Queueing blocks, and shows no progress meanwhile.
-const BATCH_SPANS: usize = 64;
 
 /// Runs one load at a time.
 #[derive(Default)]
@@ -97,9 +95,7 @@ impl Loader {
 
     fn load(&self, segments: &Segments, spans: &[ValueAt]) {
         let (mut fetched, mut free_bytes) = (Fetched::new(), MAX_FETCHED_BYTES);
-        let batches = spans.chunks(BATCH_SPANS);
-        let results = batches.flat_map(|batch| segments.read_all(batch));
-        for (span, bytes) in spans.iter().zip(results) {
+        for (span, bytes) in spans.iter().zip(segments.read_all(spans)) {
             if bytes.len() == span.len as usize {
                 self.has_progressed.store(true, Ordering::Relaxed);
             }
@@ -209,7 +205,7 @@ mod tests {
     fn only_a_successful_read_counts_as_progress() {
         let (_directory, _file, segments) = cold_segment();
         let loader = Loader::default();
-        let mut spans = vec![ValueAt::of(2, 0, b"value"); 2 * BATCH_SPANS];
+        let mut spans = vec![ValueAt::of(2, 0, b"value"); 128];
         loader.load(&segments, &spans);
         assert!(!loader.take_progress());
         spans.push(ValueAt::of(1, 0, b"value"));
