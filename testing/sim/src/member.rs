@@ -189,6 +189,11 @@ impl SimMember {
         self.member.is_purged()
     }
 
+    /// Whether entries wait to be applied.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.member.is_paused()
+    }
+
     /// Whether no request is pending.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_logged = self.requests.is_empty() && self.turn.persisted.is_empty();

@@ -7,7 +7,6 @@ use quorate_store::command::Operation;
 
 use super::plan::ClusterPlan;
 use super::{Cluster, ClusterStats, stalls};
-use crate::compare::is_paused;
 use crate::disk::Crash;
 use crate::member::SimMember;
 use crate::node::SimNode;
@@ -258,7 +257,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("a member");
         let member = node.member.as_mut().filter(|member| member.has_diverged);
         // The put may still wait behind a paused command.
-        if let Some(member) = member.filter(|member| !is_paused(member.state_machine.store())) {
+        if let Some(member) = member.filter(|member| !member.is_paused()) {
             let expected = self.ledger.digest_at(member.state_machine.applied().0);
             let digest = member.state_machine.store().digest();
             member.has_diverged = expected.is_some_and(|expected| expected != digest);
