@@ -42,7 +42,7 @@ pub use connections::{forgotten_connections, late_forward};
 pub use failover::{
     flapping_links, hung_follower, lost_leader, read_in_minority, removal_at_hung_leader,
 };
-pub use faults::{last_of_two, third_of_three};
+pub use faults::{concurrent_changes, last_of_two, third_of_three};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;
 pub use leases::abandoned_lease;

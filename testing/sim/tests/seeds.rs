@@ -13,7 +13,7 @@ use quorate_sim::{Scenario, Trace, seeds_for};
 /// The search for one planted bug fails after this number of seeds.
 const MAX_ATTEMPTS: usize = 5_000;
 /// The scenarios `members` and `tenants` take three quarters of a seed's time, so they run only
-/// this many seeds: each of their scripts at least twice.
+/// this many seeds: each of their scripts at least once.
 const SLOW_SEEDS: u64 = 608;
 
 #[global_allocator]

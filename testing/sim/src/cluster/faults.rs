@@ -5,7 +5,7 @@ use std::ops::Range;
 use quorate_store::command::Operation;
 use quorate_store::{MemberChange, Role};
 
-use super::stalls::SETTLED_MS;
+use super::stalls::{SETTLED_MS, calm};
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::tally::Fault;
 use crate::trace::Trace;
@@ -55,6 +55,30 @@ pub fn third_of_three(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
         cluster.advance();
         assert!(cluster.now_ms < back_ms, "two of three have no leader");
     }
+    cluster.settle_and_end()
+}
+
+/// A leader that is cut off is asked for ten changes of the members at once.
+///
+/// # Panics
+/// If it logs the second before the first is applied (RAFT-4).
+pub fn concurrent_changes(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = calm(plan, trace);
+    cluster.rest_for(SETTLED_MS);
+    let leader = cluster.leader().expect("nothing went wrong");
+    let before = cluster.running(leader).consensus().last_index();
+    cluster.isolate(leader);
+    cluster.stats.tally.add(Fault::Partition, 1);
+    for _ in 0..10 {
+        let (id, change) = (leader, MemberChange::Promote);
+        cluster.propose(leader, &Operation::Member { id, change });
+    }
+    while cluster.running(leader).consensus().last_index() == before {
+        cluster.advance();
+    }
+    let entries = cluster.running(leader).consensus().last_index() - before;
+    // The leader may add an entry of its own, for a lease.
+    assert!(entries < 10, "RAFT-4: several changes are in flight");
     cluster.settle_and_end()
 }
 
