@@ -20,15 +20,15 @@ const VOTE_RESPONSE: u8 = 6;
 const PRE_VOTE_RESPONSE: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
 
-/// Performs an input, and the writes to disk that it causes. Returns the appends that are sent.
-fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
-    let (mut inputs, mut appends) = (vec![input], Vec::new());
+/// Performs an input, and the writes to disk that it causes. Returns the frames that are sent.
+fn frames(consensus: &mut Consensus, now: Now, input: Input) -> Vec<(u64, Bytes)> {
+    let (mut inputs, mut frames) = (vec![input], Vec::new());
     while let Some(input) = inputs.pop() {
         let mut effects = Vec::new();
         consensus.step(now, input, &mut effects).expect("no halt");
         for effect in effects {
             if let Effect::Send { member, frame } = effect {
-                appends.extend(describe_append(member, frame));
+                frames.push((member, frame));
             } else if let Effect::Persist(persist) = effect {
                 let at = persist
                     .entries
@@ -42,7 +42,15 @@ fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
             }
         }
     }
-    appends
+    frames
+}
+
+/// The same, but returns only the appends.
+fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
+    let frames = frames(consensus, now, input).into_iter();
+    frames
+        .filter_map(|(to, frame)| describe_append(to, frame))
+        .collect()
 }
 
 fn describe_append(to: u64, frame: Bytes) -> Option<String> {
@@ -413,16 +421,9 @@ fn a_shrink_passes_over_a_successor_that_syncs_nothing() {
         let last = consensus.last_index();
         step(&mut consensus, now, response(2, HEARTBEAT_RESPONSE, 0));
         step(&mut consensus, now, response(3, APPEND_RESPONSE, last));
-        let mut effects = Vec::new();
-        consensus
-            .step(now, Input::Tick, &mut effects)
-            .expect("no halt");
-        successors.extend(effects.iter().filter_map(|effect| match effect {
-            Effect::Send { member, frame } if frame[0] == 1 && frame[9] == TIMEOUT_NOW => {
-                Some(*member)
-            }
-            _ => None,
-        }));
+        let sent = frames(&mut consensus, now, Input::Tick).into_iter();
+        let transfers = sent.filter(|(_, frame)| frame[0] == 1 && frame[9] == TIMEOUT_NOW);
+        successors.extend(transfers.map(|(to, _)| to));
     }
     assert_eq!(successors[..2], [2, 3]);
 }
