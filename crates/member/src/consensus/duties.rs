@@ -20,7 +20,7 @@ impl Consensus {
         // Missed ticks count as one: a suspended process must not start an election when it
         // resumes.
         if now.monotonic.0 >= self.next_tick {
-            // Not a whole tick from now, or the owner's next tick would often be a little too early.
+            // Not a whole tick from now: the owner's next tick is often a little too early.
             self.next_tick =
                 (self.next_tick + self.tick_ms).max(now.monotonic.0 + self.tick_ms / 2);
             self.raft.tick()?;
