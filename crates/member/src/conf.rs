@@ -151,9 +151,12 @@ impl ClusterView<'_> {
     /// A member whose disk hangs is active, but acknowledges nothing.
     fn is_working(&self, id: u64) -> bool {
         let progress = self.progress.iter().find(|peer| peer.member == id);
-        let own = (id == self.own).then_some(self.synced_index);
-        let synced = own.or(progress.map(|peer| peer.matched)).unwrap_or(0);
-        self.is_active(id) && synced >= self.probe_index
+        let synced_index = if id == self.own {
+            self.synced_index
+        } else {
+            progress.map_or(0, |peer| peer.matched)
+        };
+        self.is_active(id) && synced_index >= self.probe_index
     }
 
     fn is_active(&self, id: u64) -> bool {

@@ -79,9 +79,10 @@ impl Consensus {
 
     /// Reports that a command is not in the log to the member that sent it.
     fn refuse(&self, id: RequestId, reason: NotDone, out: &mut Vec<Effect>) {
-        out.push(match id.member == self.member {
-            true => reason.of(id.counter),
-            false => Frame::NotDone(id.incarnation, id.counter, reason).send_to(id.member),
+        out.push(if id.member == self.member {
+            reason.of(id.counter)
+        } else {
+            Frame::NotDone(id.incarnation, id.counter, reason).send_to(id.member)
         });
     }
 

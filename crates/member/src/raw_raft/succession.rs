@@ -57,12 +57,12 @@ impl RawRaft {
         if !is_contest || self.installing || self.is_lone_voter() || planted!(SplitsVotes) {
             return Ok(false);
         }
-        let own = (
+        let own_rank = (
             self.last_term(),
             self.last_index(),
             Reverse(self.node.raft.id),
         );
-        if own < (message.log_term, message.index, Reverse(message.from)) {
+        if own_rank < (message.log_term, message.index, Reverse(message.from)) {
             self.node.raft.become_follower(self.term(), 0);
             self.note_role();
             return Ok(false);
