@@ -148,6 +148,11 @@ impl RawRaft {
         Some(self.node.raft.leader_id).filter(|&id| id != 0)
     }
 
+    /// Whether this member follows a known leader.
+    pub(crate) fn has_other_leader(&self) -> bool {
+        self.leader().is_some_and(|id| id != self.node.raft.id)
+    }
+
     pub(crate) fn term(&self) -> u64 {
         self.node.raft.term
     }

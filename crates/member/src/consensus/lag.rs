@@ -63,7 +63,7 @@ impl Consensus {
                     || planted!(ReplicaTrustsHeartbeats) && self.raft.leader().is_some()
             }
             Some(Role::Voter) => {
-                !self.follows() || !self.agreement.is_behind() || self.raft.is_paused
+                !self.raft.has_other_leader() || !self.agreement.is_behind() || self.raft.is_paused
             }
             Some(Role::Learner | Role::Joining) | None => true,
         };
@@ -76,14 +76,10 @@ impl Consensus {
             role == Some(Role::Replica) && self.lag.ticks * self.tick_ms >= self.election_ms;
     }
 
-    fn follows(&self) -> bool {
-        self.raft.leader().is_some_and(|id| id != self.member)
-    }
-
     /// REPLICA-1, LAG-1, LAG-2.
     pub(super) fn is_stalled(&self) -> bool {
         let is_full = self.raft.is_backlogged() && self.disk_wait_ms() >= self.election_ms;
-        is_full && self.follows()
+        is_full && self.raft.has_other_leader()
             || self.lag.ticks.max(self.lag.paused_ticks) * self.tick_ms
                 >= STALLED_ELECTIONS * self.election_ms
     }

@@ -19,9 +19,12 @@ use crate::Halt;
 impl RawRaft {
     /// Makes a voter forget its leader, and campaign if it may (SUCCESSION-1).
     pub(crate) fn give_up_leader(&mut self) -> Result<(), Halt> {
-        let is_follower = self.leader().is_some() && !self.is_leader();
         // MEMBER-1. A lone voter campaigns at its next tick, when nothing is being written.
-        if !is_follower || self.installing || !self.node.raft.promotable() || self.is_lone_voter() {
+        if !self.has_other_leader()
+            || self.installing
+            || !self.node.raft.promotable()
+            || self.is_lone_voter()
+        {
             return Ok(());
         }
         self.node.raft.become_follower(self.term(), 0);
