@@ -595,7 +595,7 @@ impl Consensus {
             }
             Frame::NotDone(..) => {}
             Frame::ReadIndexRequest(round) if self.raft.is_leader() => {
-                self.receive_read_request(from, round, out);
+                self.receive_read_request(now, from, round, out);
             }
             Frame::ReadIndexResponse(round, index) => {
                 self.reads.receive_response(now, from, (round, index));

@@ -121,6 +121,8 @@ bugs! {
     LearnerConfirmsRead,
     /// The request of one follower confirms the leadership, also among five voters.
     TwoOfFiveConfirmRead,
+    /// The request of a follower also confirms the leader's own reads, which may be newer.
+    RequestConfirmsLeadersReads,
     /// A read is answered before the entries up to its index are applied.
     ReadsBeforeApply,
     /// A lone voter answers reads before it has applied the entries of earlier terms.

@@ -226,6 +226,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::TrustsFlappingLink => (Members, 328),
         Bug::LearnerConfirmsRead => (Members, 1160),
         Bug::TwoOfFiveConfirmRead => (Members, 360),
+        Bug::RequestConfirmsLeadersReads => (Members, 760),
         Bug::OutrunsDisk => (Members, 344),
         Bug::StopsBesideHungDisk => (Members, 344),
         Bug::RemovesBesideHungDisk => (Members, 344),

@@ -139,12 +139,21 @@ impl Consensus {
     }
 
     /// Handles another member's request for a read index. Valid only on the leader.
-    pub(super) fn receive_read_request(&mut self, from: u64, number: u64, out: &mut Vec<Effect>) {
+    pub(super) fn receive_read_request(
+        &mut self,
+        now: Now,
+        from: u64,
+        number: u64,
+        out: &mut Vec<Effect>,
+    ) {
         let is_voter = self.voters().any(|id| id == from) || planted!(LearnerConfirmsRead);
         let is_majority = quorum(self.voters().count()) <= 2 || planted!(TwoOfFiveConfirmRead);
         // READS-2.
         if is_voter && is_majority && (self.raft.knows_commit() || planted!(ReadsBeforeCommit)) {
             out.push(Frame::ReadIndexResponse(number, self.raft.committed()).send_to(from));
+            if planted!(RequestConfirmsLeadersReads) {
+                self.confirmed(now, (self.reads.last, self.raft.committed()), out);
+            }
         } else {
             // The index must be confirmed after this request arrived, so it joins the next round.
             self.reads.foreign.insert(from, number);

@@ -7,7 +7,6 @@ use quorate_store::{MemberChange, Role};
 use super::stalls::{SETTLED_MS, calm};
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::member::IMPATIENT_EVERY;
-use crate::rng::Rng;
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
@@ -125,13 +124,46 @@ pub fn removal_at_hung_leader(plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
     cluster.settle_and_end()
 }
 
-/// The leader is cut off together with one of five voters, or with a learner, which reads.
+/// A leader that was replaced hears from one other member.
 ///
 /// # Panics
-/// If that read misses a write of the next leader (READS-2).
+/// If a read misses a write of the next leader (READS-2).
 pub fn read_in_minority(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
-    let mut plan = plan.quiet();
-    let has_learner = Rng::new(plan.seed).one_in(2);
+    match plan.seed % 3 {
+        0 => read_beside_leader(plan, trace, Role::Voter),
+        1 => late_read_request(plan, trace),
+        _ => read_beside_leader(plan, trace, Role::Learner),
+    }
+}
+
+/// A follower's read request arrives after that follower has helped to elect another leader.
+fn late_read_request(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = calm(plan, trace);
+    let (leader, [reader, other]) = cluster.leader_and_followers();
+    cluster.stats.tally.add(Fault::Partition, 1);
+    for id in [reader, other] {
+        cluster.network.cut((leader, id), true);
+        cluster.network.cut((id, leader), true);
+    }
+    cluster.start_read(reader);
+    // Without the pause, it would step down.
+    cluster.node(leader).paused_ms = u64::MAX;
+    cluster.rest_for(2 * ELECTION_MS);
+    cluster.put_at(reader);
+    cluster.rest_for(ELECTION_MS / 2);
+    cluster.node(leader).paused_ms = 0;
+    cluster.start_read(leader);
+    cluster.rest_for(100);
+    cluster.network.heal();
+    cluster.network.cut((leader, other), true);
+    cluster.network.cut((other, leader), true);
+    cluster.rest_for(ELECTION_MS);
+    cluster.settle_and_end()
+}
+
+/// The leader is cut off together with one of five voters, or with a learner, which reads.
+fn read_beside_leader(plan: ClusterPlan, trace: Trace, role: Role) -> (Trace, ClusterStats) {
+    let (mut plan, has_learner) = (plan.quiet(), role == Role::Learner);
     (plan.members, plan.change_every) = (if has_learner { 3 } else { 5 }, u64::MAX);
     let mut cluster = Cluster::new(plan, trace);
     cluster.run_until(5_000);
