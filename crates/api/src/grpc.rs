@@ -157,14 +157,12 @@ impl Api {
         needs_leader: bool,
         needs_changes: bool,
     ) -> impl Future<Output = Status> + Send + 'static {
-        let (closed, is_replica) = (self.closed(), self.node.members().is_replica());
+        let closed = self.closed();
         let isolated = self.node.cluster().isolated(move |raft| {
-            let has_leader = raft.leader.is_some();
-            // etcd's Go client takes `no leader` as final. After any other text, it moves on.
-            if raft.is_stalled && (needs_changes || is_replica) || is_replica && !has_leader {
+            if raft.is_cut_off_replica || raft.is_stalled && needs_changes {
                 return Some(Unavailable::Stalled);
             }
-            (needs_leader && !has_leader).then_some(Unavailable::NoLeader)
+            (needs_leader && raft.leader.is_none()).then_some(Unavailable::NoLeader)
         });
         async move {
             tokio::select! {

@@ -196,14 +196,23 @@ impl Consensus {
 
     /// Leader, term and commit index.
     pub fn status(&self) -> Status {
+        let (leader, is_stalled) = (self.raft.leader(), self.is_stalled());
         Status {
-            leader: self.raft.leader(),
+            leader,
             term: self.raft.term(),
             committed: self.raft.committed(),
             applied: self.applied,
-            is_stalled: self.is_stalled(),
+            is_stalled,
             is_disk_hung: self.is_disk_hung(),
+            is_cut_off_replica: (is_stalled || leader.is_none())
+                && self.role() == Some(Role::Replica),
         }
+    }
+
+    /// This member's role; `None` until it has applied its addition, and after its removal.
+    fn role(&self) -> Option<Role> {
+        let member = self.members.iter().find(|member| member.id == self.member);
+        member.map(|member| member.role)
     }
 
     /// See [`Notice::is_paused`].

@@ -205,6 +205,9 @@ pub struct Status {
     pub is_stalled: bool,
     /// Its disk has not finished a write for three election timeouts.
     pub is_disk_hung: bool,
+    /// This member is a replica, and has no leader or is stalled. It must end all streams, with an
+    /// error other than `no leader`: etcd's Go client takes that one as final.
+    pub is_cut_off_replica: bool,
 }
 
 /// The result of a keep-alive.

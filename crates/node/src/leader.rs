@@ -85,11 +85,7 @@ mod tests {
     fn status(leader: Option<u64>) -> Status {
         Status {
             leader,
-            term: 1,
-            committed: 1,
-            applied: 1,
-            is_stalled: false,
-            is_disk_hung: false,
+            ..Status::default()
         }
     }
 

@@ -66,9 +66,11 @@ impl Api {
             }
             _ => {}
         }
-        if needs_leader && node.cluster().status().leader.is_none() {
-            // etcd's Go client would not try another endpoint after `no leader`.
-            if node.members().is_replica() {
+        if needs_leader
+            && let raft = node.cluster().status()
+            && raft.leader.is_none()
+        {
+            if raft.is_cut_off_replica {
                 return Err(status::unavailable(Unavailable::Stalled));
             }
             return Err(status::no_leader());

@@ -105,9 +105,8 @@ impl WatchBody {
 
     /// The clients of a stalled member, or of a replica that is cut off, must move to another one.
     async fn next_piece_unless_stalled(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
-        let is_replica = self.node.members().is_replica();
-        let stalled = self.node.cluster().isolated(move |raft| {
-            let is_stalled = raft.is_stalled || is_replica && raft.leader.is_none();
+        let stalled = self.node.cluster().isolated(|raft| {
+            let is_stalled = raft.is_stalled || raft.is_cut_off_replica;
             is_stalled.then_some(quorate_node::Unavailable::Stalled)
         });
         tokio::select! {

@@ -53,8 +53,7 @@ impl Consensus {
             self.delay_next_transfer(now);
             self.raft.transfer(*member);
         }
-        let member = self.members.iter().find(|member| member.id == self.member);
-        let (role, delivered) = (member.map(|member| member.role), self.raft.delivered());
+        let (role, delivered) = (self.role(), self.raft.delivered());
         let is_current = match role {
             Some(Role::Replica) => {
                 // It never campaigns, but its clients must learn that it is cut off.
