@@ -175,7 +175,7 @@ impl Running {
 
         let segment_bytes = config_of_journal.segment_bytes;
         let schedule = opened.schedule(segment_bytes.into());
-        let settings = settings(&config, &identity, MemoryBudget::of(&config));
+        let settings = settings(&config, &identity, budget);
         let boot = if is_forced {
             opened.boot_alone(settings)
         } else {

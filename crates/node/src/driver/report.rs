@@ -130,21 +130,22 @@ fn failed(work: Work, peer: u64, error: &str) {
 /// Raises no alarm: etcd has no kind for this, and any alarm makes its health checks fail.
 fn disk_stalled(cluster: &Cluster, to: Option<u64>) {
     let process = &cluster.process;
-    let leads = cluster.status().leader == Some(process.member_id());
     process.metrics().disk_stalls.increment();
-    let timeout_ms = process.config().election_timeout.as_millis();
+    let (leader, waited_ms) = cluster.member.with(|member| {
+        let consensus = member.consensus();
+        (consensus.status().leader, consensus.disk_wait_ms())
+    });
     match to {
         Some(member) => tracing::warn!(
             to = format!("{member:x}"),
-            "the disk has not finished a sync for {timeout_ms} ms: transferring leadership"
+            "the disk has not finished a sync for {waited_ms} ms: transferring leadership"
         ),
-        None if !leads => tracing::warn!(
-            "the disk has not finished a sync for {} ms: this member is unready, and does not \
-             count for the quorum",
-            3 * timeout_ms
+        None if leader != Some(process.member_id()) => tracing::warn!(
+            "the disk has not finished a sync for {waited_ms} ms: this member is unready, and \
+             does not count for the quorum"
         ),
         None => tracing::warn!(
-            "the disk has not finished a sync for {timeout_ms} ms, and no other member can take \
+            "the disk has not finished a sync for {waited_ms} ms, and no other member can take \
             over: writes wait for the disk"
         ),
     }
