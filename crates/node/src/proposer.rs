@@ -3,8 +3,8 @@
 //! A proposal is answered with the result of applying its entry on this member, or with
 //! [`Unavailable`]. Only the `Member` retries it, when it knows that this is safe (P1).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
@@ -28,7 +28,7 @@ use crate::reader::Reader;
 use crate::scope::{NoSpace, Scope};
 use crate::space::Space;
 use crate::state::State;
-use crate::waiters::{ProposalResult, WaitingWrite};
+use crate::waiters::{ProposalResult, Responder, WaitingWrite};
 
 /// A write with a longer response waits until there is memory for it.
 const SHORT_RESPONSE_BYTES: u64 = 16 << 10;
@@ -100,7 +100,7 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
-        match self.submit(requester, &operation).await? {
+        match self.submit(requester, &operation, None).await? {
             Submitted::Refused(outcome) => Ok(outcome),
             Submitted::Queued(receiver, deadline) => {
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
@@ -136,7 +136,14 @@ impl Proposer {
         if let Operation::LeaseRevoke { id } = pending.write.operation {
             pending.write.lease_keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
         }
-        let result = match self.submit(requester, &pending.write.operation).await {
+        // It is dropped with this future, when the client disconnects (RETRY-3).
+        let client = Arc::new(());
+        let submitted = self.submit(
+            requester,
+            &pending.write.operation,
+            Some(Arc::downgrade(&client)),
+        );
+        let result = match submitted.await {
             Ok(Submitted::Queued(receiver, deadline)) => {
                 let result = audited.receiver.insert(receiver).await;
                 audited.receiver = None;
@@ -165,6 +172,7 @@ impl Proposer {
         &self,
         requester: &Requester,
         operation: &Operation,
+        client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
         self.reader.admit()?;
         let mut lease_checks = 0;
@@ -218,6 +226,7 @@ impl Proposer {
             operation,
             keys.saturating_add(lease_checks),
             room,
+            client,
         )
     }
 
@@ -268,9 +277,10 @@ impl Proposer {
         operation: &Operation,
         keys: u64,
         response_room: Option<OwnedSemaphorePermit>,
+        client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
         let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
-        let (sender, receiver) = oneshot::channel();
+        let (responder, receiver) = Responder::new(client);
         let mut inbox = self.inbox.lock();
         let proposal = self.proposal(&inbox, store, requester, operation)?;
         if self.reader.is_limited() && *requester != Requester::Member && self.is_disk_full() {
@@ -291,7 +301,7 @@ impl Proposer {
                     let write = WaitingWrite {
                         requester: requester.clone(),
                         operation: operation.clone(),
-                        sender,
+                        responder,
                         deadline,
                     };
                     inbox.waiters.lanes.push(lane, weight, write);
@@ -299,7 +309,7 @@ impl Proposer {
                 }
             }
         }
-        inbox.waiters.add(sender, proposal.len(), lane, deadline);
+        inbox.waiters.add(responder, proposal.len(), lane, deadline);
         if let Some(room) = response_room {
             inbox.waiters.reserve_for_last(room);
         }
@@ -368,7 +378,7 @@ impl Proposer {
             let Some((lane, weight, write)) = inbox.waiters.lanes.next(is_crowded) else {
                 break;
             };
-            let proposal = if write.deadline <= now || write.sender.is_closed() {
+            let proposal = if write.deadline <= now || !write.responder.has_client() {
                 Err(TIMED_OUT)
             } else if is_full && !lane.is_upkeep {
                 Err(self.too_many_requests())
@@ -378,12 +388,12 @@ impl Proposer {
             match proposal {
                 Ok(proposal) => {
                     let lane = Some((lane, weight));
-                    (inbox.waiters).add(write.sender, proposal.len(), lane, write.deadline);
+                    (inbox.waiters).add(write.responder, proposal.len(), lane, write.deadline);
                     inbox.arrived.proposals.push(proposal);
                 }
                 Err(error) => {
                     inbox.waiters.lanes.end(lane, weight);
-                    let _ = write.sender.send(Err(error));
+                    write.responder.send(Err(error));
                 }
             }
         }

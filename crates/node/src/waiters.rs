@@ -4,7 +4,7 @@
 //! queue.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use quorate_store::{Operation, Outcome, Requester};
@@ -17,16 +17,41 @@ use crate::lanes::{LaneId, Lanes, Weight};
 /// The times are present if requests are traced.
 pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
 
+/// Where the result of a write goes.
+pub(super) struct Responder {
+    sender: oneshot::Sender<ProposalResult>,
+    /// Lives while the client waits. Only for a write with an audit log, whose receiver outlives
+    /// the client.
+    client: Option<Weak<()>>,
+}
+
+impl Responder {
+    pub(super) fn new(client: Option<Weak<()>>) -> (Self, oneshot::Receiver<ProposalResult>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { sender, client }, receiver)
+    }
+
+    pub(super) fn has_client(&self) -> bool {
+        let is_alive = |client: &Weak<()>| client.strong_count() > 0;
+        !self.sender.is_closed() && self.client.as_ref().is_none_or(is_alive)
+    }
+
+    pub(super) fn send(self, result: ProposalResult) {
+        // The task that asked may have ended.
+        let _ = self.sender.send(result);
+    }
+}
+
 /// A write that waits in its tenant's lane.
 pub(super) struct WaitingWrite {
     pub(super) requester: Requester,
     pub(super) operation: Operation,
-    pub(super) sender: oneshot::Sender<ProposalResult>,
+    pub(super) responder: Responder,
     pub(super) deadline: Instant,
 }
 
 struct Slot {
-    sender: Option<oneshot::Sender<ProposalResult>>,
+    responder: Option<Responder>,
     bytes: usize,
     /// The lane of a tenant's write, and its weight there.
     lane: Option<(LaneId, Weight)>,
@@ -81,13 +106,13 @@ impl Waiters {
     /// The write must be counted as in flight in its `lane`, if it has one.
     pub(super) fn add(
         &mut self,
-        sender: oneshot::Sender<ProposalResult>,
+        responder: Responder,
         bytes: usize,
         lane: Option<(LaneId, Weight)>,
         deadline: Instant,
     ) {
         self.slots.push_back(Slot {
-            sender: Some(sender),
+            responder: Some(responder),
             bytes,
             lane,
             response_room: None,
@@ -108,7 +133,7 @@ impl Waiters {
             return;
         };
         if let Some(slot) = self.slots.get_mut(at as usize)
-            && let Some(sender) = slot.sender.take()
+            && let Some(responder) = slot.responder.take()
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
@@ -116,8 +141,7 @@ impl Waiters {
             if let Some((lane, weight)) = slot.lane {
                 self.lanes.end(lane, weight);
             }
-            // The task that asked may have ended.
-            let _ = sender.send(result);
+            responder.send(result);
         }
         self.forget_completed();
     }
@@ -126,8 +150,8 @@ impl Waiters {
     pub(super) fn is_awaited(&self, counter: u64) -> bool {
         let position = counter.checked_sub(self.first);
         let slot = position.and_then(|position| self.slots.get(position as usize));
-        let sender = slot.and_then(|slot| slot.sender.as_ref());
-        sender.is_some_and(|sender| !sender.is_closed())
+        let responder = slot.and_then(|slot| slot.responder.as_ref());
+        responder.is_some_and(Responder::has_client)
     }
 
     /// Fails the requests that timed out. Returns the last counter before the oldest open request,
@@ -155,14 +179,36 @@ impl Waiters {
             self.complete(self.first, Err(Unavailable::Stopped));
         }
         for write in self.lanes.clear() {
-            let _ = write.sender.send(Err(Unavailable::Stopped));
+            write.responder.send(Err(Unavailable::Stopped));
         }
     }
 
     fn forget_completed(&mut self) {
-        while self.slots.front().is_some_and(|slot| slot.sender.is_none()) {
+        while self
+            .slots
+            .front()
+            .is_some_and(|slot| slot.responder.is_none())
+        {
             self.slots.pop_front();
             self.first += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// RETRY-3
+    #[test]
+    fn a_write_is_not_awaited_if_only_the_audit_log_waits_for_it() {
+        let (mut waiters, client) = (Waiters::default(), Arc::new(()));
+        let (responder, mut receiver) = Responder::new(Some(Arc::downgrade(&client)));
+        waiters.add(responder, 1, None, Instant::now());
+        assert!(waiters.is_awaited(1));
+        drop(client);
+        assert!(!waiters.is_awaited(1));
+        waiters.complete(1, Err(Unavailable::Stopped));
+        assert!(matches!(receiver.try_recv(), Ok(Err(Unavailable::Stopped))));
     }
 }
