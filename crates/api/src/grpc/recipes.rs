@@ -301,7 +301,8 @@ impl Api {
             biased;
             outcome = decided => outcome,
             () = client.closed() => Ok(None),
-            status = self.over(false, false) => Err(unknown(status)),
+            // On a stalled member, the key would win the lock without its client learning that.
+            status = self.over(false, true) => Err(unknown(status)),
         }
     }
 

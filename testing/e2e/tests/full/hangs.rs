@@ -92,11 +92,26 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
         watch.message().expect("a response")["result"]["created"],
         true
     );
+    let lock = json!({"name": "bG9jaw=="});
+    leader.call("lock/lock", lock.clone());
+    let waiter = {
+        let (port, body) = (hung.client.number, lock.to_string());
+        std::thread::spawn(move || http::post(port, "/v3/lock/lock", body.as_bytes()))
+    };
+    let queue = json!({"key": "bG9jay8=", "range_end": "bG9jazA="});
+    wait_until("a waiter", || {
+        leader.call("kv/range", queue.clone())["count"] == "2"
+    });
     let value = "v".repeat(1_000_000);
     for _ in 0..80 {
         leader.put("key", &value);
     }
     assert!(watch.text().contains("use another endpoint"));
+    let response = waiter.join().expect("no panic")?;
+    assert!(
+        response.body.contains("use another endpoint"),
+        "{response:?}"
+    );
     let refusal = hung.try_call("kv/put", json!({"key": "YQ=="}));
     assert!(refusal.is_err_and(|text| text.contains("there is no connection available")));
 
