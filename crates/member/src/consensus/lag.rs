@@ -9,7 +9,7 @@
 //! REPLICA-1: a replica is stalled if, for [`STALLED_ELECTIONS`] election timeouts, it has neither
 //!     had an entry to apply nor learned that it has all of them.
 //! LAG-1: a voter is stalled if it has a leader, and has been behind it for as long without any
-//!     progress, or if its disk has stalled and its log takes no more entries (RAFT-5).
+//!     progress, or if its disk has stalled and it can apply nothing more without a sync.
 //! LAG-2: so is a member of a cluster whose paused command makes no progress for as long, because a
 //!     value cannot be read. If it leads, it transfers leadership. Each loaded value is progress.
 
@@ -20,6 +20,8 @@ use super::Consensus;
 use crate::clocks::Now;
 
 const STALLED_ELECTIONS: u64 = 4;
+/// Clients are better off waiting this long for a sync, also with a shorter election timeout.
+const MIN_DISK_STALL_MS: u64 = 1_000;
 
 /// Progress of a follower.
 #[derive(Debug, Default)]
@@ -77,9 +79,20 @@ impl Consensus {
 
     /// REPLICA-1, LAG-1, LAG-2.
     pub(super) fn is_stalled(&self) -> bool {
-        let is_full = self.raft.is_backlogged() && self.disk_wait_ms() >= self.election_ms;
-        is_full && self.raft.has_other_leader()
+        let is_disk_stalled = self.disk_wait_ms() >= self.election_ms.max(MIN_DISK_STALL_MS);
+        is_disk_stalled && self.needs_sync() && self.raft.has_other_leader()
             || self.lag.ticks.max(self.lag.paused_ticks) * self.tick_ms
                 >= STALLED_ELECTIONS * self.election_ms
+    }
+
+    /// Whether this follower must finish a write before it can apply further entries.
+    fn needs_sync(&self) -> bool {
+        // RAFT-5.
+        self.raft.is_backlogged()
+            // Its responses wait (RAFT-3), so a new leader sends it nothing.
+            || !self.raft.is_term_durable()
+            // A checkpoint is due, or the next entry changes the members (CONSENSUS-4).
+            || self.awaits_sync
+            || self.raft.delivered() < self.raft.committed()
     }
 }

@@ -170,12 +170,16 @@ impl RawRaft {
         );
     }
 
+    /// Whether the current term and vote are on disk.
+    pub(crate) fn is_term_durable(&self) -> bool {
+        !(self.outstanding.iter()).any(|write| write.changes_term_or_vote)
+    }
+
     /// RAFT-3: returns the messages to send now. The others wait for the disk.
     fn release(&mut self, at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
         // If a message of a new term left before the term is durable, the member could crash,
         // forget the term, and act in it a second time.
-        let mut is_term_durable = !self.outstanding.iter().any(|it| it.changes_term_or_vote);
-        is_term_durable |= planted!(LeadsBeforeSync);
+        let is_term_durable = self.is_term_durable() || planted!(LeadsBeforeSync);
         let mut out = Vec::new();
         let at_once = at_once.into_iter().map(|message| (message, true));
         let in_order = in_order.into_iter().map(|message| (message, false));

@@ -398,6 +398,20 @@ fn a_member_whose_term_is_not_synced_keeps_a_bounded_number_of_responses() {
     assert_eq!(effects.len(), 1 + 4_096);
 }
 
+/// LAG-1
+#[test]
+fn a_follower_that_cannot_sync_a_new_term_is_stalled_after_an_election_timeout() {
+    let (mut consensus, start) = (crate::common::consensus(3), Now::default());
+    for tick in 1..=10 {
+        assert!(!consensus.status().is_stalled, "before tick {tick}");
+        for input in [response(2, HEARTBEAT, 0), Input::Tick] {
+            let stepped = consensus.step(after(start, 100 * tick), input, &mut Vec::new());
+            stepped.expect("no halt");
+        }
+    }
+    assert!(consensus.status().is_stalled);
+}
+
 /// JOIN-4
 #[test]
 fn a_shrink_passes_over_a_successor_that_syncs_nothing() {

@@ -37,6 +37,7 @@ pub fn slow_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.run_until(cluster.now_ms + HANDED_OVER_MS);
     let next = cluster.leader().filter(|leader| *leader != slow);
     let next = next.expect("it hands over");
+    assert!(cluster.running(slow).status().is_stalled, "LAG-1");
     let put = cluster.propose(next, &Operation::Put(workload::simple_put()));
     cluster.run_until(cluster.now_ms + 1000);
     let put = put.expect("it leads");
