@@ -209,7 +209,12 @@ impl Driver {
         space.is_stuck = self.problems.iter().any(|problem| match problem.work {
             Work::Checkpoint => problem.failures == 0 || !self.lacked_space,
             Work::ReceiveState => true,
-            Work::Log | Work::Reclaim | Work::Purge | Work::SendState | Work::Join => false,
+            Work::Log
+            | Work::ReadLog
+            | Work::Reclaim
+            | Work::Purge
+            | Work::SendState
+            | Work::Join => false,
         });
         let (upkeep, resources) = (&mut self.upkeep, host.resources());
         self.throttle.state_bytes = resources.state_bytes;
@@ -633,9 +638,15 @@ impl Driver {
         let purge = (self.purge_blocked_ticks).map(|ticks| (Work::Purge, 0, ticks));
         let joins = (self.joins.idle_ticks()).map(|(peer, ticks)| (Work::Join, peer, ticks));
         let waits = purge.into_iter().chain(joins);
-        let log_ms = host.member(|member, _| member.consensus().disk_wait_ms());
+        let log = host.member(|member, _| {
+            let consensus = member.consensus();
+            [
+                (Work::Log, consensus.disk_wait_ms()),
+                (Work::ReadLog, consensus.fetch_wait_ms()),
+            ]
+        });
         let stuck: Vec<_> = (self.idle_ticks())
-            .chain([(Work::Log, 0, settings.ticks(log_ms))])
+            .chain(log.map(|(work, wait_ms)| (work, 0, settings.ticks(wait_ms))))
             .filter(|(.., ticks)| *ticks >= settings.ticks(STUCK_MS))
             .chain(waits.filter(|(.., ticks)| *ticks >= settings.ticks(LONG_WAIT_MS)))
             .collect();
@@ -673,7 +684,9 @@ impl Driver {
                     names => format!("it waits for {}", names.join(" and ")),
                 }
             }
-            Work::Log | Work::Checkpoint | Work::Reclaim => "it waits for the disk".into(),
+            Work::Log | Work::ReadLog | Work::Checkpoint | Work::Reclaim => {
+                "it waits for the disk".into()
+            }
             Work::ReceiveState if is_installing => "it waits for the disk".into(),
             Work::ReceiveState => "it waits for the sender, the network or the disk".into(),
             Work::SendState => "it waits for the receiver, the network or the disk".into(),

@@ -17,6 +17,8 @@ const MAX_FAILURES: u64 = 3;
 pub enum Work {
     /// Writing and syncing the log.
     Log,
+    /// Reading old entries from the log, for a member that is behind.
+    ReadLog,
     /// Writing a checkpoint.
     Checkpoint,
     /// Copying live values out of sparse segments.
@@ -33,8 +35,9 @@ pub enum Work {
 
 impl Work {
     /// All kinds.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Log,
+        Self::ReadLog,
         Self::Checkpoint,
         Self::Reclaim,
         Self::Purge,
@@ -47,6 +50,7 @@ impl Work {
     pub fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
+            Self::ReadLog => "read-log",
             Self::Checkpoint => "checkpoint",
             Self::Reclaim => "reclaim",
             Self::Purge => "purge",

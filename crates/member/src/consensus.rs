@@ -455,7 +455,10 @@ impl Consensus {
                 self.hand_over = Some(HandOver::default());
                 self.advance_hand_over(now);
             }
-            Input::Fetched { first, entries } => self.raft.fetched(first, entries),
+            Input::Fetched { first, entries } => {
+                self.lag.note_fetched();
+                self.raft.fetched(first, entries);
+            }
             Input::Installing(installing) => self.raft.set_installing(installing),
             Input::Memory(state_bytes) => self.exchange_memory(state_bytes, out),
             Input::Stuck => self.apply_failed(),

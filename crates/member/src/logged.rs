@@ -135,6 +135,11 @@ impl LoggedEntries {
         Err(StorageError::LogTemporarilyUnavailable.into())
     }
 
+    /// Whether the owner is reading entries.
+    pub(crate) fn is_fetching(&self) -> bool {
+        (self.requests.borrow().values()).any(|request| request.is_in_flight)
+    }
+
     /// The entries to read next: the index of the first, and the locations for one message.
     pub(crate) fn next_fetch(&mut self) -> Option<(u64, Vec<ValueAt>)> {
         let mut requests = self.requests.borrow_mut();

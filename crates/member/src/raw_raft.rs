@@ -528,6 +528,11 @@ impl RawRaft {
         self.node.mut_store().logged.next_fetch()
     }
 
+    /// Whether the owner is reading entries from the log.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.node.store().logged.is_fetching()
+    }
+
     /// Takes the entries requested from `first` on; `None` if they cannot be read.
     pub(crate) fn fetched(&mut self, first: u64, entries: Option<Vec<Bytes>>) {
         if let Some(context) = self.node.mut_store().logged.fetched(first, entries) {

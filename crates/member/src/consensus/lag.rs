@@ -12,6 +12,8 @@
 //!     progress, or if its disk has stalled and it can apply nothing more without a sync.
 //! LAG-2: so is a member of a cluster whose paused command makes no progress for as long, because a
 //!     value cannot be read. If it leads, it transfers leadership. Each loaded value is progress.
+//! LAG-3: a leader also transfers leadership if it has waited as long for entries that it reads
+//!     from its log for a follower.
 
 use quorate_planted::planted;
 use quorate_store::Role;
@@ -33,6 +35,8 @@ pub(super) struct Lag {
     ticks: u64,
     /// Ticks for which a paused command has made no progress.
     paused_ticks: u64,
+    /// Ticks since a read of the log has ended, while one is in flight.
+    fetch_ticks: u64,
 }
 
 impl Lag {
@@ -40,15 +44,27 @@ impl Lag {
     pub(super) fn note_applied(&mut self) {
         self.paused_ticks = 0;
     }
+
+    /// A read of the log has ended.
+    pub(super) fn note_fetched(&mut self) {
+        self.fetch_ticks = 0;
+    }
 }
 
 impl Consensus {
+    /// For how long no read of the log has ended, in milliseconds; 0 if none is in flight.
+    pub fn fetch_wait_ms(&self) -> u64 {
+        self.lag.fetch_ticks * self.tick_ms
+    }
+
     /// Called once per tick.
     pub(super) fn check_lag(&mut self, now: Now) {
         // The clients of a lone member have nowhere else to go.
         let is_waiting = self.raft.is_paused && self.members.len() > 1;
         self.lag.paused_ticks = u64::from(is_waiting) * (self.lag.paused_ticks + 1);
-        if self.is_stalled()
+        self.lag.fetch_ticks = u64::from(self.raft.is_fetching()) * (self.lag.fetch_ticks + 1);
+        let is_fetch_hung = self.fetch_wait_ms() >= STALLED_ELECTIONS * self.election_ms;
+        if (self.is_stalled() || is_fetch_hung)
             && self.may_transfer(now)
             && let Some(member) = self.successors(now).first()
         {

@@ -381,6 +381,44 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
         Effect::Send { member: 3, frame } if frame[0] == 1 && frame[9] == TIMEOUT_NOW)));
 }
 
+/// LAG-3
+#[test]
+fn a_leader_that_cannot_read_its_log_for_a_follower_hands_over() {
+    let (mut consensus, mut now) = leading(3);
+    step(
+        &mut consensus,
+        now,
+        Input::Propose(vec![large_put(1, 1), large_put(1, 2)]),
+    );
+    step(&mut consensus, now, response(3, APPEND_RESPONSE, 4));
+    let notice = Notice {
+        index: 4,
+        term: 2,
+        digests: vec![0; 3],
+        ..Notice::default()
+    };
+    step(&mut consensus, now, Input::Applied(notice));
+    step(&mut consensus, now, Input::Unreachable { member: 2 });
+    let mut successors = Vec::new();
+    for _ in 0..110 {
+        now = after(now, 100);
+        for from in [2, 3] {
+            step(&mut consensus, now, response(from, HEARTBEAT_RESPONSE, 0));
+        }
+        let sent = frames(&mut consensus, now, Input::Tick).into_iter();
+        let transfers = sent.filter(|(_, frame)| frame[0] == 1 && frame[9] == TIMEOUT_NOW);
+        successors.extend(transfers.map(|(to, _)| to));
+    }
+    assert_eq!((successors, consensus.fetch_wait_ms()), (vec![3], 11_000));
+    assert!(
+        !consensus.status().is_stalled,
+        "it still serves its clients"
+    );
+    let (first, entries) = (3, None);
+    step(&mut consensus, now, Input::Fetched { first, entries });
+    assert_eq!(consensus.fetch_wait_ms(), 0);
+}
+
 #[test]
 fn a_member_whose_term_is_not_synced_keeps_a_bounded_number_of_responses() {
     let (mut consensus, now) = (crate::common::consensus(3), Now::default());

@@ -130,7 +130,12 @@ impl<'a> JobThread<'a> {
                 (Step::Progress, Work::SendState) => throttle.pause(),
                 (
                     Step::Progress,
-                    Work::Log | Work::Checkpoint | Work::ReceiveState | Work::Purge | Work::Join,
+                    Work::Log
+                    | Work::ReadLog
+                    | Work::Checkpoint
+                    | Work::ReceiveState
+                    | Work::Purge
+                    | Work::Join,
                 ) => {}
             }
             if self.bytes > 0 && began > reported + PROGRESS_INTERVAL {

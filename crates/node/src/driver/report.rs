@@ -121,7 +121,7 @@ fn failed(work: Work, peer: u64, error: &str) {
         Work::ReceiveState => {
             tracing::warn!(peer, error, "could not receive the state of a member")
         }
-        Work::Log | Work::Checkpoint | Work::Reclaim | Work::Purge | Work::Join => {
+        Work::Log | Work::ReadLog | Work::Checkpoint | Work::Reclaim | Work::Purge | Work::Join => {
             tracing::error!(error, "the {work} failed, and will be retried");
         }
     }

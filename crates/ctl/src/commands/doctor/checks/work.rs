@@ -13,6 +13,11 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
             "its disk hangs, so the cluster tolerates one failure less: check the volume, and do \
              not stop another member. If it does not recover, replace the member",
         ),
+        "read-log" => (
+            format!("reading the log of {name}"),
+            "its disk hangs, so it cannot bring other members up to date: check the volume. If it \
+             does not recover, replace the member",
+        ),
         "purge" => (
             format!("purging compacted history on {name}"),
             "its memory and disk grow meanwhile: end or speed up the work that it waits for",
