@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quorate_driver::Relocation;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
 use quorate_store::{Role, StoreId};
+use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
 
 use crate::auth::Identities;
@@ -20,6 +21,8 @@ use crate::quarantine::Gate;
 use crate::scope::Scopes;
 use crate::unlocked::{Unlocked, unlocked};
 
+/// Reads of clients that wait for the disk at the same time, each on a thread of its own.
+const MAX_LOADS: usize = 64;
 /// Why the lock of the state machine is never poisoned.
 const NEVER_POISONED: &str = "a panic while applying ends the process";
 
@@ -32,6 +35,8 @@ pub struct State {
     writer_waits: Mutex<()>,
     pub(crate) log: LogQueue,
     pub(crate) segments: Arc<Segments>,
+    /// See [`MAX_LOADS`].
+    pub(crate) load_permits: Arc<Semaphore>,
     pub(crate) gate: Gate,
     /// Whether all compacted versions are purged.
     pub(crate) is_purged: Sender<bool>,
@@ -55,6 +60,7 @@ impl State {
             writer_waits: Mutex::default(),
             log,
             segments,
+            load_permits: Arc::new(Semaphore::new(MAX_LOADS)),
             gate: Gate::default(),
             is_purged: Sender::new(false),
             installs: AtomicU64::new(0),

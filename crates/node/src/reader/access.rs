@@ -273,7 +273,7 @@ impl Reader {
         _thread: &mut Unlocked,
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut waits = Waits::default();
+        let mut waits = Waits::blocking();
         Handle::current().block_on(poll_fn(|context| {
             self.poll_machine(context, &mut waits, &mut attempt)
         }))

@@ -2,15 +2,26 @@
 
 use std::borrow::Cow;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use quorate_member::StateMachine;
 use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
+use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
 
-use crate::disk::{Fetched, Reader};
+use crate::disk::{Fetched, Reader, Segments};
 use crate::state::State;
 use crate::unlocked::Unlocked;
+
+/// A load that takes longer is logged.
+const SLOW_LOAD: Duration = Duration::from_secs(1);
+/// Pause before a read asks for a permit again.
+const PERMIT_RETRY: Duration = Duration::from_millis(20);
+
+type Load = Pin<Box<dyn Future<Output = Vec<Vec<u8>>> + Send + Sync>>;
 
 impl Values for Reader<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
@@ -30,10 +41,12 @@ impl Values for Reader<'_> {
 /// What a read waits for, kept between polls.
 #[derive(Default)]
 pub struct Waits {
+    /// The caller has a thread of its own, which may wait for the disk.
+    may_block: bool,
     fetched: Fetched,
     /// The spans that `fetching` loads.
     cold: Vec<ValueAt>,
-    fetching: Option<JoinHandle<Vec<Vec<u8>>>>,
+    fetching: Option<Load>,
     /// Fetches a corrupt value from other members.
     pub(super) repairing: Option<JoinHandle<bool>>,
 }
@@ -42,6 +55,14 @@ pub struct Waits {
 type Done<T, E> = (Result<T, E>, Option<CorruptValue>);
 
 impl Waits {
+    /// For a thread that may block. Its reads need no permit, and no runtime that still runs.
+    pub(super) fn blocking() -> Self {
+        Self {
+            may_block: true,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn poll<T, E>(
         &mut self,
         context: &mut Context<'_>,
@@ -50,8 +71,8 @@ impl Waits {
     ) -> Poll<Done<T, E>> {
         loop {
             if let Some(fetching) = &mut self.fetching {
+                let values = ready!(fetching.as_mut().poll(context));
                 // If the thread panicked, use empty values, which fail the checksum.
-                let values = ready!(Pin::new(fetching).poll(context)).unwrap_or_default();
                 let values = values.into_iter().chain(std::iter::repeat(Vec::new()));
                 self.fetched.extend(self.cold.drain(..).zip(values));
                 self.fetching = None;
@@ -66,11 +87,45 @@ impl Waits {
                 self.fetched.clear();
                 return Poll::Ready((result, corrupt));
             }
-            let (segments, spans) = (state.segments.clone(), cold.clone());
-            self.fetching = Some(spawn_blocking(move || segments.fetch(&spans)));
+            let (segments, permits) = (state.segments.clone(), state.load_permits.clone());
+            let fetching: Load = if self.may_block {
+                Box::pin(std::future::ready(segments.fetch(&cold)))
+            } else {
+                Box::pin(load(segments, permits, cold.clone()))
+            };
+            self.fetching = Some(fetching);
             self.cold = cold;
         }
     }
+}
+
+/// Reads spans on another thread. That thread keeps its permit even if the client gives up, so
+/// retries against a hung disk cannot take all threads of the pool.
+async fn load(
+    segments: Arc<Segments>,
+    permits: Arc<Semaphore>,
+    spans: Vec<ValueAt>,
+) -> Vec<Vec<u8>> {
+    // Not in the semaphore's queue: that would give permits to watches whose clients do not read.
+    let permit = loop {
+        match permits.clone().try_acquire_owned() {
+            Ok(permit) => break permit,
+            Err(_) => sleep(PERMIT_RETRY).await,
+        }
+    };
+    let count = spans.len();
+    let mut load = spawn_blocking(move || {
+        let _permit = permit;
+        segments.fetch(&spans)
+    });
+    if let Ok(values) = timeout(SLOW_LOAD, &mut load).await {
+        return values.unwrap_or_default();
+    }
+    tracing::warn!(
+        values = count,
+        "a read waits for values that are not in memory: reading the disk is slow"
+    );
+    load.await.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -78,7 +133,7 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
-    use crate::disk::{FsDisk, LogQueue, Segments};
+    use crate::disk::{FsDisk, LogQueue};
 
     /// A sparse segment without data: pages that were never read are not in memory.
     fn cold() -> (tempfile::TempDir, State) {
@@ -115,7 +170,9 @@ mod tests {
     fn read(state: &State, spans: &[ValueAt]) -> (Result<usize, BytesError>, usize) {
         let mut tries = 0;
         let mut waits = Waits::default();
-        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
         let reading = poll_fn(|context| {
             waits.poll(context, state, |_, values| {
                 tries += 1;
@@ -153,9 +210,41 @@ mod tests {
                 read.inspect_err(|_| spans.iter().for_each(|at| values.prefetch(at)))
             })
         });
-        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
         let (result, _) = runtime.unwrap().block_on(reading);
         assert_eq!((result, tries), (Ok(()), 2));
+    }
+
+    #[tokio::test]
+    async fn reads_take_no_more_threads_while_all_loads_hang() {
+        let (_directory, state) = cold();
+        let permits = &state.load_permits;
+        let hung = permits
+            .acquire_many(permits.available_permits() as u32)
+            .await;
+        let mut reads: Vec<_> = (0..1_000).map(|_| Waits::default()).collect();
+        let poll = |waits: &mut Waits, context: &mut Context<'_>| {
+            waits.poll(context, &state, |_, values| {
+                values.read(&at(0, 10)).map(drop)
+            })
+        };
+        // A read that had got a thread would bring the page into memory for the later ones.
+        for waits in &mut reads {
+            let is_pending = poll_fn(|context| Poll::Ready(poll(waits, context).is_pending()));
+            assert!(is_pending.await);
+        }
+        let mut job = Waits::blocking();
+        let done = poll_fn(|context| Poll::Ready(poll(&mut job, context))).await;
+        assert!(
+            matches!(done, Poll::Ready((Ok(()), None))),
+            "a job needs no permit"
+        );
+        drop(hung);
+        for mut waits in reads {
+            assert_eq!(poll_fn(|context| poll(&mut waits, context)).await.0, Ok(()));
+        }
     }
 
     #[test]
