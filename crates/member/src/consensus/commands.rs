@@ -120,7 +120,7 @@ impl Consensus {
                 if !batch.is_empty() && bytes > BATCH_BYTES {
                     break;
                 }
-                let changes = proposal.member_change();
+                let (changes, is_own) = (proposal.member_change(), proposal.id().counter == 0);
                 let waits = !planted!(ConcurrentChanges);
                 if changes.is_some() && self.conf_index > self.applied && waits {
                     // One change of the configuration at a time.
@@ -133,7 +133,7 @@ impl Consensus {
                     Some(Status::Active) if self.is_suspending() => break,
                     Some(Status::Active | Status::Moved) | None => {}
                 }
-                match changes.map(|change| self.decide_change(now, &change, index)) {
+                match changes.map(|change| self.decide_change(now, &change, index, is_own)) {
                     Some(Decision::Wait) => break,
                     Some(Decision::Probe) => {
                         let probe = own_proposal(self.member, now, StoreId::DEFAULT, &Tick);

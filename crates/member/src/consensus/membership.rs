@@ -35,16 +35,22 @@ pub(super) enum Decision {
 }
 
 impl Consensus {
-    /// Decides about a membership change that would become entry `index`.
+    /// Decides about a membership change that would become entry `index`. `is_own` means that the
+    /// leader has proposed it: no operator watches that, so the check is always strict.
     pub(super) fn decide_change(
         &mut self,
         now: Now,
         (id, change): &(u64, MemberChange),
         index: u64,
+        is_own: bool,
     ) -> Decision {
         let (result, needs_probe) = self.with_view(now, |view| {
+            let mut view = *view;
+            if is_own {
+                view.is_strict = !planted!(ShrinksBelowQuorum);
+            }
             // Would the change be refused if no disk worked?
-            let mut hung = *view;
+            let mut hung = view;
             hung.probe_index = u64::MAX;
             (view.check(*id, change), hung.check(*id, change).is_err())
         });
@@ -166,8 +172,6 @@ impl Consensus {
             return;
         }
         if id != self.member {
-            // The bug needs the operator's check out of its way, too.
-            self.is_strict &= !planted!(ShrinksBelowQuorum);
             let change = MemberChange::Remove;
             return self.propose_own(now, &Operation::Member { id, change });
         }

@@ -6,12 +6,16 @@ use quorate_store::{MemberInfo, Role, StorageId};
 
 /// Member 1 of `voters` members, as it starts.
 pub(crate) fn consensus(voters: u64) -> Consensus {
+    consensus_with(voters, settings())
+}
+
+pub(crate) fn consensus_with(voters: u64, settings: Settings) -> Consensus {
     let hard = HardState {
         term: 1,
         vote: 0,
         commit: 1,
     };
-    Consensus::new(Boot::after(&genesis(voters), hard, settings())).expect("it starts")
+    Consensus::new(Boot::after(&genesis(voters), hard, settings)).expect("it starts")
 }
 
 pub(crate) fn genesis(voters: u64) -> StateMachine {

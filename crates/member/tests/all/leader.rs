@@ -6,7 +6,7 @@ use quorate_log::EntryAt;
 use quorate_member::{Consensus, Effect, Input, Monotonic, NotDone, Notice, Now, Persisted};
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
-use quorate_store::{MemberChange, Requester, Role};
+use quorate_store::{Command, MemberChange, Requester, Role};
 
 const FORWARD_FRAME: u8 = 2;
 const NOT_DONE_FRAME: u8 = 3;
@@ -84,7 +84,10 @@ fn response(from: u64, kind: u8, index: u64) -> Input {
 
 /// Member 1 after its election timeout, and the time.
 fn campaigning(voters: u64) -> (Consensus, Now) {
-    let mut consensus = crate::common::consensus(voters);
+    after_timeout(crate::common::consensus(voters))
+}
+
+fn after_timeout(mut consensus: Consensus) -> (Consensus, Now) {
     let mut now = Now::default();
     for _ in 0..30 {
         now.monotonic = Monotonic(now.monotonic.0 + 100);
@@ -127,7 +130,10 @@ fn a_member_whose_connection_is_closed_does_not_take_over() {
 
 /// A leader that has committed its first entry, 2, and told all followers.
 fn leading(voters: u64) -> (Consensus, Now) {
-    let (mut consensus, now) = campaigning(voters);
+    elected(campaigning(voters), voters)
+}
+
+fn elected((mut consensus, now): (Consensus, Now), voters: u64) -> (Consensus, Now) {
     for (kind, index) in [
         (PRE_VOTE_RESPONSE, 0),
         (VOTE_RESPONSE, 0),
@@ -478,6 +484,34 @@ fn a_shrink_passes_over_a_successor_that_syncs_nothing() {
         successors.extend(transfers.map(|(to, _)| to));
     }
     assert_eq!(successors[..2], [2, 3]);
+}
+
+/// JOIN-4
+#[test]
+fn a_shrink_waits_for_a_fresh_entry_also_without_the_strict_check() {
+    let mut settings = crate::common::settings();
+    settings.strict_reconfig = false;
+    let consensus = crate::common::consensus_with(3, settings);
+    let (mut consensus, now) = elected(after_timeout(consensus), 3);
+    let notice = Notice {
+        index: 2,
+        term: 2,
+        digests: vec![0],
+        size: Some(1),
+        ..Notice::default()
+    };
+    step(&mut consensus, now, Input::Applied(notice));
+    let mut effects = Vec::new();
+    let stepped = consensus.step(after(now, 100), Input::Tick, &mut effects);
+    stepped.expect("no halt");
+    let mut changes_members = Vec::new();
+    for effect in effects {
+        if let Effect::Persist(persist) = effect {
+            let entries = persist.entries.iter();
+            changes_members.extend(entries.map(|entry| Command::changes_members(&entry.data)));
+        }
+    }
+    assert_eq!(changes_members, [false]);
 }
 
 #[test]
