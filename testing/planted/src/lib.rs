@@ -135,6 +135,8 @@ bugs! {
     RetriesInNewTerm,
     /// A command is sent again after a received state, which may include it.
     RetriesAfterInstall,
+    /// Lost commands are sent again in reverse order.
+    RetriesOutOfOrder,
     /// A former leader's refusal fails a command that was sent again meanwhile.
     TrustsLateRefusal,
     /// A leader that shuts down asks only one member to take over.

@@ -222,6 +222,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::CompactsWatched => (Members, 57),
         Bug::SplitsVotes => (Members, 312),
         Bug::RetriesInNewTerm => (Members, 312),
+        Bug::RetriesOutOfOrder => (Members, 312),
         Bug::SkipsPreVote => (Members, 328),
         Bug::TrustsFlappingLink => (Members, 328),
         Bug::LearnerConfirmsRead => (Members, 1160),

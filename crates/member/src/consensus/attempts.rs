@@ -113,5 +113,8 @@ impl Attempts {
                 self.unsent.push_front(proposal);
             }
         }
+        if planted!(RetriesOutOfOrder) {
+            self.unsent.make_contiguous().reverse();
+        }
     }
 }

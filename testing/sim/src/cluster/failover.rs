@@ -17,7 +17,8 @@ const ELECTION_MS: u64 = 1_000;
 /// The leader is killed or frozen while both followers have writes in flight.
 ///
 /// # Panics
-/// If a write fails or is late, or the election takes more than one term (SUCCESSION-2, RETRY-1).
+/// If a write fails, is late (RETRY-1) or overtakes another one (RETRY-2), or if the election takes
+/// more than one term (SUCCESSION-2).
 pub fn lost_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = calm(plan, trace);
     let (leader, followers) = cluster.leader_and_followers();
@@ -41,6 +42,14 @@ pub fn lost_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     puts.retain(|put| !put.counter.is_multiple_of(IMPATIENT_EVERY));
     let late = puts.iter().find(|put| cluster.outcome_of(put).is_none());
     assert_eq!(late, None, "RETRY-1: a write has failed or is late");
+    for id in followers {
+        let outcomes =
+            (puts.iter().filter(|put| put.member == id)).filter_map(|put| cluster.outcome_of(put));
+        assert!(
+            outcomes.map(|outcome| outcome.revision).is_sorted(),
+            "RETRY-2"
+        );
+    }
     let new_term = cluster.running(followers[0]).status().term;
     assert_eq!(new_term, term + 1, "SUCCESSION-2");
     cluster.settle_and_end()
