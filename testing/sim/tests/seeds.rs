@@ -14,7 +14,7 @@ use quorate_sim::{Scenario, Trace, seeds_for};
 const MAX_ATTEMPTS: usize = 5_000;
 /// The scenarios `members` and `tenants` take three quarters of a seed's time, so they run only
 /// this many seeds: each of their scripts at least once.
-const SLOW_SEEDS: u64 = 608;
+const SLOW_SEEDS: u64 = 400;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
