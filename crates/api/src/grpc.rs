@@ -162,7 +162,8 @@ impl Api {
             if raft.is_cut_off_replica || raft.is_stalled && needs_changes {
                 return Some(Unavailable::Stalled);
             }
-            (needs_leader && raft.leader.is_none()).then_some(Unavailable::NoLeader)
+            (needs_leader && raft.leader.is_none() && !raft.is_electing)
+                .then_some(Unavailable::NoLeader)
         });
         async move {
             tokio::select! {

@@ -73,6 +73,8 @@ pub struct Consensus {
     next_tick: u64,
     pub(crate) election_ms: u64,
     last_tick: u64,
+    /// Until when the lack of a leader counts as an election: see [`Status::is_electing`].
+    election_deadline: u64,
     is_strict: bool,
     /// Whether it led after the last step.
     led: bool,
@@ -150,6 +152,7 @@ impl Consensus {
             next_tick: now.monotonic.0 + boot.settings.tick_ms,
             election_ms: boot.settings.tick_ms * boot.settings.election_ticks as u64,
             last_tick: now.monotonic.0,
+            election_deadline: 0,
             is_strict: boot.settings.strict_reconfig,
             led: false,
             pending: VecDeque::new(),
@@ -199,6 +202,7 @@ impl Consensus {
         let (leader, is_stalled) = (self.raft.leader(), self.is_stalled());
         Status {
             leader,
+            is_electing: leader.is_none() && self.last_tick < self.election_deadline,
             term: self.raft.term(),
             committed: self.raft.committed(),
             applied: self.applied,
@@ -536,6 +540,9 @@ impl Consensus {
     fn note_role(&mut self, now: Now, out: &mut Vec<Effect>) {
         let leads = self.raft.is_leader();
         let leader = self.raft.leader().unwrap_or(0);
+        if leader != 0 {
+            self.election_deadline = now.monotonic.0 + 2 * self.election_ms;
+        }
         out.extend(self.attempts.note_term(self.raft.term()));
         if leads != self.led {
             self.led = leads;

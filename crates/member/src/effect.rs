@@ -195,6 +195,9 @@ impl NotDone {
 pub struct Status {
     /// The leader's id, if one is known.
     pub leader: Option<u64>,
+    /// It has no leader, but had one less than two election timeouts ago. The next one is probably
+    /// a few milliseconds away, so requests that require a leader must not be refused yet.
+    pub is_electing: bool,
     /// The current term.
     pub term: u64,
     /// The commit index.

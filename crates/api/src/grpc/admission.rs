@@ -69,6 +69,8 @@ impl Api {
         if needs_leader
             && let raft = node.cluster().status()
             && raft.leader.is_none()
+            // The watchers of a dead leader arrive during the election, and must not be refused.
+            && !raft.is_electing
         {
             if raft.is_cut_off_replica {
                 return Err(status::unavailable(Unavailable::Stalled));

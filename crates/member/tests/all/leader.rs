@@ -515,6 +515,19 @@ fn a_shrink_waits_for_a_fresh_entry_also_without_the_strict_check() {
 }
 
 #[test]
+fn an_election_may_take_two_timeouts_after_the_loss_of_a_leader() {
+    let (mut consensus, start) = (crate::common::consensus(3), Now::default());
+    assert!(!consensus.status().is_electing, "it never had a leader");
+    step(&mut consensus, start, response(2, HEARTBEAT, 0));
+    step(&mut consensus, start, Input::Gone { member: 2 });
+    for tick in 1..=20 {
+        assert!(consensus.status().is_electing, "before tick {tick}");
+        step(&mut consensus, after(start, 100 * tick), Input::Tick);
+    }
+    assert!(!consensus.status().is_electing);
+}
+
+#[test]
 fn a_silent_leader_is_given_up_after_eleven_ticks_although_they_jitter() {
     let (mut consensus, start) = (crate::common::consensus(3), Now::default());
     step(&mut consensus, start, response(2, HEARTBEAT, 0));

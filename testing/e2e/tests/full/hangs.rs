@@ -121,6 +121,30 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     Ok(())
 }
 
+#[test]
+fn a_request_that_requires_a_leader_is_refused_only_after_the_time_for_an_election() -> Result<()> {
+    let mut members = start_all(Member::group::<3>(), &["--election-timeout=4000"]);
+    members[0].put("key", "value");
+    members.sort_by_cached_key(Member::is_leader);
+    let [survivor, follower, leader] = &mut members;
+    follower.kill();
+    leader.kill();
+    wait_until("the loss of the leader", || {
+        survivor.metric("etcd_server_has_leader") == Some(0.0)
+    });
+    let body = br#"{"key": "YQ==", "serializable": true}"#;
+    let head = format!(
+        "POST /v3/kv/range HTTP/1.1\r\nGrpc-Metadata-hasleader: true\r\nContent-Length: {}",
+        body.len()
+    );
+    let read = || http::request(survivor.client.number, &head, body);
+    assert_eq!(read()?.status, 200);
+    wait_until("a refusal", || {
+        read().is_ok_and(|response| response.body.contains("no leader"))
+    });
+    Ok(())
+}
+
 /// Starts a member that acknowledges one put, and hangs in the sync of the next one.
 fn member_with_hung_sync(library_dir: &Path) -> Result<Member> {
     let [mut member] = Member::group();

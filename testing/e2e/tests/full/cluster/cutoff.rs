@@ -65,8 +65,17 @@ async fn check(cluster: &mut Cluster, member: Member) -> Result<()> {
     await_no_leader(port).await?;
     let limit = Duration::from_secs(5) + cluster.setup.election * 2 + SLACK;
     let mut tasks = JoinSet::new();
-    tasks.spawn(ends_without_leader(with_leader, limit));
-    for request in requests(lease.into_inner().id) {
+    let (urgent, patient): (Vec<_>, Vec<_>) =
+        (requests(lease.into_inner().id).into_iter()).partition(|(.., needs_leader)| *needs_leader);
+    tasks.spawn(async move {
+        let mut texts = vec![ends_without_leader(with_leader, limit).await?];
+        // Only now is the time for an election certainly over.
+        for request in urgent {
+            texts.push(refused(port, request, limit).await?);
+        }
+        Ok(texts.join("\n"))
+    });
+    for request in patient {
         tasks.spawn(refused(port, request, limit));
     }
     for (method, path, form) in V2_REQUESTS {
