@@ -28,6 +28,15 @@ pub(crate) struct Admitted {
     pub(super) needs_leader: bool,
 }
 
+/// Whether a stream depends on entries that this member applies, so that a stalled member must send
+/// its client elsewhere. A renewal does once half of the lease's TTL has passed.
+pub(super) fn needs_changes(method: StreamMethod) -> bool {
+    matches!(
+        method,
+        StreamMethod::Watch | StreamMethod::ElectionObserve | StreamMethod::LeaseKeepAlive
+    )
+}
+
 impl Api {
     /// Checks whether this member serves a call now, reads its credentials, and starts its span.
     ///
@@ -58,7 +67,7 @@ impl Api {
         }
         let needs_leader = header("hasleader") == Some(b"true");
         match (node.cluster().check_not_stalled(), method) {
-            (Err(error), Method::Stream(StreamMethod::Watch)) => {
+            (Err(error), Method::Stream(method)) if needs_changes(method) => {
                 return Err(status::unavailable(error));
             }
             (Err(_), Method::Unary(_)) if policy.effect == Effect::Write => {

@@ -20,7 +20,7 @@ use quorate_net::body::ArrivingBytes;
 use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
-use super::admission::Admitted;
+use super::admission::{Admitted, needs_changes};
 use super::messages::{self, Messages, Responses};
 use super::own::Own;
 use super::policy::{Permission, Policy};
@@ -238,8 +238,7 @@ impl Api {
     async fn stream(&self, method: StreamMethod, admitted: Admitted, body: Body) -> Response<Body> {
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
-        let needs_changes = matches!(method, StreamMethod::Watch | StreamMethod::ElectionObserve);
-        let over = self.over(admitted.needs_leader, needs_changes);
+        let over = self.over(admitted.needs_leader, needs_changes(method));
         let (caller, mut over) = (admitted.caller, Box::pin(over));
         let responses = match method {
             StreamMethod::Watch => {

@@ -112,6 +112,11 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
         response.body.contains("use another endpoint"),
         "{response:?}"
     );
+    let renewal = hung.try_call("lease/keepalive", json!({"ID": 1}));
+    assert!(
+        format!("{renewal:?}").contains("use another endpoint"),
+        "{renewal:?}"
+    );
     let refusal = hung.try_call("kv/put", json!({"key": "YQ=="}));
     assert!(refusal.is_err_and(|text| text.contains("there is no connection available")));
 
