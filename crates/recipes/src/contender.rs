@@ -148,17 +148,18 @@ impl Contender {
         &self.key
     }
 
-    /// The request to leave the queue, for a contender that stops waiting. `seen` is the response
-    /// to [`Self::check`]. If the request fails (`succeeded` is false), send [`Self::check`] again.
+    /// The request to leave the queue, for a contender that stops waiting; `None` if it has not
+    /// entered. It needs no read before it, and so also works through a stalled member.
     ///
-    /// `None` if the contender is not in the queue, or has become the holder: another call with the
-    /// same lease may rely on the lock.
-    pub fn withdraw(&self, seen: &TxnResponse) -> Option<Txn> {
-        let before = seen.rows.last()?.as_ref()?;
-        let mut txn = self.grant().release();
-        txn.when
-            .push(Compare::Created(before.key.clone(), before.created));
-        Some(txn)
+    /// It has no effect if the contender has become the holder: another call with the same lease
+    /// may rely on the lock.
+    pub fn withdraw(&self) -> Option<Txn> {
+        let delete = Op::DeleteBehind {
+            key: self.key.clone(),
+            prefix: self.prefix.clone(),
+            before: self.created,
+        };
+        (self.has_entered()).then(|| Txn::only_if(self.grant().guard(), delete))
     }
 
     fn grant(&self) -> LockGrant {

@@ -54,6 +54,15 @@ pub enum Op {
     },
     /// Deletes a key, if it exists.
     Delete(Bytes),
+    /// Deletes a key if one with this prefix has a create revision below `before`.
+    DeleteBehind {
+        /// The key to delete.
+        key: Bytes,
+        /// The prefix of the others' names.
+        prefix: Bytes,
+        /// A create revision, itself excluded.
+        before: i64,
+    },
     /// Reads a key.
     Get(Bytes),
     /// Reads the key with the lowest create revision of those with this prefix.

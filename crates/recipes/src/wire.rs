@@ -76,6 +76,23 @@ fn operation(op: &Op) -> RequestOp {
             Request::RequestPut(PutRequest::of(key.clone(), value.clone(), *lease))
         }
         Op::Delete(key) => Request::RequestDeleteRange(DeleteRangeRequest::of(key.clone())),
+        Op::DeleteBehind {
+            key,
+            prefix,
+            before,
+        } => {
+            // A comparison of a range holds if it holds for all keys.
+            let none_is_older = pb::Compare {
+                result: CompareResult::Greater.into(),
+                range_end: prefix_end(prefix),
+                ..compare(&Compare::Created(prefix.clone(), before - 1))
+            };
+            Request::RequestTxn(TxnRequest {
+                compare: vec![none_is_older],
+                success: Vec::new(),
+                failure: vec![operation(&Op::Delete(key.clone()))],
+            })
+        }
         Op::Get(key) => Request::RequestRange(RangeRequest::of(key.clone())),
         Op::Oldest(prefix) => first(prefix, SortOrder::Ascend, 0),
         Op::Newest { prefix, before } => first(prefix, SortOrder::Descend, before - 1),

@@ -74,8 +74,7 @@ impl World {
                 if let Some(ended) = words.get(2) {
                     self.end(i64::from_str_radix(ended, 16).expect("a lease in hex"));
                 }
-                let seen = self.execute(&contender.check());
-                if let Some(txn) = contender.withdraw(&seen) {
+                if let Some(txn) = contender.withdraw() {
                     self.execute(&txn);
                 }
             }
@@ -228,11 +227,8 @@ impl World {
     fn execute(&mut self, txn: &Txn) -> TxnResponse {
         let succeeded = txn.when.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.then } else { &txn.otherwise };
-        let writes = ops.iter().any(|op| match op {
-            Op::Put { .. } => true,
-            Op::Delete(key) => self.keys.contains_key(key),
-            _ => false,
-        });
+        let is_put = |op: &Op| matches!(op, Op::Put { .. });
+        let writes = ops.iter().any(|op| is_put(op) || self.deletes(op));
         self.revision += i64::from(writes);
         let rows = ops.iter().map(|op| self.perform(op)).collect();
         let when: Vec<_> = txn.when.iter().map(compare).collect();
@@ -243,6 +239,21 @@ impl World {
             revision: self.revision,
             succeeded,
             rows,
+        }
+    }
+
+    fn deletes(&self, op: &Op) -> bool {
+        match op {
+            Op::Delete(key) => self.keys.contains_key(key),
+            Op::DeleteBehind {
+                key,
+                prefix,
+                before,
+            } => {
+                let is_older = |row: &Row| row.key.starts_with(prefix) && row.created < *before;
+                self.keys.contains_key(key) && self.keys.values().any(is_older)
+            }
+            Op::Put { .. } | Op::Get(_) | Op::Oldest(_) | Op::Newest { .. } => false,
         }
     }
 
@@ -274,8 +285,10 @@ impl World {
                 self.keys.insert(key.clone(), row);
                 None
             }
-            Op::Delete(key) => {
-                self.keys.remove(key);
+            Op::Delete(key) | Op::DeleteBehind { key, .. } => {
+                if self.deletes(op) {
+                    self.keys.remove(key);
+                }
                 None
             }
             Op::Get(key) => self.keys.get(key).cloned(),
@@ -305,6 +318,15 @@ fn operation(op: &Op) -> String {
             format!("put {}={} lease {lease:x}", text(key), text(value))
         }
         Op::Delete(key) => format!("delete {}", text(key)),
+        Op::DeleteBehind {
+            key,
+            prefix,
+            before,
+        } => format!(
+            "delete {} if any {}* before {before}",
+            text(key),
+            text(prefix)
+        ),
         Op::Get(key) => format!("get {}", text(key)),
         Op::Oldest(prefix) => format!("oldest {}*", text(prefix)),
         Op::Newest { prefix, before } => format!("newest {}* before {before}", text(prefix)),

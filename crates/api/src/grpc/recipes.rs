@@ -249,13 +249,8 @@ impl Api {
 
     /// Leaves the queue. If this fails, the place is released when its lease expires.
     async fn leave(&self, caller: &Caller, contender: &Contender) {
-        while let Ok((_, seen)) = self.run_step(caller, &contender.check()).await
-            && let Some(txn) = contender.withdraw(&seen)
-        {
-            match self.run_step(caller, &txn).await {
-                Ok((_, left)) if !left.succeeded => {}
-                _ => return,
-            }
+        if let Some(txn) = contender.withdraw() {
+            let _ = self.run_step(caller, &txn).await;
         }
     }
 

@@ -92,16 +92,18 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
         watch.message().expect("a response")["result"]["created"],
         true
     );
-    let lock = json!({"name": "bG9jaw=="});
-    leader.call("lock/lock", lock.clone());
+    let lock = |id: u8| {
+        leader.call("lease/grant", json!({"ID": id, "TTL": 600}));
+        json!({"name": "bG9jaw==", "lease": id})
+    };
+    leader.call("lock/lock", lock(1));
     let waiter = {
-        let (port, body) = (hung.client.number, lock.to_string());
+        let (port, body) = (hung.client.number, lock(2).to_string());
         std::thread::spawn(move || http::post(port, "/v3/lock/lock", body.as_bytes()))
     };
     let queue = json!({"key": "bG9jay8=", "range_end": "bG9jazA="});
-    wait_until("a waiter", || {
-        leader.call("kv/range", queue.clone())["count"] == "2"
-    });
+    let queue_len = || leader.call("kv/range", queue.clone())["count"].clone();
+    wait_until("a waiter", || queue_len() == "2");
     let value = "v".repeat(1_000_000);
     for _ in 0..80 {
         leader.put("key", &value);
@@ -112,6 +114,7 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
         response.body.contains("use another endpoint"),
         "{response:?}"
     );
+    wait_until("a queue without the waiter", || queue_len() == "1");
     let renewal = hung.try_call("lease/keepalive", json!({"ID": 1}));
     assert!(
         format!("{renewal:?}").contains("use another endpoint"),
