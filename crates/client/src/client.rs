@@ -57,7 +57,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
 /// Errors that mean that the server did not execute the request. It may succeed on another member
 /// or later.
-const NOT_EXECUTED: [&str; 2] = ["etcdserver: no leader", "etcdserver: leader changed"];
+const NOT_EXECUTED: [&str; 3] = [
+    "etcdserver: no leader",
+    "etcdserver: leader changed",
+    // A stalled member says this about a write.
+    "there is no connection available",
+];
+/// The leader's refusal of a membership change. Its code is Unavailable, but it is final.
+const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// Errors after which the request, which was not executed either, needs a new token.
 const TOKEN_REFUSED: [&str; 2] = [
     "etcdserver: invalid auth token",
@@ -565,7 +572,8 @@ fn is_not_executed(status: &Status) -> bool {
 fn may_be_executed(status: &Status) -> bool {
     let unknown = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
     let is_broken = std::error::Error::source(status).is_some();
-    (unknown.contains(&status.code()) || is_broken) && !is_not_executed(status)
+    let is_refused = is_not_executed(status) || status.message() == UNHEALTHY;
+    (unknown.contains(&status.code()) || is_broken) && !is_refused
 }
 
 /// Connects to a URL, over TLS if its scheme says so.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_testkit::chaos::delay_syncs;
-use quorate_testkit::{Member, Signal, http, start_all, wait_until};
+use quorate_testkit::{Member, Signal, http, program, run, start_all, wait_until};
 use serde_json::json;
 
 #[test]
@@ -122,6 +122,11 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     );
     let refusal = hung.try_call("kv/put", json!({"key": "YQ=="}));
     assert!(refusal.is_err_and(|text| text.contains("there is no connection available")));
+    let endpoints = format!(
+        "--endpoints=127.0.0.1:{port},127.0.0.1:{}",
+        leader.client.number
+    );
+    run(program("quoratectl").args([&endpoints, "put", "other", "value"])).success();
 
     std::fs::remove_file(hung.path("stall"))?;
     wait_until("a ready member", is_ready);
