@@ -9,7 +9,7 @@ use quorate_net::tls::ClientCertificate;
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_node::trace::RequestSpan;
-use quorate_proto::method::{Method, StreamMethod};
+use quorate_proto::method::{InspectMethod, Method, StreamMethod, UnaryMethod};
 use quorate_store::Requester;
 use quorate_store::auth::Refusal;
 use tonic::Status;
@@ -35,6 +35,23 @@ pub(super) fn needs_changes(method: StreamMethod) -> bool {
         method,
         StreamMethod::Watch | StreamMethod::ElectionObserve | StreamMethod::LeaseKeepAlive
     )
+}
+
+/// Whether a call waits for an entry of the log. At a stalled member, it would be executed, and
+/// then time out.
+fn is_logged(method: UnaryMethod, effect: Effect) -> bool {
+    use {InspectMethod as I, UnaryMethod as U};
+    match method {
+        U::Maintenance(_) | U::Health(_) => false,
+        U::Inspect(method) => matches!(method, I::Resize | I::Undo | I::ChangeTenant),
+        U::Kv(_)
+        | U::Lease(_)
+        | U::Cluster(_)
+        | U::Auth(_)
+        | U::Lock(_)
+        | U::Election(_)
+        | U::Mirror(_) => effect != Effect::Read,
+    }
 }
 
 impl Api {
@@ -70,7 +87,7 @@ impl Api {
             (Err(error), Method::Stream(method)) if needs_changes(method) => {
                 return Err(status::unavailable(error));
             }
-            (Err(_), Method::Unary(_)) if policy.effect == Effect::Write => {
+            (Err(_), Method::Unary(method)) if is_logged(method, policy.effect) => {
                 return Err(status::write_elsewhere());
             }
             _ => {}

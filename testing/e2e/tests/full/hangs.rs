@@ -120,8 +120,17 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
         format!("{renewal:?}").contains("use another endpoint"),
         "{renewal:?}"
     );
-    let refusal = hung.try_call("kv/put", json!({"key": "YQ=="}));
-    assert!(refusal.is_err_and(|text| text.contains("there is no connection available")));
+    for (path, request) in [
+        ("kv/put", json!({"key": "YQ=="})),
+        ("lock/lock", json!({"name": "bG9jaw==", "lease": 2})),
+        ("auth/role/add", json!({"name": "role"})),
+    ] {
+        let refusal = hung.try_call(path, request).expect_err(path);
+        assert!(
+            refusal.contains("there is no connection available"),
+            "{refusal}"
+        );
+    }
     let endpoints = format!(
         "--endpoints=127.0.0.1:{port},127.0.0.1:{}",
         leader.client.number
