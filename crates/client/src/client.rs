@@ -367,6 +367,12 @@ impl Client {
                             let text = format!("context deadline exceeded: log in at {endpoint}");
                             return Err(RequestError::NotSent(text));
                         };
+                        // Another member may be able to log in, for example if this one is stalled.
+                        let has_more = position + 1 < self.settings.endpoints.len();
+                        if has_more && token.as_ref().is_err_and(may_be_executed) {
+                            self.disconnect();
+                            continue;
+                        }
                         let token = token.map_err(RequestError::Status)?;
                         let connection = InterceptedService::new(channel, token);
                         self.connection.replace(Some(connection.clone()));

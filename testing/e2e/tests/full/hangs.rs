@@ -135,7 +135,11 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
         "--endpoints=127.0.0.1:{port},127.0.0.1:{}",
         leader.client.number
     );
-    run(program("quoratectl").args([&endpoints, "put", "other", "value"])).success();
+    // A login comes first, although authentication is disabled.
+    for user in [None, Some("--user=name:password")] {
+        let mut put = program("quoratectl");
+        run(put.args(user).args([&endpoints, "put", "other", "value"])).success();
+    }
 
     std::fs::remove_file(hung.path("stall"))?;
     wait_until("a ready member", is_ready);
