@@ -24,9 +24,14 @@ impl Cluster {
         self.put_something();
         self.resume_tenants();
         self.wait("rest", Self::is_at_rest);
-        let quiet_from = self.now_ms;
+        let mut quiet_from = self.now_ms;
         while self.now_ms < quiet_from + LIMITS_MS {
+            let member_count = self.ledger.store().members().len();
             self.go_on_quietly();
+            // A removal that was still queued may change the leader, or release writes behind it.
+            if self.ledger.store().members().len() != member_count {
+                quiet_from = self.now_ms;
+            }
         }
         self.wait("rest", |cluster| {
             cluster.is_at_rest() && cluster.are_tenants_purged() && cluster.has_no_leftovers()
@@ -108,6 +113,7 @@ impl Cluster {
                     m.state_machine.applied(),
                     m.is_quiet(),
                     m.unfinished(),
+                    m.consensus().quarantine(),
                 )
             });
             let corrupt = member.map_or(0, |member| member.corrupt_values().len());
