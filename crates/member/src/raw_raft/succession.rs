@@ -60,12 +60,12 @@ impl RawRaft {
         if !is_contest || self.installing || self.is_lone_voter() || planted!(SplitsVotes) {
             return Ok(false);
         }
-        let own_rank = (
+        let local_rank = (
             self.last_term(),
             self.last_index(),
             Reverse(self.node.raft.id),
         );
-        if own_rank < (message.log_term, message.index, Reverse(message.from)) {
+        if local_rank < (message.log_term, message.index, Reverse(message.from)) {
             self.node.raft.become_follower(self.term(), 0);
             self.note_role();
             return Ok(false);
