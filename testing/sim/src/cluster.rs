@@ -469,6 +469,7 @@ impl Cluster {
                 self.note(format_args!("{id} checkpoint {index}"));
                 let node = self.node(id);
                 node.diverged_checkpoints = node.diverged_checkpoints.saturating_sub(1);
+                node.repair_checkpoints = node.repair_checkpoints.saturating_sub(1);
             }
             MemberEvent::Reclaimed => {}
             MemberEvent::Dials(dial) => self.dial(id, dial),
@@ -477,10 +478,11 @@ impl Cluster {
                 self.stats.sent += 1;
                 self.note(format_args!("{id} sends {to} its state"));
             }
-            MemberEvent::Diverged(members) => {
-                let diverged = |id: &u64| self.nodes.get(id).is_some_and(SimNode::may_diverge);
+            MemberEvent::Diverged { members, index } => {
+                let differed = |node: &SimNode| node.may_diverge() || index <= node.diverged_until;
+                let diverged = |id: &u64| self.nodes.get(id).is_some_and(differed);
                 let is_true = !members.is_empty() && members.iter().all(diverged);
-                assert!(is_true, "{members:?} are reported as diverged");
+                assert!(is_true, "{members:?} are reported as diverged at {index}");
                 self.stats.diverged += 1;
             }
             MemberEvent::Quarantined => {

@@ -74,7 +74,7 @@ pub(crate) enum MemberEvent {
     /// A snapshot is being sent to this member.
     SendsState(u64),
     /// The states of these members differ from the majority's.
-    Diverged(Vec<u64>),
+    Diverged { members: Vec<u64>, index: u64 },
     /// The member is quarantined: clients do not see its state until it is repaired.
     Quarantined,
     /// Entries were read from the log for a lagging peer.

@@ -44,6 +44,12 @@ pub(crate) struct SimNode {
     pub(crate) disk_pace: u64,
     /// Number of new checkpoints needed until none contains a diverged state.
     pub(crate) diverged_checkpoints: u8,
+    /// Its state may have differed from the others' up to this index. A difference ends without a
+    /// repair if its tenant is deleted.
+    pub(crate) diverged_until: u64,
+    /// Number of new checkpoints needed until a restart no longer reads a value that was repaired.
+    /// The replay of an entry before the repair would fail, and cost the member its log.
+    pub(crate) repair_checkpoints: u8,
     /// A file on its disk was corrupted on purpose.
     pub(crate) is_corrupt: bool,
     /// Whether `is_corrupt` was ever true.

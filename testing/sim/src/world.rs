@@ -339,7 +339,7 @@ impl World {
             | MemberEvent::ReadsBack
             | MemberEvent::DiskStalled(_)
             | MemberEvent::NotDone(_)
-            | MemberEvent::Diverged(_)
+            | MemberEvent::Diverged { .. }
             | MemberEvent::Quarantined
             | MemberEvent::Installed(_) => {
                 panic!("a member alone has nobody to write to")

@@ -423,7 +423,7 @@ impl Site {
                 }
                 self.submit(index, operation);
             }
-            MemberEvent::Diverged(_) | MemberEvent::Quarantined => {
+            MemberEvent::Diverged { .. } | MemberEvent::Quarantined => {
                 panic!("HANDSHAKE-1: host {index} reports {event:?}")
             }
             _ => {}

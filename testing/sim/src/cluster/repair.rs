@@ -202,7 +202,8 @@ impl Cluster {
         self.ids().into_iter().all(|id| {
             // The process may still wait for a snapshot, or lose a repair when it restarts.
             let is_repaired = !self.nodes[&id].is_corrupt
-                || (self.member(id).is_some_and(is_intact)
+                || (self.nodes[&id].repair_checkpoints == 0
+                    && self.member(id).is_some_and(is_intact)
                     && self.restarted(id).as_ref().is_some_and(is_intact));
             if is_repaired {
                 self.node(id).is_corrupt = false;
@@ -233,6 +234,8 @@ impl Cluster {
                 && let Some((live_value, data)) = self.find_corrupt_value(id)
             {
                 self.running(id).repair(live_value, data);
+                // One checkpoint may be in progress.
+                self.node(id).repair_checkpoints = 2;
             }
         }
     }
@@ -240,11 +243,12 @@ impl Cluster {
     /// Whether no member has a diverged state, or might after a restart. Two diverged members of
     /// three would be a majority.
     fn all_are_right(&mut self) -> bool {
+        let last = self.ledger.last_index();
         for node in self.nodes.values_mut().filter(|node| node.is_diverging()) {
             // One checkpoint may be in progress, and two are kept.
             node.diverged_checkpoints = 3;
+            node.diverged_until = last;
         }
-        let last = self.ledger.last_index();
         let is_right = |(id, node): (&u64, &SimNode)| {
             !node.may_diverge() && self.applied(*id).is_some_and(|applied| applied + 50 > last)
         };

@@ -261,7 +261,7 @@ impl Host for SimHost<'_> {
             }
             Event::NotDone { counter, .. } => MemberEvent::NotDone(counter),
             Event::Quarantine(Some(_)) => MemberEvent::Quarantined,
-            Event::Diverged { members, .. } => MemberEvent::Diverged(members),
+            Event::Diverged { members, index } => MemberEvent::Diverged { members, index },
             Event::DiskStalled { to } => MemberEvent::DiskStalled(to),
             Event::Propose(store, operation) => MemberEvent::Proposes(store, operation),
             Event::CheckpointTaken(checkpoint) => MemberEvent::CheckpointTaken(checkpoint.index),
