@@ -6,6 +6,7 @@
 
 mod files;
 mod fs;
+mod load;
 mod lock;
 mod log_thread;
 mod residency;
@@ -15,6 +16,7 @@ mod sigbus;
 pub use crate::metrics::WriteStats;
 pub use files::ReserveOptions;
 pub use fs::FsDisk;
+pub(crate) use load::spawn_load;
 pub use lock::{DirLock, LockError};
 pub use log_thread::{LogQueue, LogThread};
 pub use segments::{Fetched, Reader, Segments};

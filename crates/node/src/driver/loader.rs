@@ -9,17 +9,12 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
 
 use quorate_store::{BytesError, ValueAt, Values};
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
-use crate::disk::{Fetched, Reader, Segments};
+use crate::disk::{Fetched, Reader, Segments, spawn_load};
 use crate::mutex::Mutex;
 
-/// A load that takes longer is logged.
-const SLOW_LOAD: Duration = Duration::from_secs(1);
 /// Maximum size of the result of a load. Further values are only in the page cache.
 const MAX_FETCHED_BYTES: usize = 16 << 20;
 
@@ -73,15 +68,8 @@ impl Loader {
         self.is_running.store(true, Ordering::Release);
         tokio::spawn(async move {
             let (count, loader) = (spans.len(), self.clone());
-            let mut load = spawn_blocking(move || loader.load(&segments, &spans));
-            if timeout(SLOW_LOAD, &mut load).await.is_err() {
-                tracing::warn!(
-                    values = count,
-                    "writes wait for values that are not in memory: reading the disk is slow"
-                );
-                // After a panic, too, the command reads the values itself.
-                let _ = load.await;
-            }
+            // After a panic, the command reads the values itself.
+            spawn_load("a write", count, move || loader.load(&segments, &spans)).await;
             self.has_loaded.store(true, Ordering::Relaxed);
             self.is_running.store(false, Ordering::Release);
             wake();

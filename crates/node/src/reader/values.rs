@@ -9,15 +9,13 @@ use std::time::Duration;
 use quorate_member::StateMachine;
 use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
-use crate::disk::{Fetched, Reader, Segments};
+use crate::disk::{Fetched, Reader, Segments, spawn_load};
 use crate::state::State;
 use crate::unlocked::Unlocked;
 
-/// A load that takes longer is logged.
-const SLOW_LOAD: Duration = Duration::from_secs(1);
 /// Pause before a read asks for a permit again.
 const PERMIT_RETRY: Duration = Duration::from_millis(20);
 
@@ -87,13 +85,13 @@ impl Waits {
                 self.fetched.clear();
                 return Poll::Ready((result, corrupt));
             }
+            if self.may_block {
+                let values = state.segments.fetch(&cold);
+                self.fetched.extend(cold.into_iter().zip(values));
+                continue;
+            }
             let (segments, permits) = (state.segments.clone(), state.load_permits.clone());
-            let fetching: Load = if self.may_block {
-                Box::pin(std::future::ready(segments.fetch(&cold)))
-            } else {
-                Box::pin(load(segments, permits, cold.clone()))
-            };
-            self.fetching = Some(fetching);
+            self.fetching = Some(Box::pin(load(segments, permits, cold.clone())));
             self.cold = cold;
         }
     }
@@ -113,18 +111,10 @@ async fn load(
             Err(_) => sleep(PERMIT_RETRY).await,
         }
     };
-    let count = spans.len();
-    let mut load = spawn_blocking(move || {
+    let load = spawn_load("a read", spans.len(), move || {
         let _permit = permit;
         segments.fetch(&spans)
     });
-    if let Ok(values) = timeout(SLOW_LOAD, &mut load).await {
-        return values.unwrap_or_default();
-    }
-    tracing::warn!(
-        values = count,
-        "a read waits for values that are not in memory: reading the disk is slow"
-    );
     load.await.unwrap_or_default()
 }
 
