@@ -153,6 +153,7 @@ fn a_request_that_requires_a_leader_is_refused_only_after_the_time_for_an_electi
     members[0].put("key", "value");
     members.sort_by_cached_key(Member::is_leader);
     let [survivor, follower, leader] = &mut members;
+    let killed = std::time::Instant::now();
     follower.kill();
     leader.kill();
     wait_until("the loss of the leader", || {
@@ -164,7 +165,8 @@ fn a_request_that_requires_a_leader_is_refused_only_after_the_time_for_an_electi
         body.len()
     );
     let read = || http::request(survivor.client.number, &head, body);
-    assert_eq!(read()?.status, 200);
+    // On a slow machine, the time for an election may be over already.
+    assert!(read()?.status == 200 || killed.elapsed() > Duration::from_secs(7));
     wait_until("a refusal", || {
         read().is_ok_and(|response| response.body.contains("no leader"))
     });
