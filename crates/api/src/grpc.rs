@@ -155,15 +155,14 @@ impl Api {
     fn over(
         &self,
         needs_leader: bool,
-        needs_changes: bool,
+        needs_apply: bool,
     ) -> impl Future<Output = Status> + Send + 'static {
         let closed = self.closed();
         let isolated = self.node.cluster().isolated(move |raft| {
-            if raft.is_cut_off_replica || raft.is_stalled && needs_changes {
+            if raft.ends_stream(needs_apply) {
                 return Some(Unavailable::Stalled);
             }
-            (needs_leader && raft.leader.is_none() && !raft.is_electing)
-                .then_some(Unavailable::NoLeader)
+            (needs_leader && raft.lacks_leader()).then_some(Unavailable::NoLeader)
         });
         async move {
             tokio::select! {

@@ -213,6 +213,20 @@ pub struct Status {
     pub is_cut_off_replica: bool,
 }
 
+impl Status {
+    /// Whether a request that requires a leader fails. It does not during an election, which is
+    /// when the watchers of a dead leader arrive.
+    pub fn lacks_leader(&self) -> bool {
+        self.leader.is_none() && !self.is_electing
+    }
+
+    /// Whether a stream must end, so that its client resumes at another member. `needs_apply`: it
+    /// waits for entries that this member applies.
+    pub fn ends_stream(&self, needs_apply: bool) -> bool {
+        self.is_cut_off_replica || self.is_stalled && needs_apply
+    }
+}
+
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Renewal {

@@ -9,12 +9,12 @@ use quorate_net::tls::ClientCertificate;
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_node::trace::RequestSpan;
-use quorate_proto::method::{InspectMethod, Method, StreamMethod, UnaryMethod};
+use quorate_proto::method::Method;
 use quorate_store::Requester;
 use quorate_store::auth::Refusal;
 use tonic::Status;
 
-use super::policy::{Effect, Permission, Policy, Requires, Tenancy};
+use super::policy::{Permission, Policy, Requires, Tenancy};
 use super::{Api, status};
 use crate::exposure;
 use crate::tenant::Selection;
@@ -26,32 +26,6 @@ pub(crate) struct Admitted {
     pub(super) span: Option<RequestSpan>,
     /// Whether the call ends when there is no leader.
     pub(super) needs_leader: bool,
-}
-
-/// Whether a stream depends on entries that this member applies, so that a stalled member must send
-/// its client elsewhere. A renewal does once half of the lease's TTL has passed.
-pub(super) fn needs_changes(method: StreamMethod) -> bool {
-    matches!(
-        method,
-        StreamMethod::Watch | StreamMethod::ElectionObserve | StreamMethod::LeaseKeepAlive
-    )
-}
-
-/// Whether a call waits for an entry of the log. At a stalled member, it would be executed, and
-/// then time out.
-fn is_logged(method: UnaryMethod, effect: Effect) -> bool {
-    use {InspectMethod as I, UnaryMethod as U};
-    match method {
-        U::Maintenance(_) | U::Health(_) => false,
-        U::Inspect(method) => matches!(method, I::Resize | I::Undo | I::ChangeTenant),
-        U::Kv(_)
-        | U::Lease(_)
-        | U::Cluster(_)
-        | U::Auth(_)
-        | U::Lock(_)
-        | U::Election(_)
-        | U::Mirror(_) => effect != Effect::Read,
-    }
 }
 
 impl Api {
@@ -83,20 +57,17 @@ impl Api {
             return Err(Status::invalid_argument(reason));
         }
         let needs_leader = header("hasleader") == Some(b"true");
-        match (node.cluster().check_not_stalled(), method) {
-            (Err(error), Method::Stream(method)) if needs_changes(method) => {
-                return Err(status::unavailable(error));
-            }
-            (Err(_), Method::Unary(method)) if is_logged(method, policy.effect) => {
-                return Err(status::write_elsewhere());
-            }
-            _ => {}
+        if policy.needs_apply
+            && let Err(error) = node.cluster().check_not_stalled()
+        {
+            return Err(match method {
+                Method::Stream(_) => status::unavailable(error),
+                Method::Unary(_) => status::write_elsewhere(),
+            });
         }
         if needs_leader
             && let raft = node.cluster().status()
-            && raft.leader.is_none()
-            // The watchers of a dead leader arrive during the election, and must not be refused.
-            && !raft.is_electing
+            && raft.lacks_leader()
         {
             if raft.is_cut_off_replica {
                 return Err(status::unavailable(Unavailable::Stalled));

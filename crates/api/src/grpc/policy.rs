@@ -116,6 +116,9 @@ pub struct Policy {
     pub paths: &'static [&'static str],
     pub(crate) effect: Effect,
     pub(super) requires: Requires,
+    /// Whether it waits for entries that this member applies, so that a stalled member must send
+    /// its client elsewhere. A write would be executed there, and then time out.
+    pub(super) needs_apply: bool,
     /// Whether a learner serves it.
     pub(super) on_learner: bool,
     /// Whether a call is a security event, which is logged. A login is logged only if it fails.
@@ -136,7 +139,9 @@ impl Policy {
             Method::Unary(UnaryMethod::Kv(method)) => kv(method),
             Method::Unary(UnaryMethod::Lease(method)) => lease(method),
             Method::Unary(UnaryMethod::Cluster(method)) => cluster(method),
-            Method::Unary(UnaryMethod::Maintenance(method)) => maintenance(method),
+            Method::Unary(UnaryMethod::Maintenance(method)) => {
+                maintenance(method).needs_apply(false)
+            }
             Method::Unary(UnaryMethod::Auth(method)) => auth(method),
             Method::Unary(UnaryMethod::Lock(LockMethod::Lock)) => recipe(&["lock/lock"]),
             Method::Unary(UnaryMethod::Lock(LockMethod::Unlock)) => recipe(&["lock/unlock"]),
@@ -150,6 +155,11 @@ impl Policy {
 
     const fn requires(self, requires: Requires) -> Self {
         Self { requires, ..self }
+    }
+
+    const fn needs_apply(mut self, needs_apply: bool) -> Self {
+        self.needs_apply = needs_apply;
+        self
     }
 
     const fn on_learner(mut self) -> Self {
@@ -174,6 +184,7 @@ const fn other(permission: Permission, paths: &'static [&'static str]) -> Policy
         paths,
         effect: Effect::Other,
         requires: Requires::TrustedState,
+        needs_apply: true,
         on_learner: false,
         is_audited: false,
         may_wait: false,
@@ -185,7 +196,7 @@ const fn other(permission: Permission, paths: &'static [&'static str]) -> Policy
 const fn read(permission: Permission, paths: &'static [&'static str]) -> Policy {
     let mut policy = other(permission, paths);
     policy.effect = Effect::Read;
-    policy
+    policy.needs_apply(false)
 }
 
 const fn write(permission: Permission, paths: &'static [&'static str]) -> Policy {
@@ -302,7 +313,9 @@ const fn inspect(method: InspectMethod) -> Policy {
             .may_wait(),
         InspectMethod::BackupPeriods => read(Root, &["inspect/backup/periods"]),
         InspectMethod::Clients => read(Root, &["inspect/clients"]).requires(Nothing),
-        InspectMethod::CloseClient => privileged(&["inspect/client/close"]).requires(Nothing),
+        InspectMethod::CloseClient => privileged(&["inspect/client/close"])
+            .requires(Nothing)
+            .needs_apply(false),
         InspectMethod::Watches => read(Root, &["inspect/watches"]).requires(Nothing),
         // A request has two values of up to 4 MiB.
         InspectMethod::Decode => Policy {
@@ -318,7 +331,7 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Recover => read(Keys, &["inspect/recover"]).requires(AllKeys),
         // A preview is not logged.
         InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),
-        InspectMethod::Backups => other(Root, &["inspect/backups"]),
+        InspectMethod::Backups => other(Root, &["inspect/backups"]).needs_apply(false),
         InspectMethod::Tenants => read(Root, &["inspect/tenants"]),
         InspectMethod::ChangeTenant => privileged(&["inspect/tenant/change"]),
     }
@@ -341,7 +354,8 @@ const fn mirror(method: MirrorMethod) -> Policy {
 const fn stream(method: StreamMethod) -> Policy {
     match method {
         StreamMethod::KvRangeStream => read(Keys, &[]).requires(AllKeys),
-        StreamMethod::Watch => read(Keys, &["watch"]).requires(AllKeys),
+        StreamMethod::Watch => read(Keys, &["watch"]).requires(AllKeys).needs_apply(true),
+        // A renewal is logged once half of the lease's TTL has passed.
         StreamMethod::LeaseKeepAlive => other(Keys, &["lease/keepalive"]),
         StreamMethod::MaintenanceSnapshot => {
             let policy = read(Root, &["maintenance/snapshot"]).requires(AllKeys);

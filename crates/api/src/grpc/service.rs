@@ -20,7 +20,7 @@ use quorate_net::body::ArrivingBytes;
 use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
-use super::admission::{Admitted, needs_changes};
+use super::admission::Admitted;
 use super::messages::{self, Messages, Responses};
 use super::own::Own;
 use super::policy::{Permission, Policy};
@@ -238,7 +238,8 @@ impl Api {
     async fn stream(&self, method: StreamMethod, admitted: Admitted, body: Body) -> Response<Body> {
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
-        let over = self.over(admitted.needs_leader, needs_changes(method));
+        let needs_apply = Policy::of(Method::Stream(method)).needs_apply;
+        let over = self.over(admitted.needs_leader, needs_apply);
         let (caller, mut over) = (admitted.caller, Box::pin(over));
         let responses = match method {
             StreamMethod::Watch => {

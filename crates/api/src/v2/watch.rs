@@ -106,8 +106,8 @@ impl WatchBody {
     /// The clients of a stalled member, or of a replica that is cut off, must move to another one.
     async fn next_piece_unless_stalled(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
         let stalled = self.node.cluster().isolated(|raft| {
-            let is_stalled = raft.is_stalled || raft.is_cut_off_replica;
-            is_stalled.then_some(quorate_node::Unavailable::Stalled)
+            raft.ends_stream(true)
+                .then_some(quorate_node::Unavailable::Stalled)
         });
         tokio::select! {
             biased;
