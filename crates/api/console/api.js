@@ -28,12 +28,16 @@ let token = storedLogin().token ?? null;
 /** Whether the page has shown any data since the last logout. */
 let isInUse = false;
 
-/** A call that failed. `isOffline`: the member did not answer. */
+/**
+ * A call that failed. `isOffline`: the member did not answer. `reason`: the header
+ * `quorate-reason`, if any. Decide by that or by `status`, never by the message.
+ */
 class CallError extends Error {
-  constructor(message, { isOffline = false, status = 0 } = {}) {
+  constructor(message, { isOffline = false, status = 0, reason = null } = {}) {
     super(message);
     this.isOffline = isOffline;
     this.status = status;
+    this.reason = reason;
   }
 }
 
@@ -47,7 +51,7 @@ function setToken(next, user) {
   }
 }
 
-const LOGIN_ERRORS = /invalid auth token|user name is empty|auth: token/;
+const LOGIN_REASONS = ["INVALID_TOKEN", "NO_USER"];
 
 /**
  * Notes that a token, or none, is not accepted any more. A late response must not end a newer
@@ -84,7 +88,8 @@ async function send(path, request, signal) {
       return response;
     }
     const message = messageOf(await response.text());
-    if (!LOGIN_ERRORS.test(message)) throw failure(message, response.status);
+    const reason = response.headers.get("quorate-reason");
+    if (!LOGIN_REASONS.includes(reason)) throw failure(message, { status: response.status, reason });
     expire(used);
     await nextLogin();
   }
@@ -115,7 +120,7 @@ function messageOf(text) {
   }
 }
 
-const failure = (message, status) => new CallError(message.replace(/^etcdserver: /, "").trim(), { status });
+const failure = (message, details) => new CallError(message.replace(/^etcdserver: /, "").trim(), details);
 
 /** Makes a call, such as `/v3/kv/range`, and returns the response. */
 export async function call(path, request = {}, signal = undefined) {
@@ -135,7 +140,7 @@ export async function* stream(path, request = {}, signal = undefined) {
     for (const line of lines.slice(0, -1)) {
       const { result, error } = JSON.parse(rest.join("") + line);
       rest = [];
-      if (error) throw failure(error.message, 0);
+      if (error) throw failure(error.message);
       yield result;
     }
     rest.push(lines.at(-1));

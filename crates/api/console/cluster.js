@@ -25,7 +25,7 @@ async function load(signal) {
     return { isPartial: false, ...(await call("/v3/inspect/members", {}, signal)) };
   } catch (error) {
     if (error.status !== 403) throw error;
-    isTenant = error.message.includes("only the operator");
+    isTenant = error.reason === "OPERATOR_ONLY";
   }
   const [{ members }, { header, leader, errors = [] }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));

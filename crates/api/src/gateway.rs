@@ -33,6 +33,7 @@ use prost::Message;
 #[cfg(fuzzing)]
 use prost_reflect::DynamicMessage;
 use prost_reflect::MessageDescriptor;
+use quorate_proto::Reason;
 use quorate_proto::method::{Kind, Method};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -40,6 +41,7 @@ use tonic::{Code, Status};
 use crate::audit::Source;
 use crate::grpc::{Api, Effect, Policy, descriptor};
 use crate::web::response::json_only;
+use crate::web::with_reason;
 use call::Replies;
 use encode::{encode, error, line};
 use quorate_net::tls::ClientCertificate;
@@ -220,14 +222,15 @@ impl Call<'_> {
             }
         };
         let first = replies.next().await;
-        let status = match &first {
-            Some(Err(status)) => http_status(status.code()),
-            Some(Ok(_)) | None => StatusCode::OK,
+        let (status, reason) = match &first {
+            Some(Err(status)) => (http_status(status.code()), Reason::of_status(status)),
+            Some(Ok(_)) | None => (StatusCode::OK, None),
         };
         let replies = stream::iter(first).chain(replies);
         let of = self.route.output.clone();
         let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&of, reply)));
-        Ok(json_only(status, Body::from_stream(lines)))
+        let response = json_only(status, Body::from_stream(lines));
+        Ok(with_reason(response, reason))
     }
 
     async fn open(&mut self, body: Body, deadline: Option<Instant>) -> Result<Replies, Status> {
@@ -308,7 +311,8 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
 }
 
 pub(crate) fn refused(status: &Status) -> Response<Body> {
-    json_only(http_status(status.code()), error(status).to_string())
+    let response = json_only(http_status(status.code()), error(status).to_string());
+    with_reason(response, Reason::of_status(status))
 }
 
 fn http_status(code: Code) -> StatusCode {

@@ -14,6 +14,7 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_net::body::next_frame;
+use quorate_proto::Reason;
 
 /// Number of bytes of an unneeded body that are discarded. A larger one closes the connection.
 const MAX_UNNEEDED_BYTES: usize = 256 << 10;
@@ -28,6 +29,15 @@ pub(crate) fn text_response(status: StatusCode, text: impl Into<Body>) -> Respon
         true => (NOSNIFF, response).into_response(),
         false => response,
     }
+}
+
+/// Adds the header by which our programs recognize an error.
+pub(crate) fn with_reason(mut response: Response<Body>, reason: Option<Reason>) -> Response<Body> {
+    if let Some(reason) = reason {
+        let name = HeaderValue::from_static(reason.name());
+        response.headers_mut().insert(Reason::HEADER, name);
+    }
+    response
 }
 
 /// Returns Go's response for an unknown path.

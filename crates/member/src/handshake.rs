@@ -50,7 +50,7 @@ use quorate_store::{MemberInfo, Refusal, Role, StorageId, Store};
 
 pub use self::force::{FORCE_MARKER, Force, ForceError, ForceFlag};
 use self::hello::proof;
-pub use self::hello::{Hello, MISMATCH, PROTOCOL, PeerRefusal};
+pub use self::hello::{Hello, PROTOCOL, PeerRefusal};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
 pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated};

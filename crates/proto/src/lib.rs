@@ -19,6 +19,8 @@ pub mod list;
 
 pub mod method;
 #[warn(missing_docs, clippy::all)]
+mod reason;
+#[warn(missing_docs, clippy::all)]
 mod requests;
 
 #[warn(missing_docs, clippy::all)]
@@ -29,6 +31,8 @@ pub mod size;
 
 #[warn(missing_docs, clippy::all)]
 pub mod time;
+
+pub use reason::Reason;
 
 /// All of the .proto files as a `FileDescriptorSet`, for the JSON gateway, which finds fields by
 /// their names.

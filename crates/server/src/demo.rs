@@ -16,6 +16,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate::util::{Done, print};
+use quorate_proto::Reason;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
@@ -370,7 +371,7 @@ impl Member {
     fn role(&self) -> &'static str {
         match self.request("GET", "/v2/stats/self", "") {
             Ok(stats) if stats.contains("StateLeader") => "leads",
-            Ok(stats) if stats.contains("not a member yet") => "is empty",
+            Ok(response) if is_waiting(&response) => "is empty",
             Ok(_) => "follows",
             Err(_) => "is down",
         }
@@ -400,6 +401,14 @@ impl Member {
         stream.read_to_string(&mut response)?;
         Ok(response)
     }
+}
+
+/// Whether an HTTP response is that of a server that is not a member.
+fn is_waiting(response: &str) -> bool {
+    let head = response.lines().take_while(|line| !line.is_empty());
+    let reasons = [Reason::NotMember, Reason::MemberRemoved].map(Reason::name);
+    head.filter_map(|line| line.split_once(": "))
+        .any(|(name, value)| name.eq_ignore_ascii_case(Reason::HEADER) && reasons.contains(&value))
 }
 
 /// Returns the ports, with others for those that are taken or 0.

@@ -173,7 +173,7 @@ impl Api {
 /// Returns an error of authentication as the method reports it.
 fn error_of(method: Method, status: Status) -> Status {
     if Policy::of(method).hides_codes {
-        return Status::unknown(status.message());
+        return status::without_code(status);
     }
     status
 }

@@ -35,6 +35,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::messages::{self, Responses};
+use super::status::without_code;
 use super::unary::{decode, framed};
 use super::{Api, status};
 use quorate_node::Unavailable;
@@ -154,7 +155,7 @@ impl Api {
 
     /// Identifies the user once, for a call that may outlast its token.
     async fn identified(&self, caller: &Caller) -> Result<Caller, Status> {
-        let requester = self.requester(caller).await.map_err(unknown)?;
+        let requester = self.requester(caller).await.map_err(without_code)?;
         Ok(caller.identified_as(requester))
     }
 
@@ -174,7 +175,7 @@ impl Api {
             self.transact(&requester, written.sum(), false, command)
                 .await
         };
-        let (header, reply) = done.await.map_err(unknown)?;
+        let (header, reply) = done.await.map_err(without_code)?;
         Ok((header, TxnResponse::new(header.revision, reply)))
     }
 
@@ -183,9 +184,9 @@ impl Api {
             return Ok(lease);
         }
         let (ttl, id) = (LEASE_S, 0);
-        let requester = self.requester(caller).await.map_err(unknown)?;
+        let requester = self.requester(caller).await.map_err(without_code)?;
         let granted = self.grant(&requester, LeaseGrantRequest { ttl, id }).await;
-        Ok(granted.map_err(unknown)?.id)
+        Ok(granted.map_err(without_code)?.id)
     }
 
     /// Waits until a contender holds what it wants. Returns its lease, which is new if `lease` is
@@ -223,7 +224,7 @@ impl Api {
                 api.clean_up(caller, &contender, new).await;
             }
         });
-        let stopped = |_| Err(unknown(status::unavailable(Unavailable::Stopped)));
+        let stopped = |_| Err(without_code(status::unavailable(Unavailable::Stopped)));
         Ok((lease, receiver.await.unwrap_or_else(stopped)?))
     }
 
@@ -297,7 +298,7 @@ impl Api {
             outcome = decided => outcome,
             () = client.closed() => Ok(None),
             // On a stalled member, the key would win the lock without its client learning that.
-            status = self.over(false, true) => Err(unknown(status)),
+            status = self.over(false, true) => Err(without_code(status)),
         }
     }
 
@@ -309,7 +310,7 @@ impl Api {
             if self.node.logins().identities().is_enabled()
                 && let Err(status) = self.permit_contender(caller, contender).await
             {
-                return unknown(status);
+                return without_code(status);
             }
         }
     }
@@ -346,7 +347,7 @@ impl Api {
 
     /// Returns a key at a revision; `None` also if that revision was compacted.
     async fn row(&self, caller: &Caller, key: &Bytes, at: Revision) -> Result<Option<Row>, Status> {
-        let requester = self.requester(caller).await.map_err(unknown)?;
+        let requester = self.requester(caller).await.map_err(without_code)?;
         let range = Range {
             revision: at.to_wire(),
             ..Range::all(point(key))
@@ -358,7 +359,7 @@ impl Api {
         match read.await {
             Ok(mut found) => Ok(found.kvs.pop().map(Row::from)),
             Err(ReadError::Refused(Refusal::Compacted { .. })) => Ok(None),
-            Err(error) => Err(unknown(status::read(error))),
+            Err(error) => Err(without_code(status::read(error))),
         }
     }
 
@@ -439,9 +440,4 @@ fn leader_response(header: ResponseHeader, leader: Row) -> LeaderResponse {
 
 fn not_leader() -> Status {
     Status::unknown("election: not leader")
-}
-
-/// Drops the code of an error, as in etcd, where these services are KV clients themselves.
-fn unknown(status: Status) -> Status {
-    Status::unknown(status.message())
 }

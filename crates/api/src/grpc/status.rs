@@ -1,5 +1,8 @@
 //! Maps errors to etcd's gRPC codes and texts, which clients compare.
 //!
+//! Our own programs decide by a [`Reason`] instead. Of the errors that etcd has, too, only those
+//! carry one that the console needs: the client library knows etcd's texts.
+//!
 //! Source: docs/spec/v3-api.md §2.14.
 
 use std::fmt::Display;
@@ -11,6 +14,7 @@ use tonic::{Code, Status};
 use quorate_net::body::BodyError;
 use quorate_node::IdentifyError;
 use quorate_node::Unavailable;
+use quorate_proto::Reason;
 use quorate_proto::method::Method;
 
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -19,6 +23,19 @@ pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// Status with one of etcd's texts.
 fn of_etcd(code: Code, text: impl Display) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
+}
+
+fn with_reason(status: Status, reason: Option<Reason>) -> Status {
+    match reason {
+        Some(reason) => reason.attach(status),
+        None => status,
+    }
+}
+
+/// Drops the code of an error, as etcd does in the services that are KV clients themselves.
+pub(super) fn without_code(status: Status) -> Status {
+    let reason = Reason::of_status(&status);
+    with_reason(Status::unknown(status.message()), reason)
 }
 
 /// Status of a request that the store refused.
@@ -73,7 +90,7 @@ pub(crate) fn auth(refusal: auth::Refusal) -> Status {
     use Code::{FailedPrecondition, InvalidArgument};
     use auth::Refusal as R;
     let (code, text) = match refusal {
-        R::NoUser => (InvalidArgument, "user name is empty"),
+        R::NoUser => return Reason::NoUser.attach(of_etcd(InvalidArgument, "user name is empty")),
         R::NoRole => (InvalidArgument, "role name is empty"),
         R::Old => (InvalidArgument, "revision of auth store is old"),
         R::LoginFailed => (
@@ -100,7 +117,9 @@ pub(crate) fn auth(refusal: auth::Refusal) -> Status {
 /// Status of a call whose caller could not be authenticated.
 pub(super) fn unauthenticated(cause: IdentifyError) -> Status {
     match cause {
-        IdentifyError::Token => Status::unauthenticated("etcdserver: invalid auth token"),
+        IdentifyError::Token => {
+            Reason::InvalidToken.attach(of_etcd(Code::Unauthenticated, "invalid auth token"))
+        }
         IdentifyError::Unavailable(error) => unavailable(error),
     }
 }
@@ -120,7 +139,10 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
         R::OtherRevision(_) | R::LeaseMissing(_) => Code::Aborted,
         R::Invalid(_) => Code::InvalidArgument,
     };
-    Status::new(code, refusal.to_string())
+    with_reason(
+        Status::new(code, refusal.to_string()),
+        Reason::of_mirror(refusal),
+    )
 }
 
 /// Status of a request that was refused because of a tenant. Its text is our own.
@@ -139,7 +161,10 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
             Code::ResourceExhausted
         }
     };
-    Status::new(code, refusal.to_string())
+    with_reason(
+        Status::new(code, refusal.to_string()),
+        Reason::of_tenant(refusal),
+    )
 }
 
 /// Status of a request that this member could not execute, or whose result it does not know.

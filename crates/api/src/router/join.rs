@@ -10,14 +10,15 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-use quorate_member::join::{Application, ServerStatus};
+use quorate_member::join::{Application, ServerStatus, WaitReason};
 use quorate_net::body::PAUSE_TIMEOUT;
 use quorate_net::limits::Role;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
 use quorate_node::Node;
+use quorate_proto::Reason;
 
-use crate::web::{bad_request, text_response};
+use crate::web::{bad_request, text_response, with_reason};
 
 /// Path at which two servers exchange their [`ServerStatus`], by POST.
 pub const STATUS: &str = "/quorate/status";
@@ -31,7 +32,7 @@ pub trait Waiting: Send + Sync + 'static {
     fn exchange(&self, caller: &ServerStatus) -> ServerStatus;
 
     /// Why it waits, and what an operator can do.
-    fn reason(&self) -> String;
+    fn reason(&self) -> WaitReason;
 }
 
 /// Serves one port of a [`Waiting`] server: it is alive, and not ready.
@@ -84,17 +85,24 @@ impl Handler for WaitingRouter {
                 Err(_) => bad_request(),
             };
         }
-        let text = match self.role {
+        let (text, is_removed) = match self.role {
             Role::Client | Role::Metrics if path == "/livez" => {
                 return text_response(StatusCode::OK, "ok\n");
             }
-            Role::Client | Role::Metrics => format!(
-                "this server is not a member yet: {}\n",
-                self.server.reason()
-            ),
-            Role::Peer => "this server is not a member yet\n".to_owned(),
+            Role::Client | Role::Metrics => {
+                let cause = self.server.reason();
+                let text = format!("this server is not a member yet: {cause}\n");
+                (text, matches!(cause, WaitReason::Removed(_)))
+            }
+            Role::Peer => ("this server is not a member yet\n".to_owned(), false),
         };
-        text_response(StatusCode::SERVICE_UNAVAILABLE, text)
+        let reason = if is_removed {
+            Reason::MemberRemoved
+        } else {
+            Reason::NotMember
+        };
+        let response = text_response(StatusCode::SERVICE_UNAVAILABLE, text);
+        with_reason(response, Some(reason))
     }
 
     /// A gRPC client would keep the connection, and send a share of its calls here.

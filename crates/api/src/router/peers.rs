@@ -7,9 +7,10 @@ use http::{Method, Request, Response, StatusCode};
 use super::learner;
 use super::members::peer_members;
 use crate::admin::version;
-use crate::web::{method_not_allowed, not_found, text_response};
+use crate::web::{method_not_allowed, not_found, text_response, with_reason};
 use quorate_node::Node;
 use quorate_node::peer::{self, PeerRefusal};
+use quorate_proto::Reason;
 
 /// Answers a request to the peer port.
 pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
@@ -35,5 +36,9 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
 }
 
 fn refuse(reason: &PeerRefusal, status: StatusCode) -> Response<Body> {
-    text_response(status, format!("{reason}\n"))
+    let response = text_response(status, format!("{reason}\n"));
+    with_reason(
+        response,
+        reason.is_other_cluster().then_some(Reason::OtherCluster),
+    )
 }

@@ -9,8 +9,6 @@ use super::lineage::Lineage;
 
 /// The name and version of the protocol between members.
 pub const PROTOCOL: &str = "quorate-1";
-/// Part of the text of each refusal between two clusters.
-pub const MISMATCH: &str = "mismatch:";
 
 /// How a member identifies itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -59,7 +57,7 @@ pub enum PeerRefusal {
     )]
     NoUpgrade,
     #[error(
-        "cluster ID {MISMATCH} this member belongs to cluster {ours:x}, the other one to \
+        "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
          {theirs:x}. Either one of them has data from before a restore or --force-new-cluster: \
          empty its data directory, and add it as a new member. Or they were restored or imported \
          from different files, moments or flags: repeat that in the same way for all members. Or \
@@ -69,7 +67,7 @@ pub enum PeerRefusal {
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(
-        "cluster {MISMATCH} the two members know member {member:x} with different data \
+        "cluster mismatch: the two members know member {member:x} with different data \
          directories, so their cluster was created or restored twice with the same ID. Empty the \
          data directory of the one with the older data, and add it as a new member"
     )]
@@ -133,6 +131,11 @@ impl PeerRefusal {
             Self::OtherDirectory => Self::OTHER_DIRECTORY,
             Self::Outdated | Self::RunningCopy | Self::LogTruncated { .. } => Self::OUTDATED,
         }
+    }
+
+    /// Whether the two members belong to different clusters.
+    pub fn is_other_cluster(&self) -> bool {
+        matches!(self, Self::Cluster { .. } | Self::Lineage { .. })
     }
 }
 

@@ -335,6 +335,7 @@ impl Joiner {
                 members,
             },
             Verdict::Refused(reason) => Step::Wait(WaitReason::Refused(reason)),
+            Verdict::Removed(advice) => Step::Wait(WaitReason::Removed(advice)),
             // The agreement belongs to the old token.
             Verdict::UsedToken if matches!(self.directory, Directory::Agreed(_)) => {
                 Step::Record(None)

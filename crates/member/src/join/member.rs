@@ -131,11 +131,13 @@ pub fn consider(
             };
             return Err(Box::new(Operation::Member { id: *token, change }));
         }
-        Err(refusal @ Refusal::NameRemoved) => format!(
-            "{refusal}. To add it again, raise the size with `quoratectl cluster resize`, or run \
-             `quoratectl member add {name} --peer-urls={}`",
-            peer_urls.join(",")
-        ),
+        Err(refusal @ Refusal::NameRemoved) => {
+            return Ok(Verdict::Removed(format!(
+                "{refusal}. To add it again, raise the size with `quoratectl cluster resize`, or \
+                 run `quoratectl member add {name} --peer-urls={}`",
+                peer_urls.join(",")
+            )));
+        }
         Err(refusal @ Refusal::ClusterFull(size)) => format!(
             "{refusal}. To add it, run `quoratectl cluster resize {}`; to replace a lost member, \
              `quoratectl member remove`",

@@ -79,6 +79,8 @@ pub enum Verdict {
     UsedToken,
     /// Not now, for this reason.
     Refused(String),
+    /// The member of its name was removed. The text says how to add it again.
+    Removed(String),
 }
 
 impl ServerStatus {
@@ -202,6 +204,10 @@ impl Verdict {
                 out.u8(2);
                 out.bytes(reason.as_bytes());
             }
+            Self::Removed(advice) => {
+                out.u8(3);
+                out.bytes(advice.as_bytes());
+            }
         }
         out
     }
@@ -219,6 +225,7 @@ impl Verdict {
             },
             1 => Self::UsedToken,
             2 => Self::Refused(read.string()?),
+            3 => Self::Removed(read.string()?),
             _ => return Err(DecodeError::Bad("verdict")),
         })
     }

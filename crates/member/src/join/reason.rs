@@ -70,6 +70,8 @@ pub enum WaitReason {
     },
     #[error("the cluster does not admit this server yet: {0}")]
     Refused(String),
+    #[error("the cluster does not admit this server yet: {0}")]
+    Removed(String),
     #[error("{0}")]
     NoRoom(String),
     #[error("all servers are empty, but the backup location cannot be read: {0}")]

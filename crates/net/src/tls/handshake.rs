@@ -100,6 +100,14 @@ impl From<HandshakeError> for io::Error {
     }
 }
 
+/// Whether a connection has failed because the server has another join secret.
+pub fn is_other_secret(error: &io::Error) -> bool {
+    let cause = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<HandshakeError>());
+    matches!(cause, Some(HandshakeError::Secret(SecretError::Mismatch)))
+}
+
 /// A thread with its own runtime. It starts when it is first used, and stops when this is dropped.
 #[derive(Default)]
 pub(super) struct Thread(OnceLock<(Handle, oneshot::Sender<()>)>);

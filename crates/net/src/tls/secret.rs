@@ -27,15 +27,12 @@ use super::files::{FlagFile, Reloading};
 const MIN_CHARACTERS: usize = 32;
 const CREATE_ADVICE: &str = "create a secret with `head -c 32 /dev/urandom | base64`";
 
-/// Part of the error of a connection to a server with another secret.
-pub const SECRETS_DIFFER: &str = "the join secrets differ";
-
 /// Why a connection with the join secret failed. The texts have no varying parts, so that callers
 /// can log each only once.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum SecretError {
     #[error(
-        "{SECRETS_DIFFER}: this member and the peer have no line of --join-secret-file in \
+        "the join secrets differ: this member and the peer have no line of --join-secret-file in \
          common. Copy the file from a member of the cluster; no restart is needed"
     )]
     Mismatch,

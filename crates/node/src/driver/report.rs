@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use quorate_driver::{Event, Work};
 use quorate_member::Committed;
-use quorate_member::handshake::MISMATCH;
 use quorate_store::StoreId;
 
 use super::EventLoop;
 use crate::cluster::Cluster;
-use crate::data_dir::WipeAdvice;
 use crate::error::Unavailable;
 use crate::links::Links;
 use crate::process::Process;
@@ -68,7 +66,12 @@ impl EventLoop {
             }
             Event::Reclaimed => tracing::info!("copied live values out of sparse segments"),
             Event::DialFailed { peer, url, reason } => {
-                dial_failed(&self.process, peer, &url, &reason)
+                tracing::warn!(
+                    peer = hex(peer),
+                    url,
+                    error = reason,
+                    "cannot connect to a peer"
+                )
             }
             Event::Disconnected { peer, reason } => {
                 tracing::warn!(
@@ -98,20 +101,6 @@ impl EventLoop {
 /// A member's id for the log; `None` for 0.
 fn hex(member: u64) -> Option<String> {
     (member != 0).then(|| format!("{member:x}"))
-}
-
-fn dial_failed(process: &Process, peer: u64, url: &str, error: &str) {
-    let hint = error.contains(MISMATCH).then(|| {
-        let advice = WipeAdvice::new(&process.config().data_dir);
-        format!("If this member is the one with wrong data, stop it. {advice}")
-    });
-    tracing::warn!(
-        peer = hex(peer),
-        url,
-        hint,
-        error,
-        "cannot connect to a peer"
-    );
 }
 
 fn failed(work: Work, peer: u64, error: &str) {

@@ -14,10 +14,12 @@ use quorate_member::handshake::{Dial, Hello, PROTOCOL, PeerRefusal};
 
 use super::admission::Admission;
 use super::hello;
+use crate::data_dir::WipeAdvice;
 use crate::inbox::Connected;
 use crate::reader::Reader;
 use quorate_net::tls::Tls;
 use quorate_net::{Url, dns};
+use quorate_proto::Reason;
 
 /// Timeout for connecting to a peer, from the end of the DNS lookup to its hello.
 pub(super) const CONNECT_TIMEOUT: Duration =
@@ -47,6 +49,9 @@ pub(crate) enum LinkError {
     /// It is not the expected member.
     #[error("{0}")]
     WrongMember(PeerRefusal),
+    /// One of the two has refused the other as a member of another cluster.
+    #[error("{0}. If this member is the one with wrong data, stop it. {1}")]
+    OtherCluster(Box<Self>, WipeAdvice),
 }
 
 fn what_broke(error: &hyper::Error) -> &'static str {
@@ -176,6 +181,10 @@ async fn exchange_hellos(
     hello::write(&dial.hello, request.headers_mut());
     hello::write_urls(request.headers_mut(), &admission.peer_urls().await);
     let mut response = sender.send_request(request).await?;
+    let other_cluster = |error| {
+        let advice = WipeAdvice::new(&admission.process.config().data_dir);
+        LinkError::OtherCluster(Box::new(error), advice)
+    };
     if response.status() == StatusCode::NOT_FOUND {
         return Err(LinkError::NotQuorate);
     }
@@ -189,13 +198,23 @@ async fn exchange_hellos(
             403 => format!("{status}: {text} (a proxy must allow `Upgrade: {PROTOCOL}`)"),
             _ => format!("{status}: {text}"),
         };
-        return Err(LinkError::Refused { status, text });
+        let error = LinkError::Refused { status, text };
+        if Reason::of_headers(response.headers()) == Some(Reason::OtherCluster) {
+            return Err(other_cluster(error));
+        }
+        return Err(error);
     }
     let theirs =
         hello::read(response.headers()).ok_or(LinkError::WrongMember(PeerRefusal::InvalidHello))?;
     admission
         .decide(|handshake, view| handshake.check_response(view, dial, &theirs))
         .await
-        .map_err(LinkError::WrongMember)?;
+        .map_err(|refusal| {
+            if refusal.is_other_cluster() {
+                other_cluster(LinkError::WrongMember(refusal))
+            } else {
+                LinkError::WrongMember(refusal)
+            }
+        })?;
     Ok((TokioIo::new(hyper::upgrade::on(response).await?), theirs))
 }

@@ -1,6 +1,7 @@
 //! One round of requests for the status of other servers.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use http::Request;
 use quorate_api::join::STATUS;
 use quorate_member::join::{JoinSettings, Probe, ServerStatus};
-use quorate_net::tls::Tls;
+use quorate_net::tls::{Tls, is_other_secret};
 use quorate_net::{Url, dns};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -23,7 +24,32 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 enum Event {
     Resolved(u16, Vec<IpAddr>),
     Responded(Probe),
-    Failed(String, String),
+    Failed(String, PostError),
+}
+
+/// Why a request to another server has no result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PostError {
+    #[error(transparent)]
+    Request(RequestError),
+    #[error("the response has the status {0}")]
+    Status(u16),
+    #[error(transparent)]
+    Invalid(Box<dyn Error + Send + Sync>),
+    #[error("the name does not resolve")]
+    NoAddress,
+}
+
+impl PostError {
+    pub(super) fn invalid(error: impl Error + Send + Sync + 'static) -> Self {
+        Self::Invalid(error.into())
+    }
+
+    /// Whether the server has another join secret.
+    pub(super) fn is_other_secret(&self) -> bool {
+        matches!(self, Self::Request(RequestError::Failed(cause))
+            if cause.downcast_ref().is_some_and(is_other_secret))
+    }
 }
 
 /// Requests that run concurrently. Dropping it ends them.
@@ -32,7 +58,7 @@ pub(super) struct Round {
     own: Bytes,
     tasks: JoinSet<Event>,
     /// The reason for each URL without a response.
-    pub(super) failures: BTreeMap<String, String>,
+    pub(super) failures: BTreeMap<String, PostError>,
 }
 
 impl Round {
@@ -83,7 +109,7 @@ impl Round {
                 Event::Resolved(port, addresses) => {
                     if addresses.is_empty() {
                         self.failures
-                            .insert("--join".to_owned(), "the name does not resolve".to_owned());
+                            .insert("--join".to_owned(), PostError::NoAddress);
                     }
                     for address in addresses {
                         self.request(
@@ -101,10 +127,9 @@ impl Round {
         self.tasks.spawn(async move {
             // The limit of `post` does not include the lookup.
             let body = timeout(TIMEOUT, post(&client, &url, STATUS, own, TIMEOUT)).await;
-            let body = body.unwrap_or_else(|_| Err(RequestError::Timeout(TIMEOUT).to_string()));
-            match body
-                .and_then(|body| ServerStatus::decode(body).map_err(|error| error.to_string()))
-            {
+            let body =
+                body.unwrap_or_else(|_| Err(PostError::Request(RequestError::Timeout(TIMEOUT))));
+            match body.and_then(|body| ServerStatus::decode(body).map_err(PostError::invalid)) {
                 Ok(status) => Event::Responded(Probe { entry, url, status }),
                 Err(reason) => Event::Failed(url, reason),
             }
@@ -112,21 +137,21 @@ impl Round {
     }
 }
 
-/// Returns the body of a successful response, or else the reason.
+/// Returns the body of a successful response.
 pub(super) async fn post(
     client: &Client,
     url: &str,
     path: &str,
     body: Bytes,
     limit: Duration,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, PostError> {
     match client
         .send(url, path, Request::post("/"), body, limit)
         .await
     {
         Ok(response) if response.status == 200 => Ok(response.body),
-        Ok(response) => Err(format!("the response has the status {}", response.status)),
-        Err(error) => Err(error.to_string()),
+        Ok(response) => Err(PostError::Status(response.status)),
+        Err(error) => Err(PostError::Request(error)),
     }
 }
 

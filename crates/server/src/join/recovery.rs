@@ -12,7 +12,6 @@ use quorate_backup::BackupError;
 use quorate_log::replace_file;
 use quorate_member::handshake::ForceFlag;
 use quorate_member::join::{RecoveryRefusal, Standing, check_backup, check_recovery};
-use quorate_net::tls::SECRETS_DIFFER;
 use quorate_node::Node;
 use quorate_node::disk::FsDisk;
 
@@ -76,7 +75,7 @@ pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
         others.extend(Some(probe.status).filter(|status| status.peer_urls != own.peer_urls));
     }
     let mut failures = round.failures.iter();
-    let other_secret = failures.find(|(_, reason)| reason.contains(SECRETS_DIFFER));
+    let other_secret = failures.find(|(_, error)| error.is_other_secret());
     check_recovery(&own, &others, other_secret.map(|(url, _)| &url[..]))
 }
 

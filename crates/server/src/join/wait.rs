@@ -17,7 +17,7 @@ use quorate_net::Url;
 use quorate_net::tls::Tls;
 use quorate_node::{MemberDir, OpenError, Plan, data_dir, random};
 
-use super::probe::{self, Round};
+use super::probe::{self, PostError, Round};
 use crate::bootstrap::client::Client;
 use crate::config::{Config, Join};
 use crate::restore;
@@ -142,8 +142,7 @@ impl WaitingServer {
     async fn apply(&self, tls: &Arc<Tls>, url: &str, application: &Application) -> Step {
         let body = application.encode().into();
         let response = probe::post(&Client(tls.clone()), url, APPLY, body, APPLY_TIMEOUT).await;
-        let verdict =
-            response.and_then(|body| Verdict::decode(body).map_err(|error| error.to_string()));
+        let verdict = response.and_then(|body| Verdict::decode(body).map_err(PostError::invalid));
         let verdict = verdict.unwrap_or_else(|reason| Verdict::Refused(format!("{url}: {reason}")));
         self.joiner().applied(application, verdict)
     }
@@ -181,11 +180,11 @@ impl Waiting for WaitingServer {
         joiner.status()
     }
 
-    fn reason(&self) -> String {
+    fn reason(&self) -> WaitReason {
         self.reason
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .to_string()
+            .clone()
     }
 }
 

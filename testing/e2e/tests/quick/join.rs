@@ -352,6 +352,11 @@ fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
     });
     servers[3].ctl(&["cluster", "resize", "3"]).success();
     wait_for_reason(&servers[3], "has removed the member of this name");
+    // `cluster resize` decides by this header.
+    wait_until("the reason MEMBER_REMOVED", || {
+        let response = servers[3].http("GET", "/readyz", &[], "");
+        response.head.contains("MEMBER_REMOVED")
+    });
     servers[3].restart();
     wait_for_reason(&servers[3], "has removed the member of this name");
     assert_eq!(moved_directories(&servers[3]), 0);

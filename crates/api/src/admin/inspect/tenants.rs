@@ -1,6 +1,7 @@
 //! Lists and changes the tenants.
 
 use quorate_node::{Load, random};
+use quorate_proto::Reason;
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::{
     self, ChangeTenantRequest, ChangeTenantResponse, TenantLimit, TenantsRequest, TenantsResponse,
@@ -66,9 +67,9 @@ impl Api {
                 "tenant {name} was restored, or deleted and created again, since this command \
                  began: check it with `quoratectl tenant show {name}`"
             ))),
-            None => Err(Status::not_found(format!(
+            None => Err(Reason::TenantNotFound.attach(Status::not_found(format!(
                 "tenant {name:.63} not found: list the tenants with `quoratectl tenant list`"
-            ))),
+            )))),
         }
     }
 

@@ -133,3 +133,29 @@ fn the_audit_log_names_the_tenant_and_the_operator() {
         assert_eq!(Value::from_iter(lines), expected, "{text}");
     });
 }
+
+/// The console decides by these.
+#[test]
+fn the_gateway_sends_the_reason_of_an_error_as_a_header() {
+    block_on(async {
+        let member = start().await;
+        let tenant = Client::connect(&member, "a.etcd.test").await;
+        let default = Client::connect(&member, "localhost").await;
+        default.enable().await;
+        let expired = default.with("authorization", "expired.1");
+        let key = r#"{"key": "aw=="}"#;
+        for (client, path, request, reason) in [
+            (&tenant, "/v3/inspect/members", "{}", "OPERATOR_ONLY"),
+            (&default, "/v3/kv/range", key, "NO_USER"),
+            (&expired, "/v3/kv/range", key, "INVALID_TOKEN"),
+            // A stream, and a service that drops the code.
+            (&expired, "/v3/maintenance/snapshot", "{}", "INVALID_TOKEN"),
+            (&expired, "/v3/lock/unlock", key, "INVALID_TOKEN"),
+        ] {
+            let (_, headers, body) = client.http("POST", path, request).await;
+            let header = headers.get("quorate-reason").map(|value| value.as_bytes());
+            assert_eq!(header, Some(reason.as_bytes()), "{path}: {body}");
+        }
+        member.stop().await;
+    });
+}
