@@ -148,3 +148,9 @@ pub fn socket_address(text: &OsStr) -> io::Result<SocketAddr> {
         None => SocketAddr::from_pathname(text),
     }
 }
+
+/// A monotonic clock that also runs while the machine sleeps, unlike `std::time::Instant`.
+pub fn uptime() -> std::time::Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    time.try_into().unwrap_or_default()
+}

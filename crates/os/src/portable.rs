@@ -181,3 +181,10 @@ pub fn try_machine_lock(name: &str) -> io::Result<Option<OwnedFd>> {
 pub fn socket_address(text: &OsStr) -> io::Result<SocketAddr> {
     SocketAddr::from_pathname(text)
 }
+
+/// A monotonic clock. On macOS it also runs while the machine sleeps, unlike `std::time::Instant`.
+pub fn uptime() -> Duration {
+    clock_gettime(ClockId::Monotonic)
+        .try_into()
+        .unwrap_or_default()
+}

@@ -32,6 +32,13 @@ macro_rules! test_implementation {
             }
 
             #[test]
+            fn the_uptime_includes_time_in_which_the_process_sleeps() {
+                let before = os::uptime();
+                std::thread::sleep(Duration::from_millis(10));
+                assert!(os::uptime() - before >= Duration::from_millis(10));
+            }
+
+            #[test]
             fn the_page_cache_is_bypassed_unless_that_fails() {
                 let file = tempfile::tempfile().unwrap();
                 let flags = || rustix::fs::fcntl_getfl(&file).unwrap();
