@@ -19,11 +19,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
 use nix::unistd::geteuid;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::session::{Session, execute};
-use quorate_client::{machine_id, note, note_retry};
-use quorate_recipes::{Compare, Contender, LockGrant, Op, Txn};
+use quorate_cli::failure::Failure;
+use quorate_cli::retries::note_retry;
+use quorate_cli::{machine_id, note};
+use quorate_client::{Client, LockGuard, Loss, Session};
+use quorate_recipes::{Compare, Contender, Op, Txn};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -110,7 +110,7 @@ impl Agent {
         };
         loop {
             let session = tokio::select! {
-                session = retry(async || Session::open(&self.client, self.flags.ttl_s).await) => session,
+                session = retry(async || self.client.session(self.ttl()).await) => session,
                 () = end() => return Ok(()),
             };
             let name = key("machines", &self.id);
@@ -118,20 +118,26 @@ impl Agent {
             let announce = || Contender::campaign(&name, session.lease(), labels.clone());
             note!("{}: waiting until no other agent has this name", self.id);
             let name = tokio::select! {
+                biased;
+                () = end() => return Ok(session.close().await?),
+                () = session.expired() => continue,
                 // After a crash, the previous agent holds the name until its lease expires.
-                name = retry(async || session.hold(announce()).await) => name,
-                () = session.lease_lost() => continue,
-                () = end() => return session.close().await,
+                name = retry(async || session.acquire(announce()).await) => name,
             };
             note!("{}: accepting work", self.id);
             tokio::select! {
-                () = self.serve(&session, &mut end) => return session.close().await,
-                () = session.lock_lost(&name) => note!("lease lost: all commands are killed"),
+                biased;
+                _ = name.lost() => note!("lease lost: all commands are killed"),
+                () = self.serve(&session, &mut end) => return Ok(session.close().await?),
             }
         }
     }
 
-    async fn serve(&self, session: &Session<'_>, end: &mut impl AsyncFnMut()) {
+    fn ttl(&self) -> Duration {
+        Duration::from_secs(self.flags.ttl_s.unsigned_abs())
+    }
+
+    async fn serve(&self, session: &Session, end: &mut impl AsyncFnMut()) {
         let changes = stream::unfold(0, async |revision| {
             let fleet = self.next_change(revision).await;
             let revision = fleet.revision;
@@ -186,25 +192,25 @@ impl Agent {
             if work.is_some_and(|work| work.machine == self.id) {
                 let put = Op::put(key, self.tail(instance).unwrap_or_default().into(), *lease);
                 // The client may have stopped waiting.
-                let _ = execute(&self.client, &Txn::always(put)).await;
+                let _ = self.client.idempotent_txn(&Txn::always(put)).await;
             }
         }
         fleet
     }
 
     /// Runs an instance until it is stopped, and returns it.
-    async fn work(&self, session: &Session<'_>, mut job: Job) -> Instance {
+    async fn work(&self, session: &Session, mut job: Job) -> Instance {
         let name = key("runs", &job.instance);
-        let lock = || Contender::lock(&name, session.lease());
-        let grant = retry(async || session.hold(lock()).await).await;
-        self.keep(session, &grant, &mut job).await;
+        let contender = || Contender::lock(&name, session.lease());
+        let lock = retry(async || session.acquire(contender()).await).await;
+        self.keep(session, &lock, &mut job).await;
         // Another machine may run the instance now, because all its processes here have ended.
-        retry(async || execute(&self.client, &grant.release()).await).await;
+        retry(async || lock.release().await).await;
         job.instance
     }
 
     /// Runs an instance's command, and restarts it if the unit requires that.
-    async fn keep(&self, session: &Session<'_>, lock: &LockGrant, job: &mut Job) {
+    async fn keep(&self, session: &Session, lock: &LockGuard, job: &mut Job) {
         let mut run = Run {
             machine: self.id.clone(),
             token: job.token,
@@ -215,12 +221,12 @@ impl Agent {
         let assignment = Compare::Modified(key("work", &job.instance), job.token);
         // Returns whether the instance still has its lock and its assignment.
         let report = async |run: Option<&Run>| {
-            let mut txn = lock.proclaim(json(&run), session.lease());
+            let mut txn = lock.grant().proclaim(json(&run), session.lease());
             txn.when.push(assignment.clone());
             if run.is_none() {
                 txn.then.clear();
             }
-            retry(async || execute(&self.client, &txn).await)
+            retry(async || self.client.idempotent_txn(&txn).await)
                 .await
                 .succeeded
         };
@@ -231,7 +237,7 @@ impl Agent {
                 ..run.clone()
             };
             let on_running = async || _ = report(Some(&running)).await;
-            let state = match self.command(session, lock, job, on_running).await {
+            let state = match self.command(lock, job, on_running).await {
                 Ok(code) => State::Exited { code },
                 Err(error) => self.failure(&job.instance, &error, &run.state),
             };
@@ -269,18 +275,17 @@ impl Agent {
     /// Runs the command once and returns its exit code. Calls `on_running` after [`MIN_UPTIME`].
     async fn command(
         &self,
-        session: &Session<'_>,
-        lock: &LockGrant,
+        lock: &LockGuard,
         job: &mut Job,
         on_running: impl AsyncFnOnce(),
     ) -> io::Result<u8> {
         let (path, output) = (self.output(&job.instance), self.open_output(&job.instance)?);
-        let (unit, settings) = (&job.instance.unit, &self.client.settings);
+        let (unit, settings) = (&job.instance.unit, self.client.settings());
         let mut launch = self.flags.launch.launch(unit, &job.work, settings)?;
-        let lock_key = String::from_utf8_lossy(&lock.key).into_owned();
+        let lock_key = String::from_utf8_lossy(&lock.grant().key).into_owned();
         let variables = [
             ("ETCD_LOCK_KEY", lock_key),
-            ("ETCD_LOCK_REV", lock.revision.to_string()),
+            ("ETCD_LOCK_REV", lock.token().to_string()),
             ("FLEET_INSTANCE", job.instance.to_string()),
         ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value));
@@ -297,15 +302,17 @@ impl Agent {
             let (mut keeper, _alive) = (keeper, alive);
             let mut ended = spawn_blocking(move || keeper::wait(child));
             let mut is_stopped = false;
-            let mut deleted = pin!(session.key_deleted(lock));
             loop {
-                keeper.extend(|| session.safe_for());
+                keeper.extend(|| lock.remaining());
                 // Failing to rotate the output must not stop the command.
                 let _ = rotate(&output, &path);
                 tokio::select! {
                     code = &mut ended => return code.map_err(io::Error::other),
-                    () = sleep(Duration::from_secs(self.flags.ttl_s.unsigned_abs()) / 10) => {}
-                    () = &mut deleted => return Err(io::Error::other("its lock was deleted")),
+                    () = sleep(self.ttl() / 10) => {}
+                    // When the lease expires, `run` ends all instances.
+                    Loss::Deleted = lock.lost() => {
+                        return Err(io::Error::other("its lock was deleted"));
+                    }
                     _ = job.stopped.changed(), if !is_stopped => {
                         is_stopped = true;
                         keeper.stop();
@@ -359,11 +366,11 @@ fn rotate(output: &File, path: &Path) -> io::Result<()> {
 
 /// Retries a request until it succeeds. If that takes too long, the lease expires and the caller is
 /// cancelled.
-async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Failure>) -> T {
+async fn retry<T, E: Into<Failure>>(mut request: impl AsyncFnMut() -> Result<T, E>) -> T {
     loop {
         match request().await {
             Ok(response) => return response,
-            Err(failure) => note_retry(&failure),
+            Err(error) => note_retry(&error.into()),
         }
         sleep(RETRY_PAUSE).await;
     }

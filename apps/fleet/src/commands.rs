@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::note;
-use quorate_client::session::{Session, execute};
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_client::Client;
 use quorate_recipes::{Compare, Op, Txn};
 use tokio::time::timeout;
 
@@ -78,7 +77,7 @@ async fn change(
 ) -> Result<bool, Failure> {
     let key = key("units", name);
     let get = Op::Get(key.clone());
-    let mut response = execute(client, &Txn::always(get.clone())).await?;
+    let mut response = client.idempotent_txn(&Txn::always(get.clone())).await?;
     loop {
         let row = response.rows.first().cloned().flatten();
         let read_at = row.as_ref().map_or(0, |row| row.modified);
@@ -92,7 +91,7 @@ async fn change(
             then: vec![op],
             otherwise: vec![get.clone()],
         };
-        response = execute(client, &txn).await?;
+        response = client.idempotent_txn(&txn).await?;
         if response.succeeded {
             return Ok(read_at > 0);
         }
@@ -263,7 +262,9 @@ pub(crate) async fn journal(client: &Client, instance: &Instance) -> Result<(), 
         let text = format!("{instance} is not running: its output is in --dir of its last agent");
         return Err(Failure::error(text));
     }
-    let session = Session::open(client, 10).await?;
+    let session = client.session(Duration::from_secs(10)).await?;
+    // Its expiry ends the wait for an agent that does not respond.
+    session.stop_renewing();
     let output = timeout(SETTLE_TIMEOUT, output(client, instance, session.lease())).await;
     session.close().await?;
     let output = output.unwrap_or_else(|_| {
@@ -279,11 +280,11 @@ async fn output(client: &Client, instance: &Instance, lease: i64) -> Result<Byte
     let key = key(&below, format!("{lease:x}"));
     let put = Op::put(&key, Bytes::new(), lease);
     let request = Txn::only_if(Compare::Created(key.clone(), 0), put);
-    let mut revision = execute(client, &request).await?.revision;
+    let mut revision = client.idempotent_txn(&request).await?.revision;
     let get = Txn::always(Op::Get(key));
     loop {
         wait_for_change(client, &[&below], revision + 1).await?;
-        let response = execute(client, &get).await?;
+        let response = client.idempotent_txn(&get).await?;
         revision = response.revision;
         match response.rows.into_iter().next().flatten() {
             Some(row) if row.modified > row.created => return Ok(row.value),

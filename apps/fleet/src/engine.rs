@@ -7,19 +7,18 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::session::{Session, execute};
-use quorate_client::{note, note_retry};
-use quorate_recipes::{Compare, Contender, LockGrant, Op, Txn};
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_cli::retries::note_retry;
+use quorate_client::{Client, LockGuard};
+use quorate_recipes::{Compare, Contender, Op, Txn};
 
 use crate::fleet::{Fleet, key, wait_for_change};
 use crate::schedule::schedule;
 use crate::unit::json;
 
-/// TTL of the leadership, in seconds. If the leading engine fails, nothing is assigned for this
-/// long.
-const TTL_S: i64 = 5;
+/// TTL of the leadership. If the leading engine fails, nothing is assigned for this long.
+const TTL: Duration = Duration::from_secs(5);
 /// Writes per transaction; the cluster allows 128.
 const MAX_OPS: usize = 100;
 
@@ -33,25 +32,26 @@ pub(crate) async fn run(client: &Client) -> Result<Infallible, Failure> {
 
 /// Waits until it is the leader, and assigns work until an error occurs.
 async fn lead(client: &Client) -> Result<Infallible, Failure> {
-    let session = Session::open(client, TTL_S).await?;
+    let session = client.session(TTL).await?;
     let contender = Contender::campaign(b"/fleet/engine", session.lease(), Default::default());
     let leads = async {
-        let grant = session.hold(contender).await?;
+        let leadership = session.acquire(contender).await?;
         note!("elected: assigning work");
         loop {
-            assign(client, &grant).await?;
+            assign(client, &leadership).await?;
         }
     };
     let done = tokio::select! {
+        biased;
+        () = session.expired() => Err(Failure::error("the lease has expired")),
         done = leads => done,
-        () = session.lease_lost() => Err(Failure::error("the lease has expired")),
     };
     session.close().await?;
     done
 }
 
 /// Writes the changed assignments; if there are none, waits for a change.
-async fn assign(client: &Client, grant: &LockGrant) -> Result<(), Failure> {
+async fn assign(client: &Client, leadership: &LockGuard) -> Result<(), Failure> {
     let started = Instant::now();
     let fleet = Fleet::read(client).await?;
     let plan = schedule(&fleet.units, &fleet.machines, &fleet.plan);
@@ -79,14 +79,14 @@ async fn assign(client: &Client, grant: &LockGrant) -> Result<(), Failure> {
     }
     for changes in changes.chunks(MAX_OPS) {
         let (mut when, then): (Vec<_>, Vec<_>) = changes.iter().cloned().unzip();
-        when.push(grant.guard());
-        let otherwise = vec![Op::Get(grant.key.clone())];
+        when.push(leadership.fence());
+        let otherwise = vec![Op::Get(leadership.grant().key.clone())];
         let txn = Txn {
             when,
             then,
             otherwise,
         };
-        let response = execute(client, &txn).await?;
+        let response = client.idempotent_txn(&txn).await?;
         match (response.succeeded, &response.rows[..]) {
             (true, _) => {}
             (false, [None]) => return Err(Failure::error("another engine leads")),

@@ -12,10 +12,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::prefix_end;
-use quorate_client::watcher::Watcher;
+use quorate_cli::failure::Failure;
+use quorate_client::{Client, Watcher, prefix_end};
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
@@ -162,5 +160,6 @@ pub(crate) async fn wait_for_change(
         });
     }
     // Any response means a change, even an error after a compaction.
-    watcher.next().await.map(drop)
+    watcher.next().await?;
+    Ok(())
 }

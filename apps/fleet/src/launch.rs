@@ -17,7 +17,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf, absolute};
 
 use nix::unistd::{Group, User, geteuid};
-use quorate_client::settings::Settings;
+use quorate_client::Settings;
 use serde::{Deserialize, Serialize};
 
 use crate::schedule::Work;
@@ -178,13 +178,13 @@ fn login(settings: &Settings) -> impl Iterator<Item = (String, String)> {
         path.unwrap_or_default().display().to_string()
     };
     let switch = |is_set: bool, value: &str| if is_set { value } else { "" }.to_owned();
-    let transport = switch(!settings.insecure_transport, "false");
+    let transport = switch(settings.tls_by_default, "false");
     let skips_verify = switch(settings.insecure_skip_tls_verify, "true");
     let variables = [
         ("ENDPOINTS", settings.endpoints.join(",")),
         ("USER", settings.user.clone()),
         ("PASSWORD", settings.password.clone()),
-        ("AUTH_JWT_TOKEN", settings.auth_jwt_token.clone()),
+        ("AUTH_JWT_TOKEN", settings.token.clone()),
         ("CACERT", file(&settings.cacert)),
         ("CERT", file(&settings.cert)),
         ("KEY", file(&settings.key)),
@@ -203,10 +203,11 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_login_includes_the_token_of_the_agent() {
+    #[tokio::test]
+    async fn a_login_includes_the_token_of_the_agent() {
         let line = ["quorate-fleet", "--auth-jwt-token=t", "engine"].map(Into::into);
-        let settings = crate::parse(line.to_vec(), []).unwrap().settings;
+        let flags = crate::parse(line.to_vec(), []).unwrap().connection;
+        let settings = flags.resolve().await.unwrap();
         let variables = Environment::from_iter(login(&settings));
         assert_eq!(variables["ETCDCTL_AUTH_JWT_TOKEN"], "t");
     }

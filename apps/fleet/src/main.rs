@@ -26,11 +26,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
-use quorate_client::client::Client;
-use quorate_client::completion::Completion;
-use quorate_client::failure::Failure;
-use quorate_client::runtime;
-use quorate_client::settings::{Settings, flags_from_variables, with_global_flags};
+use quorate_cli::completion::Completion;
+use quorate_cli::failure::Failure;
+use quorate_cli::flags::{ConnectionFlags, flags_from_variables, with_global_flags};
+use quorate_cli::runtime;
+use quorate_client::Client;
 
 use agent::Agent;
 use unit::{Instance, name};
@@ -40,7 +40,7 @@ use unit::{Instance, name};
 #[command(name = "quorate-fleet", version)]
 struct Cli {
     #[command(flatten)]
-    settings: Settings,
+    connection: ConnectionFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -108,19 +108,22 @@ fn parse(
 
 fn main() -> ExitCode {
     let cli = parse(std::env::args_os().collect(), std::env::vars_os());
-    let Cli { settings, command } = cli.unwrap_or_else(|error| error.exit());
+    let Cli {
+        connection,
+        command,
+    } = cli.unwrap_or_else(|error| error.exit());
     let done = match command {
         Command::Keep => return keeper::keep().into(),
         Command::Completion(completion) => std::io::stdout()
             .write_all(&completion.script(command_line()))
             .map_err(Failure::from),
-        command => runtime().and_then(|runtime| runtime.block_on(run(settings, command))),
+        command => runtime().and_then(|runtime| runtime.block_on(run(connection, command))),
     };
     done.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
 }
 
-async fn run(settings: Settings, command: Command) -> Result<(), Failure> {
-    let client = Client::new(settings.resolve().await?)?;
+async fn run(connection: ConnectionFlags, command: Command) -> Result<(), Failure> {
+    let client = Client::new(connection.resolve().await?)?;
     match command {
         Command::Engine => engine::run(&client).await.map(|never| match never {}),
         Command::Agent(flags) => Agent::new(client, flags)?.run().await,
@@ -151,9 +154,9 @@ mod tests {
         let variables = variables.map(|(name, value)| (name.into(), value.into()));
         let line = ["quorate-fleet", "--user", "ann:pass", "engine"].map(OsString::from);
         let cli = parse(line.to_vec(), variables);
-        let settings = cli.unwrap_or_else(|error| panic!("{error}")).settings;
-        assert_eq!(settings.endpoints, ["https://a:1", "https://b:1"]);
-        assert_eq!(settings.cacert, Some("ca.crt".into()));
-        assert_eq!(settings.user, "ann:pass");
+        let flags = cli.unwrap_or_else(|error| panic!("{error}")).connection;
+        assert_eq!(flags.endpoints, ["https://a:1", "https://b:1"]);
+        assert_eq!(flags.cacert, Some("ca.crt".into()));
+        assert_eq!(flags.user, "ann:pass");
     }
 }

@@ -1,68 +1,130 @@
-//! The client library of `quoratectl` and `quorate-fleet`.
+//! A client for Quorate, and for etcd 3.
 //!
-//! Tries endpoints in turn, supports TLS and passwords, and retries requests if that is safe. Keeps
-//! leases alive, with the locks that depend on them, and resumes watchers after a lost connection.
+//! A [`Client`] tries its endpoints in turn, logs in, and repeats a request if that is safe. Clone
+//! it for each task: all clones share one connection. It needs a tokio runtime, and never prints.
 //!
-//! Defines the flags for connecting, and prints no results. Its errors are messages for the user of
-//! the command.
+//! # Keys and transactions
+//!
+//! ```
+//! use quorate_client::{Client, Compare, Op, Txn};
+//!
+//! # quorate_embedded::block_on(async {
+//! # let member = quorate_embedded::Member::start().await;
+//! # let url = member.url.clone();
+//! let client = Client::builder([url]).build()?;
+//! let revision = client.put("color", "red").await?;
+//!
+//! // Change the key only if no other client has.
+//! let is_unchanged = Compare::Modified("color".into(), revision);
+//! let txn = Txn::only_if(is_unchanged, Op::put(&"color".into(), "green".into(), 0));
+//! assert!(client.txn(&txn).await?.succeeded);
+//! assert!(!client.txn(&txn).await?.succeeded);
+//!
+//! let row = client.get("color").await?.expect("the key exists");
+//! assert_eq!(row.value, "green");
+//! # member.stop().await;
+//! # Ok::<(), quorate_client::Error>(())
+//! # }).unwrap();
+//! ```
+//!
+//! # Watches
+//!
+//! Read the keys, and watch from the next revision. The watch misses no change, whichever member
+//! fails.
+//!
+//! ```
+//! use quorate_client::{Client, Event};
+//!
+//! # quorate_embedded::block_on(async {
+//! # let member = quorate_embedded::Member::start().await;
+//! # let client = Client::builder([&member.url]).build()?;
+//! let (rows, revision) = client.get_prefix("/app/").await?;
+//! assert!(rows.is_empty());
+//! let mut events = client.watch_prefix("/app/", revision + 1);
+//!
+//! client.put("/app/color", "red").await?;
+//! client.delete("/app/color").await?;
+//! assert!(matches!(events.next().await?, Event::Put(row) if row.value == "red"));
+//! assert!(matches!(events.next().await?, Event::Delete { key, .. } if key == "/app/color"));
+//! # drop(events);
+//! # member.stop().await;
+//! # Ok::<(), quorate_client::Error>(())
+//! # }).unwrap();
+//! ```
+//!
+//! # Locks
+//!
+//! A holder can lose its lock at any time, for example in a network partition. Its [`LockGuard`]
+//! knows that before another client gets the lock. A process may also pause between a check and a
+//! write, so protect each write with the guard's fence.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use quorate_client::{Client, Op, Txn};
+//!
+//! # quorate_embedded::block_on(async {
+//! # let member = quorate_embedded::Member::start().await;
+//! # let client = Client::builder([&member.url]).build()?;
+//! let lock = client.lock("report", Duration::from_secs(60)).await?;
+//! let write = Txn::only_if(lock.fence(), Op::put(&"result".into(), "42".into(), 0));
+//! tokio::select! {
+//!     response = client.txn(&write) => assert!(response?.succeeded),
+//!     loss = lock.lost() => panic!("stop working: {loss:?}"),
+//! }
+//!
+//! lock.release().await?;
+//! assert!(!client.txn(&write).await?.succeeded);
+//! # drop(lock);
+//! # member.stop().await;
+//! # Ok::<(), quorate_client::Error>(())
+//! # }).unwrap();
+//! ```
+//!
+//! # Errors, and other requests
+//!
+//! [`Error::kind`] says what the caller may do next, and [`Error::reason`] names the cause. Texts
+//! are only for people. [`Client::read`] and [`Client::write`] send any request of
+//! [`quorate_proto`].
+//!
+//! ```
+//! use quorate_client::{Client, ErrorKind, Reason};
+//! use quorate_proto::etcdserverpb::LeaseRevokeRequest;
+//!
+//! # quorate_embedded::block_on(async {
+//! # let member = quorate_embedded::Member::start().await;
+//! # let client = Client::builder([&member.url]).build()?;
+//! let error = client.write(LeaseRevokeRequest { id: 7 }).await.unwrap_err();
+//! assert_eq!(error.kind(), ErrorKind::Refused);
+//! assert_eq!(error.reason(), Some(Reason::LeaseNotFound));
+//! # member.stop().await;
+//! # Ok::<(), quorate_client::Error>(())
+//! # }).unwrap();
+//! ```
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-pub mod client;
-pub mod completion;
-mod discovery;
-pub mod failure;
-mod notes;
-pub mod session;
-pub mod settings;
-pub mod terminal;
-pub mod watcher;
+mod builder;
+mod client;
+mod countdown;
+mod error;
+mod keys;
+mod links;
+mod lock;
+mod login;
+mod session;
+mod settings;
+mod transport;
+mod watcher;
 
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
-
-use quorate_net::RecentErrors;
-pub use quorate_recipes::prefix_end;
-use tokio::runtime::{Builder, Runtime};
-
-use failure::Failure;
-pub use notes::note;
-
-/// Maximum number of threads that wait for child processes or files.
-const MAX_BLOCKING_THREADS: usize = 1 << 14;
-
-/// Creates a single-threaded runtime with additional threads for blocking work.
-///
-/// # Errors
-/// If the system denies the required resources.
-pub fn runtime() -> Result<Runtime, Failure> {
-    let mut builder = Builder::new_current_thread();
-    builder.max_blocking_threads(MAX_BLOCKING_THREADS);
-    let runtime = builder.enable_all().build();
-    runtime.map_err(|error| Failure::error(format!("cannot create the runtime: {error}")))
-}
-
-/// How long the same error of a retried request is not written again.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Writes the error of a request that is retried to standard error, the same one at most once a
-/// minute.
-pub fn note_retry(error: &Failure) {
-    static RECENT: Mutex<RecentErrors<String>> = Mutex::new(RecentErrors::new());
-    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
-    if recent.is_new(error.text.clone(), REPEAT_INTERVAL, Instant::now()) {
-        note!("{}; retrying", error.text);
-    }
-}
-
-/// Returns this machine's id from `/etc/machine-id`.
-///
-/// # Errors
-/// If the file is missing or empty.
-pub fn machine_id() -> Result<String, Failure> {
-    let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    match id.trim() {
-        "" => Err(Failure::error("/etc/machine-id has no id: set --machine")),
-        id => Ok(id.to_owned()),
-    }
-}
+pub use builder::Builder;
+pub use client::Client;
+pub use error::{Error, ErrorKind, etcd_reason};
+pub use keys::{Event, Events};
+pub use lock::{LockGuard, Loss};
+pub use login::{Connection, Credentials};
+pub use quorate_proto::Reason;
+pub use quorate_recipes::{Compare, Contender, LockGrant, Op, Row, Txn, TxnResponse, prefix_end};
+pub use session::Session;
+pub use settings::{Notice, NoticeHandler, Settings};
+pub use watcher::Watcher;

@@ -1,185 +1,180 @@
-//! A lease that is kept alive, and the locks that depend on it.
+//! A lease that a task keeps alive. [`Countdown`] decides when to renew it, and when to give up.
 
-use std::cell::Cell;
-use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream;
+use quorate_os::uptime;
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
-    TxnRequest, WatchCreateRequest,
 };
-use quorate_recipes::{Contender, LockGrant, Next, Txn, TxnResponse};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::client::Client;
-use crate::failure::Failure;
-use crate::watcher::Watcher;
+use crate::countdown::Countdown;
+use crate::error::Error;
+use crate::keys::bytes;
 
-/// Pause after a failed renewal.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after a failed request of a background task.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Timers stop while the machine sleeps, so the clock is read at least this often.
+const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A lease of this process.
-pub struct Session<'a> {
-    client: &'a Client,
+/// A lease that is renewed in the background. Its keys and locks are deleted when it ends.
+///
+/// Clones share the lease. When the last one is dropped, the lease expires after its TTL.
+#[derive(Clone, Debug)]
+pub struct Session {
+    pub(crate) client: Client,
     lease: i64,
     ttl: Duration,
-    /// The lease is certainly valid until this time. The TTL is counted from when the last
-    /// successful renewal was sent.
-    valid_until: Cell<Instant>,
+    /// Read the clock only while this is locked. Otherwise a renewal could resume a countdown
+    /// whose end another thread has seen.
+    countdown: watch::Sender<Countdown>,
+    renewal: Arc<Task>,
 }
 
-impl<'a> Session<'a> {
-    /// Requests a lease with a TTL of `ttl_s` seconds; the server may grant a longer one.
-    pub async fn open(client: &'a Client, ttl_s: i64) -> Result<Self, Failure> {
-        let sent = Instant::now();
-        let granted = client
-            .write(LeaseGrantRequest { ttl: ttl_s, id: 0 })
-            .await?;
-        let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
-        Ok(Self {
-            client,
-            lease: granted.id,
+/// A background task that ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Task(AbortHandle);
+
+impl Task {
+    pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(tokio::spawn(work).abort_handle())
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Client {
+    /// Opens a session. `ttl` is rounded up to seconds, and the server may grant a longer one.
+    pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
+        let ttl = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
+        let sent_at = uptime();
+        let response = self.write(LeaseGrantRequest { ttl, id: 0 }).await?;
+        let (lease, ttl) = (
+            response.id,
+            Duration::from_secs(response.ttl.unsigned_abs()),
+        );
+        let countdown = watch::Sender::new(Countdown::new(ttl, sent_at));
+        let renewal = Task::spawn(renew(self.clone(), lease, countdown.clone()));
+        Ok(Session {
+            client: self.clone(),
+            lease,
             ttl,
-            valid_until: Cell::new(sent + ttl),
+            countdown,
+            renewal: Arc::new(renewal),
         })
     }
 
+    /// Renews any lease once. A TTL of 0 in the response means that the lease does not exist.
+    pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+        let rpc = |connection| async move {
+            let requests = stream::iter([LeaseKeepAliveRequest { id }]);
+            let responses = LeaseClient::new(connection)
+                .lease_keep_alive(requests)
+                .await?;
+            let response = responses.into_inner().message().await?;
+            let response =
+                response.ok_or_else(|| Status::unavailable("the server closed the stream"))?;
+            Ok(tonic::Response::new(response))
+        };
+        self.call(rpc, true).await
+    }
+}
+
+impl Session {
     /// The lease's id.
     pub fn lease(&self) -> i64 {
         self.lease
     }
 
-    /// Time for which the lease's locks are certainly held, minus a reserve of a tenth of the TTL.
-    pub fn safe_for(&self) -> Duration {
-        let until = self.valid_until.get() - self.ttl / 10;
-        until.saturating_duration_since(Instant::now())
+    /// Writes a key that is deleted when the session ends, and returns the revision of the write.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Error> {
+        self.client
+            .put_with_lease(bytes(key), bytes(value), self.lease)
+            .await
     }
 
-    /// Renews the lease, and returns when that fails: immediately if the lease no longer exists,
-    /// otherwise when a tenth of the TTL is left, so that there is time to stop what the lease
-    /// protects.
-    pub async fn lease_lost(&self) {
-        loop {
-            let sent = Instant::now();
-            let limit = sent + self.safe_for();
-            if sent >= limit {
-                return;
-            }
-            // Leaves time to try another member.
-            let deadline = limit.min(sent + self.ttl / 5);
-            match timeout_at(deadline, keep_alive(self.client, self.lease)).await {
-                Ok(Ok(renewed)) if renewed.ttl <= 0 => return,
-                Ok(Ok(_)) => {
-                    self.valid_until.set(sent + self.ttl);
-                    sleep(self.ttl / 3).await;
-                }
-                Ok(Err(_)) => sleep(RETRY_PAUSE).await,
-                Err(_) => self.client.disconnect(),
-            }
-        }
+    /// Time for which the lease cannot expire, minus a reserve of a tenth of the TTL. It needs no
+    /// server, and includes time in which the machine has slept. Once it is zero, it stays zero.
+    pub fn remaining(&self) -> Duration {
+        self.countdown.borrow().remaining(uptime())
     }
 
-    /// Returns when another client may hold the lock: after [`Self::lease_lost`] or
-    /// [`Self::key_deleted`] has returned. The key is also deleted if another client revokes the
-    /// lease.
-    pub async fn lock_lost(&self, grant: &LockGrant) {
-        tokio::select! {
-            () = self.key_deleted(grant) => {}
-            () = self.lease_lost() => {}
-        }
+    /// Waits until [`Self::remaining`] is zero. Cancel safe.
+    pub async fn expired(&self) {
+        wait(&self.countdown, Countdown::remaining).await;
     }
 
-    /// Returns when the lock's key is deleted. Does not renew the lease.
-    pub async fn key_deleted(&self, grant: &LockGrant) {
-        loop {
-            match execute(self.client, &grant.check()).await {
-                Ok(response) if !response.succeeded => return,
-                Ok(response) => {
-                    let key = grant.key.clone();
-                    let deleted = deleted(self.client, key, response.revision + 1).await;
-                    // If the key cannot be watched, only the loss of the lease is detected.
-                    if deleted.is_err() {
-                        return pending().await;
-                    }
-                }
-                Err(_) => sleep(RETRY_PAUSE).await,
-            }
-        }
+    /// Lets the lease expire after its TTL.
+    pub fn stop_renewing(&self) {
+        self.renewal.0.abort();
     }
 
-    /// Waits until the lock or election is won.
-    pub async fn hold(&self, mut contender: Contender) -> Result<LockGrant, Failure> {
-        let mut next = Next::Send(contender.enter());
-        loop {
-            next = match next {
-                Next::Send(txn) => contender.next(&execute(self.client, &txn).await?),
-                Next::Wait { key, from } => {
-                    deleted(self.client, key, from).await?;
-                    Next::Send(contender.check())
-                }
-                Next::Acquired(grant) => return Ok(grant),
-                Next::Lost => return Err(Failure::error("the lease expired while waiting")),
-            }
-        }
-    }
-
-    /// Revokes the lease, which releases its locks.
-    pub async fn close(self) -> Result<(), Failure> {
-        let request = LeaseRevokeRequest { id: self.lease };
-        match self.client.read(request).await {
-            Err(failure) if failure.text != "etcdserver: requested lease not found" => {
-                let (error, ttl) = (failure.text, self.ttl);
-                let text = format!("cannot release the lock: {error}; it expires in {ttl:?}");
-                Err(Failure::error(text))
+    /// Revokes the lease, which deletes its keys and releases its locks.
+    ///
+    /// # Errors
+    /// If the lease may still exist. It then expires after its TTL.
+    pub async fn close(self) -> Result<(), Error> {
+        self.stop_renewing();
+        self.countdown.send_modify(Countdown::end);
+        match self
+            .client
+            .read(LeaseRevokeRequest { id: self.lease })
+            .await
+        {
+            Err(error) if error.reason != Some(Reason::LeaseNotFound) => {
+                let text = format!(
+                    "cannot release the lock: {error}; it expires in {:?}",
+                    self.ttl
+                );
+                Err(Error::new(error.kind, None, text))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Renews a lease once. A TTL of 0 in the response means that the lease does not exist.
-///
-/// # Errors
-/// If no member responds.
-pub async fn keep_alive(client: &Client, id: i64) -> Result<LeaseKeepAliveResponse, Failure> {
-    let rpc = async |connection| {
-        let requests = stream::iter([LeaseKeepAliveRequest { id }]);
-        let responses = LeaseClient::new(connection)
-            .lease_keep_alive(requests)
-            .await?;
-        let response = responses.into_inner().message().await?;
-        let response =
-            response.ok_or_else(|| Status::unavailable("the server closed the stream"))?;
-        Ok(tonic::Response::new(response))
-    };
-    Ok(client.call(rpc, true).await?)
-}
-
-/// Executes a transaction of a recipe. It may be executed twice, which recipes allow.
-///
-/// # Errors
-/// If no member responds, or permission is denied.
-pub async fn execute(client: &Client, txn: &Txn) -> Result<TxnResponse, Failure> {
-    Ok(client.read(TxnRequest::from(txn)).await?.into())
-}
-
-/// Waits until a key is deleted. May return early if the history is compacted.
-async fn deleted(client: &Client, key: Bytes, from: i64) -> Result<(), Failure> {
-    let request = WatchCreateRequest {
-        key,
-        start_revision: from,
-        filters: vec![FilterType::Noput.into()],
-        ..WatchCreateRequest::default()
-    };
-    let response = Watcher::first(client, request).await?;
-    // After a compaction, the caller must check whether the key still exists.
-    if response.canceled && response.compact_revision == 0 {
-        return Err(Failure::error(response.cancel_reason));
+/// Renews a lease until its countdown ends.
+async fn renew(client: Client, lease: i64, countdown: watch::Sender<Countdown>) {
+    loop {
+        wait(&countdown, Countdown::until_renewal).await;
+        let sent_at = uptime();
+        let limit = countdown.borrow().renewal_timeout(sent_at);
+        if limit.is_zero() {
+            return;
+        }
+        // A timeout also selects the next endpoint.
+        let client = client.with_timeout(limit.min(client.timeout));
+        match client.keep_alive(lease).await {
+            Ok(response) if response.ttl <= 0 => countdown.send_modify(Countdown::end),
+            Ok(_) => countdown.send_modify(|countdown| countdown.renew(sent_at, uptime())),
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
     }
-    Ok(())
+}
+
+/// Waits until `time_left` is zero.
+async fn wait(
+    countdown: &watch::Sender<Countdown>,
+    time_left: fn(&Countdown, Duration) -> Duration,
+) {
+    let mut changes = countdown.subscribe();
+    loop {
+        let pause = time_left(&changes.borrow_and_update(), uptime());
+        if pause.is_zero() {
+            return;
+        }
+        let _ = timeout(pause.min(CLOCK_INTERVAL), changes.changed()).await;
+    }
 }

@@ -1,272 +1,103 @@
-//! The global flags of `quoratectl` and `quorate-fleet`: how to connect to a cluster.
+//! How to connect to a cluster.
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
-use clap::{Arg, ArgAction, Command};
-use quorate_net::Url;
-use quorate_proto::duration;
+use crate::error::Error;
 
-use crate::discovery;
-use crate::failure::Failure;
-use crate::note;
-use crate::terminal::read_password;
-
-/// What a `--keepalive-timeout` of 0 means to etcdctl.
-const FALLBACK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How to connect to a cluster.
-#[derive(clap::Args, Clone, Debug)]
-#[command(next_help_heading = "Global options")]
+/// All settings of a client. [`Builder`](crate::Builder) sets the usual ones.
+///
+/// It is not `Debug`, because it contains a password. Error texts name its fields in backticks.
+#[derive(Clone)]
 pub struct Settings {
-    /// Client URLs of the members, separated by commas; tried in turn.
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
+    /// Client URLs of the members, which are tried in turn. The scheme is optional.
     pub endpoints: Vec<String>,
-    /// A domain with SRV records for the endpoints.
-    #[arg(short, long, value_name = "DOMAIN")]
-    pub discovery_srv: Option<String>,
-    /// Selects one of several clusters in the domain.
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        value_name = "NAME"
-    )]
-    pub discovery_srv_name: String,
-    /// Accept endpoints without TLS from SRV records. If false, certificates must name the domain.
-    #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
-    pub insecure_discovery: bool,
-    /// Timeout for connecting; 0 for that of the command.
-    #[arg(long, value_parser = duration::parse, default_value = "2s")]
+    /// Timeout for connecting to one endpoint. Default: 2 s.
     pub dial_timeout: Duration,
-    /// Timeout for short commands.
-    #[arg(long, value_parser = duration::parse, default_value = "5s")]
-    pub command_timeout: Duration,
-    /// Idle time after which a connection is checked with a ping.
-    #[arg(long, value_parser = duration::parse, default_value = "2s")]
+    /// Timeout for a request, including connecting, logging in and retries. Default: 5 s.
+    pub request_timeout: Duration,
+    /// Idle time after which a connection is checked with a ping. At least 10 s are used.
     pub keepalive_time: Duration,
-    /// Timeout for the ping.
-    #[arg(long, value_parser = duration::parse, default_value = "6s")]
+    /// Timeout for that ping. Default: 6 s.
     pub keepalive_timeout: Duration,
-    /// Refuse to send a request of more bytes; 0 for the limit of the server.
-    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    /// Maximum length of a request; 0 for the limit of the server.
     pub max_request_bytes: usize,
-    /// Refuse to receive a message of more bytes; 0 for no limit.
-    #[arg(long, default_value_t = 0, value_name = "BYTES")]
-    pub max_recv_bytes: usize,
-    /// A token that the cluster has issued, instead of --user and --password.
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        value_name = "TOKEN"
-    )]
-    pub auth_jwt_token: String,
-    /// The user, as NAME or NAME:PASSWORD. Prompts for a missing password.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    /// Maximum length of a response; 0 for no limit.
+    pub max_response_bytes: usize,
+    /// The user; empty for none.
     pub user: String,
-    /// The password, if --user has none.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    /// The user's password.
     pub password: String,
-    /// Act in this tenant, as the operator of the cluster.
-    #[arg(long, value_name = "NAME", value_parser = tenant_name)]
+    /// A token that the cluster has issued, instead of the user; empty for none. It is not renewed.
+    pub token: String,
+    /// The tenant in which the operator of the cluster acts.
     pub tenant: Option<String>,
-    /// A file of trusted CA certificates; enables TLS.
-    #[arg(long, value_name = "FILE", value_parser = any_path())]
+    /// A file of trusted CA certificates, instead of those of the system.
     pub cacert: Option<PathBuf>,
-    /// The client certificate.
-    #[arg(long, value_name = "FILE", value_parser = any_path())]
+    /// The file of the client certificate.
     pub cert: Option<PathBuf>,
-    /// The key of --cert.
-    #[arg(long, value_name = "FILE", value_parser = any_path())]
+    /// The file of its private key.
     pub key: Option<PathBuf>,
-    /// Connect without TLS to endpoints without a scheme.
-    #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
-    pub insecure_transport: bool,
+    /// Use TLS for endpoints without a scheme. Each of the three files implies it.
+    pub tls_by_default: bool,
+    /// The name that the servers' certificates must have, instead of the host of the endpoint.
+    pub server_name: Option<String>,
     /// Accept any server certificate: for tests only.
-    #[arg(long)]
     pub insecure_skip_tls_verify: bool,
-    /// Log connection attempts to standard error.
-    #[arg(long)]
-    pub debug: bool,
+    /// Receives the events that cause no error.
+    pub on_notice: Option<NoticeHandler>,
 }
 
-/// An empty name, as from a variable that is not set, must not mean the default store.
-fn tenant_name(text: &str) -> Result<String, &'static str> {
-    let is_name = !text.is_empty()
-        && text
-            .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || it == b'-');
-    is_name
-        .then(|| text.to_owned())
-        .ok_or("a tenant's name has letters, digits and hyphens")
+/// A callback for [`Notice`]s. It must not block.
+pub type NoticeHandler = Arc<dyn Fn(Notice<'_>) + Send + Sync>;
+
+/// An event that a program may want to log.
+#[derive(Clone, Copy, Debug)]
+pub enum Notice<'a> {
+    /// The client has connected, could not connect, or repeats a request.
+    Debug(&'a str),
+    /// A watch cannot reach the cluster, and keeps trying.
+    WatchRetry(&'a Error),
 }
 
-/// Also accepts an empty path, for which [`Settings::resolve`] has etcdctl's error.
-fn any_path() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().map(PathBuf::from)
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            endpoints: Vec::new(),
+            dial_timeout: Duration::from_secs(2),
+            request_timeout: Duration::from_secs(5),
+            keepalive_time: Duration::from_secs(10),
+            keepalive_timeout: Duration::from_secs(6),
+            max_request_bytes: 0,
+            max_response_bytes: 0,
+            user: String::new(),
+            password: String::new(),
+            token: String::new(),
+            tenant: None,
+            cacert: None,
+            cert: None,
+            key: None,
+            tls_by_default: false,
+            server_name: None,
+            insecure_skip_tls_verify: false,
+            on_notice: None,
+        }
+    }
 }
 
 impl Settings {
-    /// Looks up the endpoints, splits NAME:PASSWORD, and prompts for a missing password.
-    ///
-    /// # Errors
-    /// If a file name is empty, there are no SRV records, or the password cannot be read.
-    pub async fn resolve(mut self) -> Result<Self, Failure> {
-        let files = [&self.cert, &self.key, &self.cacert];
-        for (flag, file) in ["cert", "key", "cacert"].into_iter().zip(files) {
-            if file.as_deref() == Some(Path::new("")) {
-                let text = format!("empty string is passed to --{flag} option");
-                return Err(Failure::arguments(text));
-            }
-        }
-        // As in etcdctl, zero and an empty string mean that the flag is not set.
-        if self.dial_timeout.is_zero() {
-            self.dial_timeout = self.command_timeout;
-        }
-        if self.keepalive_timeout.is_zero() {
-            self.keepalive_timeout = FALLBACK_KEEPALIVE_TIMEOUT;
-        }
-        self.discovery_srv.take_if(|domain| domain.is_empty());
-        if let Some(domain) = &self.discovery_srv {
-            let (cluster, insecure) = (&self.discovery_srv_name, self.insecure_discovery);
-            self.endpoints = discovery::endpoints(domain, cluster, insecure).await?;
-        }
-        if !self.user.is_empty() && self.password.is_empty() && self.auth_jwt_token.is_empty() {
-            match self.user.split_once(':') {
-                Some((name, password)) => {
-                    (self.user, self.password) = (name.to_owned(), password.to_owned());
-                }
-                None => self.password = read_password("Password: ")?,
-            }
-        }
-        Ok(self)
-    }
-
-    /// The name that the certificate of the server at `url` must have.
-    ///
-    /// SRV records can be forged, so secure discovery requires the domain, not the host they name.
-    pub(crate) fn server_name<'a>(&'a self, url: &'a Url) -> &'a str {
-        match &self.discovery_srv {
-            Some(domain) if !self.insecure_discovery => domain.trim_end_matches('.'),
-            Some(_) | None => url.server_name(),
-        }
-    }
-
     /// The length limit of a received message, in bytes.
     pub fn receive_limit(&self) -> usize {
-        match self.max_recv_bytes {
+        match self.max_response_bytes {
             0 => usize::MAX,
             limit => limit,
         }
     }
-}
 
-/// Variables that only `quoratectl` reads, or only etcdctl.
-const OTHER_VARIABLES: [&str; 5] = ["API", "HEX", "WATCH_KEY", "WATCH_RANGE_END", "WRITE_OUT"];
-
-/// Returns flags for those environment variables whose names are `ETCDCTL_` and a global flag of
-/// `command`, unless the command line has the flag. Warns about unknown flags.
-pub fn flags_from_variables(
-    command: &Command,
-    line: &[OsString],
-    variables: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Vec<OsString> {
-    let mut flags = Vec::new();
-    for (variable, value) in variables {
-        let name = variable.to_str();
-        let name = name.and_then(|name| name.strip_prefix("ETCDCTL_"));
-        // As in etcdctl, an empty variable counts as not set.
-        let (Some(suffix), false) = (name, value.is_empty()) else {
-            continue;
-        };
-        let name = suffix.to_lowercase().replace('_', "-");
-        let mut known = command.get_arguments();
-        if known.all(|arg| arg.get_long() != Some(&name)) {
-            if !OTHER_VARIABLES.contains(&suffix) {
-                note!(
-                    "warning: there is no flag --{name} for {}",
-                    variable.display()
-                );
-            }
-            continue;
+    pub(crate) fn notify(&self, notice: Notice<'_>) {
+        if let Some(on_notice) = &self.on_notice {
+            on_notice(notice);
         }
-        let flag = format!("--{name}");
-        let is_set = |word: &OsString| word.to_string_lossy().split('=').next() == Some(&flag);
-        if !line.iter().take_while(|word| *word != "--").any(is_set) {
-            let mut flag = OsString::from(flag + "=");
-            flag.push(value);
-            flags.push(flag);
-        }
-    }
-    flags
-}
-
-/// Accepts the flags of a program also after its subcommands, and switches such as `--debug=false`,
-/// like Go.
-pub fn with_global_flags(command: Command) -> Command {
-    with_go_booleans(command.mut_args(|arg| arg.global(true)))
-}
-
-/// Accepts switches such as `--prefix=false`, and values such as `--rev -1`, like Go.
-pub fn with_go_booleans(command: Command) -> Command {
-    let switch = |arg: Arg| {
-        if !matches!(arg.get_action(), ArgAction::SetTrue) {
-            let has_one_value = arg.get_action().takes_values() && arg.get_num_args().is_none();
-            return match has_one_value && !arg.is_positional() {
-                true => arg.allow_hyphen_values(true),
-                false => arg,
-            };
-        }
-        let is_on = arg.get_default_values().iter().any(|value| value == "true");
-        arg.action(ArgAction::Set)
-            .num_args(0..=1)
-            .require_equals(true)
-            .value_parser(BoolishValueParser::new())
-            .default_value(if is_on { "true" } else { "false" })
-            .default_missing_value("true")
-            .hide_default_value(!is_on)
-            .hide_possible_values(true)
-            .value_name("BOOL")
-    };
-    command.mut_args(switch).mut_subcommands(with_go_booleans)
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Args as _, FromArgMatches as _};
-
-    use super::*;
-
-    fn settings(flags: &[&str]) -> Settings {
-        let command = Settings::augment_args(Command::new("test").no_binary_name(true));
-        let matches = with_go_booleans(command).get_matches_from(flags);
-        Settings::from_arg_matches(&matches).unwrap()
-    }
-
-    #[test]
-    fn zero_timeouts_and_an_empty_domain_count_as_not_set() {
-        let flags = [
-            "--dial-timeout=0",
-            "--keepalive-timeout=0",
-            "--discovery-srv=",
-        ];
-        let resolved = crate::runtime()
-            .unwrap()
-            .block_on(settings(&flags).resolve());
-        let resolved = resolved.map_err(|failure| failure.text).unwrap();
-        assert_eq!(resolved.dial_timeout, Duration::from_secs(5));
-        assert_eq!(resolved.keepalive_timeout, Duration::from_secs(20));
-        assert_eq!(resolved.endpoints, ["127.0.0.1:2379"]);
-    }
-
-    #[test]
-    fn secure_discovery_requires_a_certificate_for_the_domain() {
-        let url = Url::parse("https://m1.example.net:2379").unwrap();
-        let flags = ["--discovery-srv=example.org.", "--insecure-discovery=false"];
-        assert_eq!(settings(&flags).server_name(&url), "example.org");
-        assert_eq!(settings(&flags[..1]).server_name(&url), "m1.example.net");
     }
 }

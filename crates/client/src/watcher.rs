@@ -1,24 +1,29 @@
 //! Watchers that survive a lost connection: each resumes after its last event.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
-use crate::client::{Client, RequestError};
-use crate::failure::Failure;
-use crate::note_retry;
+use crate::client::Client;
+use crate::error::Error;
+use crate::links::{Link, RETRY_PAUSE};
+use crate::login::Connection;
+use crate::settings::Notice;
 
-/// Several watchers on one stream.
-pub struct Watcher<'a> {
-    client: &'a Client,
+/// Several watchers on one stream, with all options. [`Client::watch`] is simpler.
+pub struct Watcher {
+    client: Client,
     /// The requests, by watch id. Their start revision is updated to that of the next event.
     watches: BTreeMap<i64, WatchCreateRequest>,
     /// Whether to request the progress once the stream is open.
@@ -26,16 +31,19 @@ pub struct Watcher<'a> {
     stream: Option<Stream>,
 }
 
-type Stream = (
-    mpsc::UnboundedSender<WatchRequest>,
-    Streaming<WatchResponse>,
-);
+struct Stream {
+    sender: Sender,
+    responses: Streaming<WatchResponse>,
+    link: Arc<Link>,
+}
 
-impl<'a> Watcher<'a> {
+type Sender = mpsc::UnboundedSender<WatchRequest>;
+
+impl Watcher {
     /// Creates a stream without watchers.
-    pub fn new(client: &'a Client) -> Self {
+    pub fn new(client: &Client) -> Self {
         Self {
-            client,
+            client: client.clone(),
             watches: BTreeMap::new(),
             wants_progress: false,
             stream: None,
@@ -47,9 +55,9 @@ impl<'a> Watcher<'a> {
     /// # Errors
     /// As [`Self::next`].
     pub async fn first(
-        client: &'a Client,
+        client: &Client,
         request: WatchCreateRequest,
-    ) -> Result<WatchResponse, Failure> {
+    ) -> Result<WatchResponse, Error> {
         let mut watcher = Self::new(client);
         watcher.add(request);
         watcher.next().await
@@ -72,7 +80,7 @@ impl<'a> Watcher<'a> {
     }
 
     fn send(&self, request: RequestUnion) {
-        if let Some((sender, _)) = &self.stream {
+        if let Some(Stream { sender, .. }) = &self.stream {
             let request_union = Some(request);
             // If the stream is closed, `next` opens it again.
             let _ = sender.send(WatchRequest { request_union });
@@ -83,13 +91,19 @@ impl<'a> Watcher<'a> {
     ///
     /// # Errors
     /// Errors that another member would return as well.
-    pub async fn next(&mut self) -> Result<WatchResponse, Failure> {
+    pub async fn next(&mut self) -> Result<WatchResponse, Error> {
         loop {
-            let Some((_, stream)) = &mut self.stream else {
+            let Some(stream) = &mut self.stream else {
                 self.open().await?;
                 continue;
             };
-            match stream.message().await {
+            let (result, link) = (stream.responses.message().await, stream.link.clone());
+            match result {
+                Ok(Some(response)) if self.needs_login(&response) => {
+                    self.client.links.fail_over(&link);
+                    self.stream = None;
+                    sleep(RETRY_PAUSE).await;
+                }
                 Ok(Some(response)) => {
                     self.update_revisions(&response);
                     if response.canceled || !response.created {
@@ -97,36 +111,44 @@ impl<'a> Watcher<'a> {
                     }
                 }
                 Ok(None) => self.stream = None,
-                Err(status) if self.client.fail_over(&status) => self.stream = None,
-                Err(status) => return Err(status.into()),
+                Err(status) => {
+                    self.stream = None;
+                    let error = self.client.links.fail(&link, status);
+                    if !error.fails_over {
+                        return Err(error);
+                    }
+                }
             }
         }
     }
 
-    async fn open(&mut self) -> Result<(), Failure> {
-        let (watches, limit) = (&self.watches, self.client.settings.receive_limit());
-        let rpc = async |connection| {
-            let (sender, requests) = mpsc::unbounded_channel();
-            for request in watches.values() {
-                let request_union = Some(RequestUnion::CreateRequest(request.clone()));
-                let _ = sender.send(WatchRequest { request_union });
-            }
-            let mut requests = Request::new(UnboundedReceiverStream::new(requests));
-            // Otherwise a member without a leader would keep the stream open and send nothing.
-            let yes = MetadataValue::from_static("true");
-            requests.metadata_mut().insert("hasleader", yes);
-            let client = WatchClient::new(connection);
-            let mut client = client.max_decoding_message_size(limit);
-            let responses = client.watch(requests).await?;
-            Ok(responses.map(|responses| (sender, responses)))
-        };
-        match self.client.call(rpc, true).await {
-            Ok(stream) => self.stream = Some(stream),
-            Err(RequestError::Status(status)) if !self.client.fail_over(&status) => {
-                return Err(status.into());
+    /// Whether a watcher was refused because the token of an old connection has expired.
+    fn needs_login(&self, response: &WatchResponse) -> bool {
+        let settings = self.client.settings();
+        let has_password = settings.token.is_empty() && !settings.user.is_empty();
+        has_password
+            && response.canceled
+            && Error::of_cancel_reason(&response.cancel_reason).reason == Some(Reason::InvalidToken)
+    }
+
+    async fn open(&mut self) -> Result<(), Error> {
+        let (watches, limit) = (&self.watches, self.client.settings().receive_limit());
+        let rpc = |connection| open_stream(connection, watches, limit);
+        let result = self.client.call_on_link(rpc, true).await;
+        match result {
+            Ok(((sender, responses), link)) => {
+                self.stream = Some(Stream {
+                    sender,
+                    responses,
+                    link,
+                });
             }
             // Watchers run until they are stopped, so they also wait for a server.
-            Err(error) => note_retry(&error.into()),
+            Err(error) if error.fails_over => {
+                self.client.settings().notify(Notice::WatchRetry(&error));
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => return Err(error),
         }
         if std::mem::take(&mut self.wants_progress) {
             self.request_progress();
@@ -153,4 +175,24 @@ impl<'a> Watcher<'a> {
             }
         }
     }
+}
+
+/// Opens a stream with these watchers. `limit` is the maximum length of a response, in bytes.
+async fn open_stream(
+    connection: Connection,
+    watches: &BTreeMap<i64, WatchCreateRequest>,
+    limit: usize,
+) -> Result<Response<(Sender, Streaming<WatchResponse>)>, Status> {
+    let (sender, requests) = mpsc::unbounded_channel();
+    for request in watches.values() {
+        let request_union = Some(RequestUnion::CreateRequest(request.clone()));
+        let _ = sender.send(WatchRequest { request_union });
+    }
+    let mut requests = Request::new(UnboundedReceiverStream::new(requests));
+    // Otherwise a member without a leader would keep the stream open and send nothing.
+    let yes = MetadataValue::from_static("true");
+    requests.metadata_mut().insert("hasleader", yes);
+    let mut client = WatchClient::new(connection).max_decoding_message_size(limit);
+    let responses = client.watch(requests).await?;
+    Ok(responses.map(|responses| (sender, responses)))
 }

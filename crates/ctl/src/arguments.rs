@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_client::prefix_end;
 use quorate_proto::inspect::Moment;
 use quorate_proto::{duration, time};

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::settings::{flags_from_variables, with_global_flags};
+use quorate_cli::failure::Failure;
+use quorate_cli::flags::{flags_from_variables, with_global_flags};
+use quorate_client::Client;
 use quorate_kubernetes::View;
 
 use crate::commands;
@@ -41,7 +41,7 @@ impl Cli {
             return Err(failure);
         }
         let Globals {
-            settings,
+            connection,
             write_out,
             hex,
             decode,
@@ -57,7 +57,7 @@ impl Cli {
             managed_fields: show_managed_fields,
         };
         let print = Printer::new(Format::parse(&write_out)?, hex).with_view(view, decode)?;
-        let client = Client::new(settings.resolve().await?)?;
+        let client = Client::new(connection.resolve().await?)?;
         self.command.run(&Context { client, print }).await
     }
 }

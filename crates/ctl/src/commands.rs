@@ -38,8 +38,8 @@ mod watch;
 mod words;
 mod work;
 
-use quorate_client::completion::Completion;
-use quorate_client::failure::Failure;
+use quorate_cli::completion::Completion;
+use quorate_cli::failure::Failure;
 
 use crate::context::Context;
 use crate::print::Printer;

@@ -1,8 +1,10 @@
 //! The global flags, and what every command gets: a client and a printer.
 
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::settings::Settings;
+use std::time::Duration;
+
+use quorate_cli::failure::Failure;
+use quorate_cli::flags::ConnectionFlags;
+use quorate_client::{Client, Reason};
 use quorate_proto::Unary;
 
 use crate::print::Printer;
@@ -12,7 +14,7 @@ use crate::print::Printer;
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
     #[command(flatten)]
-    pub(crate) settings: Settings,
+    pub(crate) connection: ConnectionFlags,
     /// Output format; not every command supports all.
     #[arg(
         short,
@@ -51,16 +53,23 @@ impl Context {
     /// Sends a request of the Inspect service, which only Quorate has.
     pub(crate) async fn inspect<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
         let response = self.client.read(request).await;
-        response.map_err(|failure| match is_unknown_service(&failure) {
-            true => Failure::feature(
+        response.map_err(|error| {
+            if error.reason() != Some(Reason::UnknownMethod) {
+                return error.into();
+            }
+            Failure::feature(
                 "this server does not have this command: it is an etcd, or a Quorate that must be upgraded",
-            ),
-            false => failure,
+            )
         })
     }
 }
 
-/// Whether the server does not have the Inspect service, or only an older version of it.
-pub(crate) fn is_unknown_service(failure: &Failure) -> bool {
-    failure.text.starts_with("unknown service") || failure.text.starts_with("unknown method")
+/// Returns a client for requests that may take `timeout`. It first connects within the usual
+/// timeout, so that a wrong endpoint fails as early as in other commands.
+pub(crate) async fn with_min_timeout(
+    client: &Client,
+    timeout: Duration,
+) -> Result<Client, Failure> {
+    client.connect().await?;
+    Ok(client.with_timeout(timeout.max(client.settings().request_timeout)))
 }

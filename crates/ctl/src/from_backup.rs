@@ -12,7 +12,7 @@ use quorate_backup::{
     Restored,
 };
 use quorate_backup_io::{Location, ScratchDisk};
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_member::DiskValues;
 use quorate_net::tls::certificate_tenant;
 use quorate_proto::inspect::Gap;
@@ -121,7 +121,7 @@ pub(crate) async fn read<T: Send + 'static>(
     location: BackupLocation,
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let settings = &context.client.settings;
+    let settings = context.client.settings();
     // Otherwise `recover` would write the keys of the default store into that tenant.
     if settings.tenant.is_none()
         && let Some(id) = settings.cert.as_deref().and_then(certificate_tenant)

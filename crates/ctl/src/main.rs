@@ -23,8 +23,8 @@ mod progress;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use quorate_client::failure::Failure;
-use quorate_client::runtime;
+use quorate_cli::failure::Failure;
+use quorate_cli::runtime;
 
 fn main() -> ExitCode {
     let done = match cli::parse(std::env::args_os().collect()) {

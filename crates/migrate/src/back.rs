@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_planted::planted;
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::mirrorpb::{FreezeRequest, StatusResponse};
 
@@ -25,7 +26,7 @@ use crate::env::race;
 use crate::pair::Pair;
 use crate::progress::Progress;
 use crate::release::RELEASE_TIMEOUT;
-use crate::source::{COMPACTED, Source};
+use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::{Target, has_v2_copy};
 use crate::{alarm, compare, v2};
@@ -269,7 +270,7 @@ async fn compact(source: &Source, target: &Target, status: &StatusResponse) -> R
         &target.client
     };
     match behind.request(request, true).await {
-        Err(error) if error.text == COMPACTED => Ok(()),
+        Err(error) if error.reason == Some(Reason::Compacted) => Ok(()),
         result => Ok(result.map(drop)?),
     }
 }

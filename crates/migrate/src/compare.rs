@@ -9,15 +9,14 @@ use std::ops::RangeInclusive;
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::{join, try_join};
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::HashKvRequest;
 
 use crate::env::Env;
 use crate::host::Snapshot;
-use crate::source::{COMPACTED, Source};
+use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
-
-const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 
 /// Succeeds if `revision` is the latest one of the source, and the target has the same versions up
 /// to it.
@@ -30,7 +29,12 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
     let new = request(if is_compacted { 0 } else { revision });
     let (old, new) = join(old, target.client.request(new, true)).await;
     let (old, new) = match new {
-        Err(error) if [FUTURE, COMPACTED].contains(&&*error.text) => {
+        Err(error)
+            if matches!(
+                error.reason,
+                Some(Reason::FutureRevision | Reason::Compacted)
+            ) =>
+        {
             return Err(changed());
         }
         new => (old?, new?),

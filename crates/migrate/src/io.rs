@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use quorate_client::client::Client;
-use quorate_client::settings::Settings;
+use quorate_cli::flags::with_password;
+use quorate_client::{Client, Settings};
 use quorate_etcd_files::bolt::Database;
 use quorate_proto::inspect::{Tenant, TenantsRequest};
 
@@ -31,7 +31,7 @@ use crate::stop::Stop;
 /// # Errors
 /// An error that does not pass by itself.
 pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
-    let runtime = quorate_client::runtime().map_err(|failure| failure.text)?;
+    let runtime = quorate_cli::runtime().map_err(|failure| failure.text)?;
     let limits = Limits::divided_by(command.divide_limits);
     let host = Process::new("quorate", [command.source(), command.target()]);
     runtime.block_on(async {
@@ -64,7 +64,7 @@ pub async fn restore(
         }
     };
     let snapshot = snapshot.map_err(Stop::into_text)?;
-    let host = Process::new("note", [client.settings.clone(), client.settings.clone()]);
+    let host = Process::new("note", [client.settings(); 2].map(Clone::clone));
     let env = Env::new(host, Limits::divided_by(1).for_tenant());
     crate::restore::run(&env, client, (&snapshot, destination), shutdown).await
 }
@@ -142,11 +142,9 @@ impl Host for Process {
     fn connect(&self, side: Side) -> LocalBoxFuture<'_, Result<Box<dyn Cluster>, String>> {
         Box::pin(async move {
             let settings = self.settings[side as usize].borrow().clone();
-            let client = settings.resolve().await.and_then(|settings| {
-                self.settings[side as usize].replace(settings.clone());
-                Client::new(settings)
-            });
-            let client = client.map_err(|failure| failure.text)?;
+            let settings = with_password(settings).map_err(|failure| failure.text)?;
+            self.settings[side as usize].replace(settings.clone());
+            let client = Client::new(settings).map_err(snapshot::error_text)?;
             client.bind_tenant(0);
             Ok(Box::new(client) as Box<dyn Cluster>)
         })

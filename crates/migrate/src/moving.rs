@@ -23,6 +23,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::AuthStatusRequest;
 use quorate_proto::inspect::Tenant;
 use quorate_proto::inspect::tenant::Status;
@@ -31,7 +32,7 @@ use quorate_store::tenant::Refusal;
 
 use crate::pair::Pair;
 use crate::release::RELEASE_TIMEOUT;
-use crate::stop::Stop;
+use crate::stop::{RequestError, Stop};
 use crate::tenants::Tenants;
 use crate::{compare, copy, follow, users};
 
@@ -97,18 +98,17 @@ pub(crate) async fn run(
 
 /// Turns this refusal of a change into a retry: a late request or another cut-over has changed the
 /// tenant since it was read.
-fn retry_on<T>(refusal: Refusal, result: Result<T, Stop>) -> Result<(), Stop> {
+fn retry_on<T>(reason: Reason, result: Result<T, RequestError>) -> Result<(), Stop> {
     match result {
-        // The client library appends the code.
-        Err(Stop::Fail(text)) if text.starts_with(&refusal.to_string()) => {
+        Err(error) if error.reason == Some(reason) => {
             Err(Stop::retry("another request has changed the tenant"))
         }
-        result => result.map(drop),
+        result => Ok(result.map(drop)?),
     }
 }
 
-fn unless_moved(tenant: &Tenant, result: Result<(), Stop>) -> Result<(), Stop> {
-    retry_on(Refusal::Moved(tenant.name.clone()), result)
+fn unless_moved(result: Result<(), RequestError>) -> Result<(), Stop> {
+    retry_on(Reason::TenantMoved, result)
 }
 
 /// Whether `copy` is `tenant` after a move, and so may have writes of its own.
@@ -164,7 +164,7 @@ impl Move<'_> {
                 self.pair.command.with_flags("--cut-over")
             )));
         }
-        unless_moved(&tenant, self.old.set_status(&tenant, Status::Active).await)?;
+        unless_moved(self.old.set_status(&tenant, Status::Active).await)?;
         Ok(format!("The old cluster serves tenant {name}"))
     }
 
@@ -267,10 +267,7 @@ impl Move<'_> {
                 Some((copy.id, copy.status()))
             }
             None if has_moved => return Err(self.moved_elsewhere()),
-            None => {
-                let exists = Refusal::NameExists(name.to_owned());
-                retry_on(exists, self.new.create(tenant).await).map(|()| None)?
-            }
+            None => retry_on(Reason::TenantExists, self.new.create(tenant).await).map(|()| None)?,
         };
         let in_the_way = || {
             Stop::Fail(format!(
@@ -313,7 +310,7 @@ impl Move<'_> {
             );
             let now = source.env.host.now();
             self.suspended_at.update(|first| first.or(Some(now)));
-            unless_moved(tenant, self.old.set_status(tenant, Status::Suspended).await)?;
+            unless_moved(self.old.set_status(tenant, Status::Suspended).await)?;
             source.env.watchdog.step();
         }
         let revision = self.catch_up().await?;
@@ -326,7 +323,7 @@ impl Move<'_> {
         })?;
         target.begin_attempt(&status, status.complete_at).await?;
         if !has_moved {
-            unless_moved(tenant, self.old.mark_moved(tenant, copy.instance).await)?;
+            unless_moved(self.old.mark_moved(tenant, copy.instance).await)?;
             source.env.watchdog.step();
             // MOVE-2
             if source.latest().await?.revision != revision {

@@ -77,9 +77,11 @@ pub(crate) async fn run(
             bump_revision,
         } => (tenant, tenant.clone(), *bump_revision),
     };
-    let instance = tenants.create(&filled).await.map_err(Stop::into_text)?;
+    let instance = tenants.create(&filled).await.map_err(|error| error.text)?;
     let filled = Tenant { instance, ..filled };
-    let target = Target::new(Client(cluster.for_tenant(Some(&filled))?), env);
+    let mut target = Target::new(Client(cluster.for_tenant(Some(&filled))?), env);
+    // Waiting does not help against the quota of a tenant that nobody else uses.
+    target.waits_for_space = false;
     env.watchdog.step();
     let (is_temporary, may_serve) = (filled.id != tenant.id, Cell::new(false));
     let work = async {
@@ -102,7 +104,7 @@ pub(crate) async fn run(
             env.retry(check).await?;
         }
         may_serve.set(!is_temporary);
-        let activate = async || tenants.set_status(&filled, Status::Active).await;
+        let activate = async || Ok(tenants.set_status(&filled, Status::Active).await?);
         env.retry(activate).await?;
         if is_temporary {
             // RESTORE-1. It is not repeated, because its source is gone if it has succeeded.
@@ -188,14 +190,11 @@ async fn end_mirror(target: &Target) -> Result<(), Stop> {
     }
 }
 
-/// Repeats a step from the target's current revision. Waiting does not help against a full quota.
+/// Repeats a step from the target's current revision.
 async fn retry<T>(target: &Target, step: impl AsyncFn() -> Result<T, Stop>) -> Result<T, String> {
     let step = async || {
         target.status().await?;
-        step().await.map_err(|stop| match stop {
-            Stop::Retry(text) if text.contains("database space exceeded") => Stop::Fail(text),
-            stop => stop,
-        })
+        step().await
     };
     target.env.retry(step).await
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, StatusRequest,
 };
@@ -22,7 +23,6 @@ const EXPIRED_TTL_S: i64 = 5;
 /// The TTL of a lease that etcd does not have, in seconds: the maximum. If keys refer to it, etcd
 /// keeps them.
 const MISSING_TTL_S: i64 = 9_000_000_000;
-pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// Knows the TTLs of leases.
 pub(crate) trait LeaseTtls {
@@ -146,7 +146,7 @@ impl Source {
     async fn is_readable(&self, revision: i64) -> Result<bool, Stop> {
         match self.client.request(one_key(revision), true).await {
             Ok(_) => Ok(true),
-            Err(error) if error.text == COMPACTED => Ok(false),
+            Err(error) if error.reason == Some(Reason::Compacted) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }

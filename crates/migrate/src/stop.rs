@@ -1,28 +1,15 @@
 //! The errors of requests and steps, and which of them are retried.
 
-use quorate_store::mirror::Refusal;
-
-/// The error of a member whose queue of writes is full.
-pub(crate) const QUEUE_FULL: &str = "etcdserver: too many requests";
-/// Beginnings of temporary errors that may have the code Unknown.
-const TEMPORARY: [&str; 7] = [
-    "etcdserver: request timed out",
-    "etcdserver: server stopped",
-    QUEUE_FULL,
-    "raft proposal dropped",
-    "context deadline exceeded",
-    "context canceled",
-    "the connection is not ready",
-];
-/// The beginning of a permanent error that has the code of a temporary one.
-const TOO_LARGE: &str = "grpc: received message larger than max";
+use quorate_proto::Reason;
 
 /// Why a request has failed.
 #[derive(Clone, Debug)]
 pub struct RequestError {
-    /// The message for the user. For an error of etcd, this is exactly etcd's text.
+    /// The message for the user.
     pub text: String,
-    /// Whether its gRPC code says that the same request may succeed later.
+    /// The cause, if it is one that programs need to recognize.
+    pub reason: Option<Reason>,
+    /// Whether the same request may succeed later.
     pub is_temporary: bool,
 }
 
@@ -56,14 +43,13 @@ impl Stop {
 }
 
 impl From<RequestError> for Stop {
-    fn from(RequestError { text, is_temporary }: RequestError) -> Self {
+    fn from(error: RequestError) -> Self {
         // The last request of a killed cut-over can take effect late. The next attempt reads the
         // status again.
-        let has_ended = text.starts_with(&Refusal::NotMirror.to_string());
-        let may_pass = TEMPORARY.iter().any(|start| text.starts_with(start));
-        match is_temporary && !text.starts_with(TOO_LARGE) || has_ended || may_pass {
-            true => Self::Retry(text),
-            false => Self::Fail(text),
+        if error.is_temporary || error.reason == Some(Reason::NotMirror) {
+            Self::Retry(error.text)
+        } else {
+            Self::Fail(error.text)
         }
     }
 }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
+use quorate_proto::Reason;
 use quorate_proto::inspect::NamesRequest;
 use quorate_proto::mirrorpb::{
     BeginRequest, EndRequest, Lease, SetLeasesRequest, StatusRequest, StatusResponse, V2Write,
@@ -16,13 +17,11 @@ use crate::host::Snapshot;
 use crate::limits::write_bytes;
 use crate::request::Call;
 use crate::source::{LeaseTtls, Source};
-use crate::stop::{QUEUE_FULL, Stop};
+use crate::stop::{RequestError, Stop};
 use crate::window::Window;
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
-/// Part of the error of a full quota or disk.
-const NO_SPACE: &str = "database space exceeded";
 
 /// The new cluster.
 pub(crate) struct Target {
@@ -34,6 +33,8 @@ pub(crate) struct Target {
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
     has_moved: Cell<bool>,
+    /// Whether a write is retried while the quota or the disk is full.
+    pub(crate) waits_for_space: bool,
     pub(crate) window: Cell<Window>,
     pub(crate) env: Env,
 }
@@ -47,6 +48,7 @@ impl Target {
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
             has_moved: Cell::new(false),
+            waits_for_space: true,
             window: Cell::new(Window::new(env.limits.in_flight_bytes)),
             env: env.clone(),
         }
@@ -73,11 +75,11 @@ impl Target {
     }
 
     pub(crate) async fn status(&self) -> Result<StatusResponse, Stop> {
-        match self.send(StatusRequest::default(), true).await {
-            Err(Stop::Fail(reason)) if reason.contains("unknown service") => Err(Stop::fail(
+        match self.client.request(StatusRequest::default(), true).await {
+            Err(error) if error.reason == Some(Reason::UnknownMethod) => Err(Stop::fail(
                 "--to is not a cluster of Quorate: --from names etcd, also with --back",
             )),
-            status => status,
+            result => self.accept(result),
         }
     }
 
@@ -152,13 +154,13 @@ impl Target {
             leases: source.leases_of_keys(Vec::from_iter(leases)).await?,
             writes,
         };
-        let result = self.send(request, false).await;
+        let result = self.client.request(request, false).await;
         self.window.update(|window| match &result {
             Ok(_) => window.grown(bytes, self.env.limits.in_flight_bytes),
-            Err(Stop::Retry(text)) if text.starts_with(QUEUE_FULL) => window.halved(),
+            Err(error) if error.reason == Some(Reason::TooManyRequests) => window.halved(),
             Err(_) => window,
         });
-        result?;
+        self.accept(result)?;
         self.env.watchdog.copied(revision);
         Ok(())
     }
@@ -249,9 +251,14 @@ impl Target {
         request: R,
         is_repeatable: bool,
     ) -> Result<StatusResponse, Stop> {
-        let response = self.client.request(request, is_repeatable).await;
-        let response = response.map_err(|mut error| {
-            if error.text.contains(NO_SPACE) {
+        self.accept(self.client.request(request, is_repeatable).await)
+    }
+
+    /// Records the result of a request to the mirror.
+    fn accept(&self, result: Result<StatusResponse, RequestError>) -> Result<StatusResponse, Stop> {
+        let response = result.map_err(|mut error| {
+            if error.reason == Some(Reason::NoSpace) {
+                error.is_temporary &= self.waits_for_space;
                 error.text += ": free the new cluster's disks, or raise its --quota-backend-bytes, \
                                or the --quota-bytes of the tenant there";
             }

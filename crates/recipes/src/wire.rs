@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     self as pb, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quorate_proto::mvccpb::KeyValue;
 
 use crate::prefix_end;
 use crate::txn::{Compare, Op, Row, Txn, TxnResponse};
@@ -26,14 +27,7 @@ impl From<&Txn> for TxnRequest {
 impl From<pb::TxnResponse> for TxnResponse {
     fn from(response: pb::TxnResponse) -> Self {
         let row = |response: Option<Response>| match response {
-            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next().map(|kv| Row {
-                key: kv.key,
-                value: kv.value,
-                created: kv.create_revision,
-                modified: kv.mod_revision,
-                version: kv.version,
-                lease: kv.lease,
-            }),
+            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next().map(Row::from),
             _ => None,
         };
         let rows = response.responses.into_iter().map(|op| row(op.response));
@@ -41,6 +35,19 @@ impl From<pb::TxnResponse> for TxnResponse {
             revision: response.header.map_or(0, |header| header.revision),
             succeeded: response.succeeded,
             rows: rows.collect(),
+        }
+    }
+}
+
+impl From<KeyValue> for Row {
+    fn from(kv: KeyValue) -> Self {
+        Self {
+            key: kv.key,
+            value: kv.value,
+            created: kv.create_revision,
+            modified: kv.mod_revision,
+            version: kv.version,
+            lease: kv.lease,
         }
     }
 }

@@ -1,19 +1,20 @@
-//! Which requests are retried when a server fails once.
+//! Which requests are retried when a server fails once, and what concurrent requests share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
-use clap::{Args as _, Command, FromArgMatches as _};
+use futures_util::future::join_all;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::*;
-use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
+use tokio::task::{AbortHandle, yield_now};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::*;
+use crate::{Contender, Events, LockGuard, Session, Txn, Watcher};
 
 /// Fails the first request with this status and executes the others.
 #[derive(Clone)]
@@ -69,134 +70,198 @@ impl Kv for FailsOnce {
     }
 }
 
-/// Returns how many requests a server that fails once with `status` receives for a read and for a
-/// write, and the write's result.
-fn count_requests(status: Status) -> (usize, usize, Result<(), String>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.unwrap().block_on(async {
-        let read = serve(&status).await;
-        read.0.read(RangeRequest::default()).await.unwrap();
-        let write = serve(&status).await;
-        let written = write.0.write(PutRequest::default()).await;
-        let written = written.map(drop).map_err(|failure| failure.text);
-        (
-            read.1.load(Ordering::Relaxed),
-            write.1.load(Ordering::Relaxed),
-            written,
-        )
-    })
+/// A server whose first request fails.
+struct Server {
+    address: String,
+    requests: Arc<AtomicUsize>,
+    connections: Arc<Mutex<Vec<AbortHandle>>>,
 }
 
-async fn serve(with: &Status) -> (Client, Arc<AtomicUsize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let requests = Arc::new(AtomicUsize::new(0));
-    let fails = FailsOnce {
-        with: with.clone(),
-        requests: requests.clone(),
-    };
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let service = TowerToHyperService::new(KvServer::new(fails.clone()));
-            tokio::spawn(async move {
-                let builder = Builder::new(TokioExecutor::new()).http2_only();
-                builder
-                    .serve_connection(TokioIo::new(stream), service)
-                    .await
-            });
-        }
-    });
-    (client(vec![address], Duration::from_secs(60)), requests)
+impl Server {
+    async fn start(with: &Status) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Self {
+            address: listener.local_addr().unwrap().to_string(),
+            requests: Arc::default(),
+            connections: Arc::default(),
+        };
+        let fails = FailsOnce {
+            with: with.clone(),
+            requests: server.requests.clone(),
+        };
+        let connections = server.connections.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let service = TowerToHyperService::new(KvServer::new(fails.clone()));
+                let task = tokio::spawn(async move {
+                    let builder = Builder::new(TokioExecutor::new()).http2_only();
+                    builder
+                        .serve_connection(TokioIo::new(stream), service)
+                        .await
+                });
+                connections.lock().unwrap().push(task.abort_handle());
+            }
+        });
+        server
+    }
+
+    /// A server whose failure is over.
+    async fn healthy() -> Self {
+        let server = Self::start(&Status::unknown("")).await;
+        server.requests.store(1, Ordering::Relaxed);
+        server
+    }
+
+    fn client(&self) -> Client {
+        client(&[&self.address], LONG)
+    }
+
+    fn connections(&self) -> usize {
+        self.connections.lock().unwrap().len()
+    }
 }
 
-fn client(endpoints: Vec<String>, dial_timeout: Duration) -> Client {
-    let matches = Settings::augment_args(Command::new("test")).get_matches_from(["test"]);
-    let limit = Duration::from_secs(60);
-    let client = Client::new(Settings {
-        endpoints,
-        dial_timeout,
-        command_timeout: limit,
-        keepalive_time: limit,
-        keepalive_timeout: limit,
-        ..Settings::from_arg_matches(&matches).unwrap()
-    });
-    client.unwrap()
-}
+/// A timeout that no test reaches.
+const LONG: Duration = Duration::from_secs(60);
 
-#[test]
-fn a_write_that_may_have_been_executed_is_not_retried() {
-    let (reads, writes, written) =
-        count_requests(Status::unavailable("etcdserver: request timed out"));
-    assert_eq!((reads, writes), (2, 1), "CLIENT-1");
-    assert!(written.unwrap_err().contains("may have been executed"));
-}
-
-#[test]
-fn a_write_that_was_not_executed_is_retried() {
-    let (reads, writes, written) = count_requests(Status::unavailable("etcdserver: no leader"));
-    assert_eq!((reads, writes, written), (2, 2, Ok(())));
+fn client(endpoints: &[&str], dial_timeout: Duration) -> Client {
+    let builder = Client::builder(endpoints.iter().copied()).request_timeout(LONG);
+    builder.dial_timeout(dial_timeout).build().unwrap()
 }
 
 /// The kernel accepts connections for a suspended process.
-#[test]
-fn an_endpoint_that_does_not_respond_is_skipped() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.unwrap().block_on(async {
-        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let silent = silent.local_addr().unwrap().to_string();
-        let (healthy, _) = serve(&Status::unavailable("etcdserver: no leader")).await;
-        let endpoints = vec![silent, healthy.settings.endpoints[0].clone()];
-        let client = client(endpoints, Duration::from_millis(100));
-        client.write(PutRequest::default()).await.unwrap();
+async fn silent() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+/// Returns how many requests a server that fails once with `status` receives for a read and for a
+/// write, and the write's result.
+async fn count_requests(status: Status) -> ([usize; 2], Result<i64, Error>) {
+    let servers = [Server::start(&status).await, Server::start(&status).await];
+    servers[0].client().get("k").await.unwrap();
+    let result = servers[1].client().put("k", "v").await;
+    (
+        servers.map(|server| server.requests.load(Ordering::Relaxed)),
+        result,
+    )
+}
+
+#[tokio::test]
+async fn a_write_that_may_have_been_executed_is_not_retried() {
+    let (requests, result) =
+        count_requests(Status::unavailable("etcdserver: request timed out")).await;
+    assert_eq!(requests, [2, 1], "CLIENT-1");
+    let error = result.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
+    assert!(error.to_string().contains("may have been executed"));
+}
+
+#[tokio::test]
+async fn a_write_that_was_not_executed_is_retried() {
+    let (requests, result) = count_requests(Status::unavailable("etcdserver: no leader")).await;
+    assert_eq!(requests, [2, 2]);
+    result.unwrap();
+}
+
+#[tokio::test]
+async fn an_endpoint_that_does_not_respond_is_skipped() {
+    let (_listener, silent) = silent().await;
+    let server = Server::start(&Status::unavailable("etcdserver: no leader")).await;
+    let client = client(&[&silent, &server.address], Duration::from_millis(100));
+    client.put("k", "v").await.unwrap();
+}
+
+/// So a session renews its lease at another member, although an ordinary request hangs.
+#[tokio::test]
+async fn a_short_timeout_fails_over_while_another_request_hangs() {
+    let ((listener, silent), server) = (silent().await, Server::healthy().await);
+    let client = client(&[&silent, &server.address], LONG * 100).with_timeout(Duration::MAX);
+    let clone = client.clone();
+    let hanging = tokio::spawn(async move { clone.get("k").await });
+    let _socket = listener.accept().await.unwrap();
+
+    let impatient = client.with_timeout(Duration::from_millis(1));
+    let error = impatient.put("k", "v").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+    client.with_timeout(LONG).put("k", "v").await.unwrap();
+    assert!(!hanging.is_finished());
+}
+
+#[tokio::test]
+async fn concurrent_requests_share_one_connection() {
+    let server = Server::healthy().await;
+    let client = server.client();
+    let tasks = (0..100).map(|_| {
+        let client = client.clone();
+        tokio::spawn(async move { client.put("k", "v").await })
     });
+    for result in join_all(tasks).await {
+        result.unwrap().unwrap();
+    }
+    assert_eq!(server.connections(), 1);
 }
 
-#[test]
-fn an_endpoint_may_be_a_unix_socket() {
-    for (endpoint, path, name) in [
-        ("unix:///run/q.sock", "/run/q.sock", "q.sock"),
-        ("unix:/run/q.sock", "/run/q.sock", "q.sock"),
-        ("unixs://localhost:m1", "localhost:m1", "localhost"),
-    ] {
-        let url = parse(endpoint, false).expect("a socket");
-        assert_eq!(
-            (&url.authority()[..], url.server_name()),
-            ("localhost", name)
-        );
-        assert!(url.scheme.is_unix() && url.host == path);
+#[tokio::test]
+async fn a_late_failure_does_not_replace_a_newer_connection() {
+    let servers = [Server::healthy().await, Server::healthy().await];
+    let client = client(&[&servers[0].address, &servers[1].address], LONG);
+    client.connect().await.unwrap();
+    let old = client.links.current();
+    for _ in 0..3 {
+        client.links.fail(&old, Status::unavailable("broken"));
+        client.put("k", "v").await.unwrap();
     }
+    assert_eq!(
+        servers.map(|server| server.connections()),
+        [1, 1],
+        "CLIENT-2"
+    );
 }
 
+#[tokio::test]
+async fn a_write_is_not_sent_on_a_connection_that_was_closed_while_idle() {
+    let server = Server::healthy().await;
+    let client = server.client();
+    client.put("k", "v").await.unwrap();
+    server.connections.lock().unwrap()[0].abort();
+    let closed = async {
+        while !client.links.current().is_closed() {
+            yield_now().await;
+        }
+    };
+    timeout(LONG, closed).await.unwrap();
+    client.put("k", "v").await.unwrap();
+    assert_eq!(server.connections(), 2);
+}
+
+/// The compiler checks this test.
 #[test]
-fn endpoints_are_parsed_as_by_etcdctl() {
-    for (written, address, is_secure) in [
-        ("127.0.0.1:2379", "127.0.0.1:2379", false),
-        (" https://a:1\n", "a:1", true),
-        ("HTTPS://A:1/", "A:1", true),
-        ("\"http://a:1\"", "a:1", false),
-        (":2379", "127.0.0.1:2379", false),
-        ("https://:2379", "127.0.0.1:2379", true),
-        ("https://[127.0.0.1]:2379", "127.0.0.1:2379", true),
-        ("[localhost]:2379", "localhost:2379", false),
-        ("http://[fd00::2]:2379", "[fd00::2]:2379", false),
-    ] {
-        let endpoints = vec![" ".to_owned(), written.to_owned()];
-        let client = client(endpoints, Duration::from_secs(1));
-        let [endpoint] = &client.settings.endpoints[..] else {
-            panic!("an empty endpoint is ignored");
-        };
-        let url = parse(endpoint, false).expect("an endpoint");
-        let found = (&url.authority()[..], url.scheme.is_secure());
-        assert_eq!(found, (address, is_secure));
-        assert!(
-            written.contains(endpoint.as_str()),
-            "as {written:?} is written"
-        );
-    }
+fn all_types_and_futures_can_be_sent_to_other_threads() {
+    fn shared<T: Send + Sync + 'static>() {}
+    fn sent(_: impl Future + Send) {}
+    shared::<(Client, Error, Settings, Session, LockGuard, Events, Watcher)>();
+    let _ = |client: Client, txn: Txn| {
+        sent(client.connect());
+        sent(client.get("k"));
+        sent(client.get_prefix("k"));
+        sent(client.put("k", "v"));
+        sent(client.delete("k"));
+        sent(client.txn(&txn));
+        sent(client.watch("k", 0).next());
+        sent(client.http_get("/"));
+        sent(client.session(LONG));
+        sent(client.lock("k", LONG));
+    };
+    let _ = |session: Session, contender: Contender, lock: LockGuard| {
+        sent(session.put("k", "v"));
+        sent(session.acquire(contender));
+        sent(session.expired());
+        sent(session.close());
+        sent(lock.lost());
+        sent(lock.release());
+    };
 }
 
 /// Otherwise each command would use 50 ms more CPU: see .cargo/config.toml.
@@ -206,36 +271,4 @@ fn random_numbers_are_not_seeded_from_the_cpus_timing() {
     // In upper case, because the search would otherwise find this string itself.
     let seeding = b"JENT_ENTROPY_INIT".to_ascii_lowercase();
     assert!(!program.windows(seeding.len()).any(|bytes| bytes == seeding));
-}
-
-#[test]
-fn a_server_that_requires_tls_is_recognised() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let error = runtime.unwrap().block_on(async {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            let response = b"HTTP/1.0 400 Bad Request\r\n\r\n";
-            stream.write_all(response).await.unwrap();
-            // Closing the connection could discard the response.
-            std::future::pending::<()>().await;
-        });
-        let client = client(vec![address.clone()], Duration::from_secs(60));
-        client.connect(&address).await.unwrap_err().to_string()
-    });
-    assert!(error.contains("--cacert"), "{error}");
-}
-
-#[test]
-fn tls_errors_name_the_missing_flag() {
-    let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    let text = explain(io::Error::new(io::ErrorKind::InvalidData, unknown)).to_string();
-    assert!(text.contains("set --cacert"), "{text}");
-    let text = tls_failure(TlsError::NoAuthorities).text;
-    assert!(text.contains("set --cacert"), "{text}");
-    let other = explain(io::ErrorKind::ConnectionRefused.into());
-    assert_eq!(other.kind(), io::ErrorKind::ConnectionRefused);
 }

@@ -1,5 +1,5 @@
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
+use quorate_client::Client;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 
@@ -44,5 +44,5 @@ impl Alarm {
 
 pub(super) async fn list(client: &Client) -> Result<AlarmResponse, Failure> {
     // The defaults request all alarms of all members.
-    client.read(AlarmRequest::default()).await
+    Ok(client.read(AlarmRequest::default()).await?)
 }

@@ -1,4 +1,5 @@
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
+use quorate_client::Reason;
 use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
     AuthUserGrantRoleRequest,
@@ -43,19 +44,18 @@ impl Auth {
 /// Enables authentication, after granting root its role.
 async fn enable(Context { client, .. }: &Context) -> Result<(), Failure> {
     match client.write(AuthEnableRequest {}).await {
-        Err(failure) if failure.text == "etcdserver: root user does not have root role" => {}
-        done => return done.map(drop),
+        Err(error) if error.reason() == Some(Reason::RootLacksRole) => {}
+        done => return Ok(done.map(drop)?),
     }
     let (user, role) = ("root".to_owned(), "root".to_owned());
     let name = role.clone();
     match client.write(AuthRoleAddRequest { name }).await {
-        Err(failure) if failure.text != "etcdserver: role name already exists" => {
-            return Err(failure);
-        }
+        Err(error) if error.reason() != Some(Reason::RoleExists) => return Err(error.into()),
         _ => {}
     }
     client
         .write(AuthUserGrantRoleRequest { user, role })
         .await?;
-    client.write(AuthEnableRequest {}).await.map(drop)
+    client.write(AuthEnableRequest {}).await?;
+    Ok(())
 }

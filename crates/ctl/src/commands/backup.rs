@@ -1,14 +1,13 @@
 use std::time::Duration;
 
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::settings::Settings;
+use quorate_cli::failure::Failure;
+use quorate_client::{Client, Settings};
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
 use quorate_proto::time::rfc3339;
 
 use super::doctor::checks;
-use crate::context::Context;
+use crate::context::{Context, with_min_timeout};
 use crate::print::{Format, Row, Text, columns, size};
 
 /// Listing and verifying a large backup take much longer than other requests.
@@ -68,7 +67,7 @@ async fn list(
     leader: Option<&Member>,
     verify: bool,
 ) -> Result<BackupsResponse, Failure> {
-    let mut settings = context.client.settings.clone();
+    let mut settings = context.client.settings().clone();
     if let Some(leader) = leader {
         let direct = Settings {
             endpoints: leader.client_urls.clone(),
@@ -90,7 +89,7 @@ async fn list(
             settings = direct;
         }
     }
-    let client = Client::new(settings)?.with_min_timeout(TIMEOUT).await?;
+    let client = with_min_timeout(&Client::new(settings)?, TIMEOUT).await?;
     let response = client.request(BackupsRequest { verify }, false).await?;
     context
         .print

@@ -1,7 +1,7 @@
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Gap, Moment};
 use quorate_proto::time::rfc3339;

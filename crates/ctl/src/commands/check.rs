@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::prefix_end;
+use quorate_cli::failure::Failure;
+use quorate_client::{Client, prefix_end};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
@@ -149,7 +148,7 @@ impl Options {
 impl Load {
     /// Writes until it is done or a signal arrives.
     async fn run(&self, context: &Context) -> Result<Outcome, Failure> {
-        let settings = &context.client.settings;
+        let settings = context.client.settings();
         let clients = (0..self.clients).map(|_| Client::new(settings.clone()));
         let clients = clients.collect::<Result<Vec<_>, _>>()?;
         let progress = RefCell::new(Progress::new("starting"));
@@ -163,7 +162,7 @@ impl Load {
                 let sent = Instant::now();
                 match client.write(self.request()).await {
                     Ok(_) => latencies.borrow_mut().push(sent.elapsed()),
-                    Err(failure) => errors.borrow_mut().push(failure.text),
+                    Err(error) => errors.borrow_mut().push(Failure::from(error).text),
                 }
                 let text = || format!("{number} of {} written", self.writes);
                 progress.borrow_mut().update(text);
@@ -228,7 +227,7 @@ impl Load {
             print.line(format_args!("Compacted with revision {revision}"))?;
         }
         if options.auto_defrag {
-            for endpoint in &context.client.settings.endpoints {
+            for endpoint in &context.client.settings().endpoints {
                 print.line(format_args!("Defragmenting {endpoint:?}"))?;
                 defragment(context, endpoint).await?;
                 print.line(format_args!("Defragmented {endpoint:?}"))?;
@@ -291,7 +290,8 @@ impl Outcome {
 /// Resident memory of the first endpoint's process, from its metrics. `time` is for the error.
 async fn resident_bytes(context: &Context, time: &str) -> Result<f64, Failure> {
     const NAME: &str = "process_resident_memory_bytes";
-    let result = context.client.get("/metrics").await.and_then(|text| {
+    let metrics = context.client.http_get("/metrics").await;
+    let result = metrics.map_err(Failure::from).and_then(|text| {
         let bytes = Metrics::parse(&text).total(NAME);
         bytes.ok_or_else(|| Failure::error(format!("the server's /metrics has no {NAME}")))
     });

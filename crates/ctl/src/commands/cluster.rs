@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_client::failure::Failure;
-use quorate_client::note;
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_client::Reason;
 use quorate_proto::duration;
 use quorate_proto::inspect::{Member, MembersRequest, MembersResponse, ResizeRequest};
 
@@ -64,7 +65,10 @@ impl Cluster {
 async fn status(context: &Context) -> Result<(), Failure> {
     let status = context.inspect(MembersRequest {}).await;
     let status = status.map_err(|mut failure| {
-        if failure.text.contains("log in at") || failure.text.contains("no leader") {
+        if matches!(
+            failure.reason,
+            Some(Reason::LoginTimedOut | Reason::NoLeader)
+        ) {
             failure.text +=
                 ". Nobody can log in without a quorum: the member's log says what to do";
         }
@@ -106,7 +110,7 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
         }
         match status {
             // The others may listen only on their own machines.
-            Err(failure) if is_local && failure.text.contains("To add it again") => {
+            Err(failure) if is_local && failure.reason == Some(Reason::MemberRemoved) => {
                 return context.print.response(&response, |out| {
                     out.line(format!(
                         "The size is now {size}, and this member was removed. Before you stop \

@@ -1,7 +1,7 @@
 use std::time::Instant;
 
-use quorate_client::failure::Failure;
-use quorate_client::note;
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
 use quorate_proto::etcdserverpb::DefragmentRequest;
 
 use super::endpoint::Targets;
@@ -48,5 +48,6 @@ impl Defrag {
 pub(super) async fn defragment(context: &Context, endpoint: &str) -> Result<(), Failure> {
     let member = context.client.member(endpoint)?;
     // `read` may repeat the request, which is safe here.
-    member.read(DefragmentRequest {}).await.map(drop)
+    member.read(DefragmentRequest {}).await?;
+    Ok(())
 }

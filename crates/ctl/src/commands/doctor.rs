@@ -7,9 +7,8 @@ mod tenants;
 use std::time::SystemTime;
 
 use futures_util::future::join_all;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::settings::Settings;
+use quorate_cli::failure::Failure;
+use quorate_client::{Client, Error, Reason, Settings};
 use quorate_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest,
 };
@@ -18,7 +17,7 @@ use quorate_proto::time::unix_ms;
 use serde_json::json;
 
 use super::{alarm, member::members};
-use crate::context::{Context, is_unknown_service};
+use crate::context::Context;
 use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
@@ -59,11 +58,11 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
     let members = join_all(members).await;
     let (inspected, skipped) = match client.read(MembersRequest {}).await {
         Ok(response) => (response, None),
-        Err(failure) if is_unknown_service(&failure) => (
+        Err(error) if error.reason() == Some(Reason::UnknownMethod) => (
             Default::default(),
             Some("this server is an etcd, or a Quorate that must be upgraded".to_owned()),
         ),
-        Err(failure) => (Default::default(), Some(failure.text)),
+        Err(error) => (Default::default(), Some(Failure::from(error).text)),
     };
     let alarms = match &skipped {
         Some(_) => alarm::list(client).await.map(|response| response.alarms),
@@ -107,17 +106,20 @@ async fn has_users(client: &Client) -> Option<bool> {
     // That call needs a leader, the role root, and etcd 3.5. So try a read without a login.
     let anonymous = Client::new(Settings {
         user: String::new(),
-        ..client.settings.clone()
+        ..client.settings().clone()
     });
     let request = RangeRequest {
         serializable: true,
         ..RangeRequest::of("\0")
     };
-    let refusals = ["user name is empty", "permission denied"];
     match anonymous.ok()?.read(request).await {
         // A certificate may have been the login.
-        Ok(_) => client.settings.cert.is_none().then_some(false),
-        Err(failure) => (refusals.iter().any(|text| failure.text.contains(text))).then_some(true),
+        Ok(_) => client.settings().cert.is_none().then_some(false),
+        Err(error) => matches!(
+            error.reason(),
+            Some(Reason::NoUser | Reason::PermissionDenied)
+        )
+        .then_some(true),
     }
 }
 
@@ -128,17 +130,17 @@ async fn has_guests(client: &Client) -> bool {
     if client.read(AuthRoleGetRequest { role }).await.is_err() {
         return false;
     }
-    for endpoint in &client.settings.endpoints {
+    for endpoint in &client.settings().endpoints {
         // Requests by HTTP have no password, but a certificate could be a login.
         let anonymous = Client::new(Settings {
             endpoints: vec![endpoint.clone()],
             cert: None,
             key: None,
-            command_timeout: client.settings.dial_timeout,
-            ..client.settings.clone()
+            request_timeout: client.settings().dial_timeout,
+            ..client.settings().clone()
         });
         if let Ok(anonymous) = anonymous
-            && let Ok(body) = anonymous.get("/v2/keys/_doctor").await
+            && let Ok(body) = anonymous.http_get("/v2/keys/_doctor").await
         {
             // "Key not found" is only sent to those who may read the key.
             return body.contains(r#""errorCode":100"#);
@@ -148,17 +150,17 @@ async fn has_guests(client: &Client) -> bool {
 }
 
 /// A client of one member, with a short timeout, so that it does not delay the others' results.
-fn member_client(client: &Client, endpoints: &[String]) -> Result<Client, Failure> {
+fn member_client(client: &Client, endpoints: &[String]) -> Result<Client, Error> {
     Client::new(Settings {
         endpoints: endpoints.to_vec(),
-        command_timeout: client.settings.dial_timeout,
-        ..client.settings.clone()
+        request_timeout: client.settings().dial_timeout,
+        ..client.settings().clone()
     })
 }
 
 /// The endpoints that respond, with the ids of their members and clusters.
 async fn identify_endpoints(client: &Client) -> Vec<(String, ResponseHeader)> {
-    let headers = client.settings.endpoints.iter().map(async |endpoint| {
+    let headers = client.settings().endpoints.iter().map(async |endpoint| {
         let client = member_client(client, std::slice::from_ref(endpoint)).ok()?;
         let status = client.read(StatusRequest {}).await.ok()?;
         Some((endpoint.clone(), status.header?))
@@ -184,7 +186,7 @@ async fn query_member(
         if !status.header.as_ref().is_some_and(is_it) {
             return Err(Failure::error("another server responds at its URL"));
         }
-        let metrics = client.get("/metrics").await.unwrap_or_default();
+        let metrics = client.http_get("/metrics").await.unwrap_or_default();
         Ok((status, Metrics::parse(&metrics)))
     };
     let (mut result, mut url_error) = (query(&member.client_ur_ls).await, None);

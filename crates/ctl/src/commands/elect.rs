@@ -1,9 +1,7 @@
 use std::ffi::OsString;
 
-use quorate_client::failure::Failure;
-use quorate_client::prefix_end;
-use quorate_client::session::execute;
-use quorate_client::watcher::Watcher;
+use quorate_cli::failure::Failure;
+use quorate_client::{Watcher, prefix_end};
 use quorate_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
@@ -60,7 +58,7 @@ impl Elect {
 /// Prints the leader's value, again after each change.
 async fn observe(context: &Context, name: &[u8]) -> Result<(), Failure> {
     loop {
-        let response = execute(&context.client, &leader(name)).await?;
+        let response = context.client.idempotent_txn(&leader(name)).await?;
         let mut request = WatchCreateRequest::default();
         let leader = LeaderStatus::new(name, &response);
         let has_leader = matches!(leader, LeaderStatus::Leader { .. });

@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::note;
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_client::{Client, Reason};
 use quorate_proto::Unary;
 use quorate_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, RangeRequest, StatusRequest, StatusResponse,
@@ -43,7 +43,7 @@ pub(crate) struct Targets {
 impl Targets {
     pub(super) async fn endpoints(&self, client: &Client) -> Result<Vec<String>, Failure> {
         if !self.cluster {
-            return Ok(client.settings.endpoints.clone());
+            return Ok(client.settings().endpoints.clone());
         }
         let response = members(client, false).await.map_err(|mut failure| {
             let action = "failed to fetch endpoints from etcd cluster member list: ";
@@ -188,8 +188,8 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
     let request = RangeRequest::of("health");
     let cluster = match member.read(request).await {
         Ok(response) => response.header.map_or(0, |header| header.cluster_id),
-        Err(failure) if failure.text == "etcdserver: permission denied" => 0,
-        Err(failure) => return Err(failure),
+        Err(error) if error.reason() == Some(Reason::PermissionDenied) => 0,
+        Err(error) => return Err(error.into()),
     };
     let alarms = alarm::list(&member).await;
     let alarms = alarms
@@ -216,7 +216,8 @@ async fn each<R: Unary>(
 ) -> Result<Option<Failure>, Failure> {
     let (mut responses, mut last_failure) = (Vec::new(), None);
     for endpoint in which.endpoints(client).await? {
-        match client.member(&endpoint)?.read(request.clone()).await {
+        let result = client.member(&endpoint)?.read(request.clone()).await;
+        match result.map_err(Failure::from) {
             Ok(response) => responses.push((endpoint, response)),
             Err(failure) if failure.is_connection() => return Err(failure),
             Err(failure) => {

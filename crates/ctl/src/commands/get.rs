@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -88,7 +88,7 @@ impl Get {
         client.check_length(&request)?;
         let rpc = async |connection| {
             let kv = KvClient::new(connection);
-            let mut kv = kv.max_decoding_message_size(client.settings.receive_limit());
+            let mut kv = kv.max_decoding_message_size(client.settings().receive_limit());
             kv.range_stream(request.clone()).await
         };
         let mut responses = client.call(rpc, true).await?;
@@ -194,7 +194,7 @@ pub(super) fn simple(out: &mut Text, response: &RangeResponse) {
 /// Reads one key.
 pub(super) async fn read(context: &Context, key: &Bytes) -> Result<RangeResponse, Failure> {
     let request = RangeRequest::of(key.clone());
-    context.client.read(request).await
+    Ok(context.client.read(request).await?)
 }
 
 /// Prints a response with the keys and values that it has.

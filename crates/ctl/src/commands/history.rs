@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_kubernetes::{Error, Object, View, decode};
 use quorate_proto::inspect::{Gap, HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;

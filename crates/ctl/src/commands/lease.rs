@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use quorate_client::failure::Failure;
-use quorate_client::session::keep_alive;
+use quorate_cli::failure::Failure;
+use quorate_client::Error;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     ResponseHeader,
@@ -58,7 +58,8 @@ impl Lease {
                 let id = parse(id, "lease revoke command needs 1 argument")?;
                 let text = format!("lease {} revoked", lease_hex(id));
                 let response = context.client.write(LeaseRevokeRequest { id }).await;
-                let response = response.map_err(|error| error.context("failed to revoke lease"))?;
+                let response = response
+                    .map_err(|error| Failure::from(error).context("failed to revoke lease"))?;
                 context.print.response(&response, |out| out.line(text))
             }
             Self::Timetolive { id, keys } => {
@@ -76,7 +77,7 @@ impl Lease {
 
 async fn grant(Context { client, print }: &Context, ttl: i64) -> Result<(), Failure> {
     let lease = client.write(LeaseGrantRequest { ttl, id: 0 }).await;
-    let lease = lease.map_err(|failure| failure.context("failed to grant lease"))?;
+    let lease = lease.map_err(|error| Failure::from(error).context("failed to grant lease"))?;
     let (id, hex, ttl) = (lease.id, lease_hex(lease.id), lease.ttl);
     match print.format {
         Format::Json => {
@@ -136,7 +137,7 @@ async fn list(Context { client, print }: &Context) -> Result<(), Failure> {
 async fn renew(Context { client, print }: &Context, id: i64, once: bool) -> Result<(), Failure> {
     let hex = lease_hex(id);
     loop {
-        let renewed = keep_alive(client, id).await.map_err(bad_connection)?;
+        let renewed = client.keep_alive(id).await.map_err(bad_connection)?;
         let ttl = renewed.ttl;
         if ttl <= 0 {
             return match once {
@@ -162,8 +163,8 @@ async fn renew(Context { client, print }: &Context, id: i64, once: bool) -> Resu
 }
 
 /// etcdctl exits with 2 after any error of `timetolive`, `list` and `keep-alive`.
-fn bad_connection(failure: Failure) -> Failure {
-    Failure::connection(failure.text)
+fn bad_connection(error: Error) -> Failure {
+    Failure::connection(Failure::from(error).text)
 }
 
 /// JSON with the header's fields at the top level, as etcdctl prints leases.

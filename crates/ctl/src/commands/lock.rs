@@ -1,6 +1,6 @@
 use std::ffi::OsString;
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_recipes::Contender;
 
 use super::work;

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_client::client::{Client, RequestError};
-use quorate_client::failure::{Failure, is_response_too_large};
-use quorate_client::settings::Settings;
-use quorate_client::watcher::Watcher;
+use quorate_cli::failure::Failure;
+use quorate_cli::flags::with_password;
+use quorate_client::{Client, Error, Reason, Settings, Watcher};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
@@ -88,7 +87,7 @@ impl MakeMirror {
         let (key, range_end) = open_range(bytes(&self.prefix), true);
         let rev = self.rev;
         client.bind_tenant(0);
-        let mut mirror = self.mirror(&client.settings).await?;
+        let mut mirror = self.mirror(client.settings())?;
         let start_revision = match rev {
             ..=1 => mirror.copy(client, &key, &range_end).await? + 1,
             revision => revision,
@@ -129,7 +128,7 @@ impl MakeMirror {
         }
     }
 
-    async fn mirror(self, source: &Settings) -> Result<Mirror, Failure> {
+    fn mirror(self, source: &Settings) -> Result<Mirror, Failure> {
         let error = "make-mirror takes one destination argument";
         let destination = required(self.destination, error)?;
         let dest_prefix = self.dest_prefix.filter(|text| !text.is_empty());
@@ -144,19 +143,19 @@ impl MakeMirror {
         };
         let settings = Settings {
             endpoints: destination.split(',').map(str::to_owned).collect(),
-            discovery_srv: None,
-            auth_jwt_token: String::new(),
+            server_name: None,
+            token: String::new(),
             tenant: None,
             user: self.dest_user,
             password: self.dest_password,
             cacert: self.dest_cacert,
             cert: self.dest_cert,
             key: self.dest_key,
-            insecure_transport: self.dest_insecure_transport,
+            tls_by_default: !self.dest_insecure_transport,
             ..source.clone()
         };
         Ok(Mirror {
-            client: Client::new(settings.resolve().await?)?,
+            client: Client::new(with_password(settings)?)?,
             old_prefix_bytes: self.prefix.len(),
             new_prefix,
             max_ops: self.max_txn_ops as usize,
@@ -170,9 +169,9 @@ impl MakeMirror {
 
 /// Whether a page with fewer keys may succeed: large values can exceed the command timeout, the
 /// server's limit for a response, or `--max-recv-bytes`.
-fn may_be_too_large(error: &RequestError) -> bool {
-    matches!(error, RequestError::Status(status)
-        if error.is_temporary() || is_response_too_large(status))
+fn may_be_too_large(error: &Error) -> bool {
+    let was_sent = error.code().is_some();
+    was_sent && error.is_temporary() || error.reason() == Some(Reason::ResponseTooLarge)
 }
 
 impl Mirror {
@@ -190,7 +189,7 @@ impl Mirror {
             ..RangeRequest::default()
         };
         loop {
-            let page = match source.request(request.clone(), true).await {
+            let page = match source.read(request.clone()).await {
                 Ok(page) => page,
                 Err(error) if request.limit > 1 && may_be_too_large(&error) => {
                     request.limit = (request.limit / 10).max(1);

@@ -1,5 +1,5 @@
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
+use quorate_client::Client;
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
@@ -216,7 +216,7 @@ pub(super) async fn members(
     is_serializable: bool,
 ) -> Result<MemberListResponse, Failure> {
     let linearizable = !is_serializable;
-    client.read(MemberListRequest { linearizable }).await
+    Ok(client.read(MemberListRequest { linearizable }).await?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
 use super::member;
@@ -16,7 +16,7 @@ impl MoveLeader {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let target = required(self.member, "move-leader command needs 1 argument")?;
         let target_id = member::find(&context.client, &target, member_id).await?;
-        let endpoints = &context.client.settings.endpoints;
+        let endpoints = &context.client.settings().endpoints;
         for endpoint in endpoints {
             let member = context.client.member(endpoint)?;
             let status = member.read(StatusRequest {}).await?;

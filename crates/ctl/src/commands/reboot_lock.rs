@@ -4,11 +4,9 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::session::execute;
-use quorate_client::watcher::Watcher;
-use quorate_client::{machine_id, note};
+use quorate_cli::failure::Failure;
+use quorate_cli::{machine_id, note};
+use quorate_client::{Client, Error, Watcher};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::time::{rfc1123, unix_ms};
 use quorate_recipes::{Semaphore, SemaphoreError, TxnResponse};
@@ -146,7 +144,11 @@ struct Group<'a> {
 
 impl Group<'_> {
     async fn read(&self) -> Result<Semaphore, Failure> {
-        self.parse(&execute(self.client, &Semaphore::get(&self.key)).await?)
+        self.parse(&self.get().await?)
+    }
+
+    async fn get(&self) -> Result<TxnResponse, Error> {
+        self.client.idempotent_txn(&Semaphore::get(&self.key)).await
     }
 
     /// Takes a place, or waits for it. False if the machine had one.
@@ -175,13 +177,13 @@ impl Group<'_> {
         waits: bool,
     ) -> Result<bool, Failure> {
         let mut is_written = false;
-        let mut response = execute(self.client, &Semaphore::get(&self.key)).await?;
+        let mut response = self.get().await?;
         loop {
             let mut semaphore = self.parse(&response)?;
             match change(&mut semaphore) {
                 Ok(()) => {
                     is_written = true;
-                    response = execute(self.client, &semaphore.write()).await?;
+                    response = self.client.idempotent_txn(&semaphore.write()).await?;
                     if response.succeeded {
                         return Ok(true);
                     }
@@ -197,7 +199,7 @@ impl Group<'_> {
                         ..WatchCreateRequest::default()
                     };
                     Watcher::first(self.client, request).await?;
-                    response = execute(self.client, &Semaphore::get(&self.key)).await?;
+                    response = self.get().await?;
                 }
                 Err(error) => return Err(Failure::error(error.to_string())),
             }

@@ -1,7 +1,7 @@
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
 use quorate_recorder::{Moment, Recovery, Source};
@@ -9,7 +9,7 @@ use quorate_store::UnixMs;
 
 use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, check_current, note_gap};
 use crate::arguments::{MOMENT, bytes, moment};
-use crate::context::Context;
+use crate::context::{Context, with_min_timeout};
 use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{key, note};
 
@@ -107,7 +107,7 @@ async fn read_cluster(
     context: &Context,
     request: RecoverRequest,
 ) -> Result<RecoverResponse, Failure> {
-    let client = context.client.with_min_timeout(MIN_TIMEOUT).await?;
+    let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
     Context {
         client,
         print: context.print,

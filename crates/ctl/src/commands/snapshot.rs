@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::inspect::TenantsRequest;
@@ -93,7 +93,7 @@ impl Snapshot {
 
 /// A snapshot has one store. etcd, and a tenant's own connection, refuse the request.
 async fn warn_of_tenants(context: &Context) {
-    if context.client.settings.tenant.is_none()
+    if context.client.settings().tenant.is_none()
         && let Ok(response) = context.client.read(TenantsRequest::default()).await
         && !response.tenants.is_empty()
     {
@@ -110,7 +110,8 @@ async fn warn_of_tenants(context: &Context) {
 async fn save(context: &Context, mut out: File) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
-        let mut client = client.max_decoding_message_size(context.client.settings.receive_limit());
+        let mut client =
+            client.max_decoding_message_size(context.client.settings().receive_limit());
         client.snapshot(SnapshotRequest {}).await
     };
     let mut responses = context.client.call(rpc, true).await?;

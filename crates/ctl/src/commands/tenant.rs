@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use quorate_client::failure::Failure;
-use quorate_client::note;
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{self, ChangeTenantRequest, TenantsRequest};

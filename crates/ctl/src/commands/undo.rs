@@ -1,6 +1,6 @@
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 
 use super::history::{check_secrets, show_changes};

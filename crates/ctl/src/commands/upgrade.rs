@@ -3,7 +3,7 @@
 //! Versions can be mixed freely, but each reads only data up to its own command format
 //! (docs/formats/command.md).
 
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use serde_json::json;
 
 use super::doctor::checks::{Cluster, Member};

@@ -1,5 +1,5 @@
-use quorate_client::failure::Failure;
-use quorate_client::terminal::read_password;
+use quorate_cli::failure::Failure;
+use quorate_cli::terminal::read_password;
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,

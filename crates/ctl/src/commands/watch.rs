@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::BufRead as _;
 
-use quorate_client::failure::Failure;
-use quorate_client::note;
-use quorate_client::watcher::Watcher;
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_client::Watcher;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
@@ -63,7 +63,7 @@ impl Watch {
         }
         watcher.add(self.request()?);
         loop {
-            let response = match watcher.next().await {
+            let response = match watcher.next().await.map_err(Failure::from) {
                 Ok(response) => response,
                 Err(failure) if failure.is_connection() => return Err(failure),
                 Err(failure) => {
@@ -114,7 +114,7 @@ impl Watch {
     }
 }
 
-async fn interact(print: Printer, mut watcher: Watcher<'_>) -> Result<(), Failure> {
+async fn interact(print: Printer, mut watcher: Watcher) -> Result<(), Failure> {
     let (sender, mut lines) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         let mut lines = std::io::stdin().lock().split(b'\n').map_while(Result::ok);

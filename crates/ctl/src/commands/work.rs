@@ -10,13 +10,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::pin::pin;
 use std::process::Command;
+use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
-use quorate_client::failure::Failure;
-use quorate_client::session::Session;
-use quorate_recipes::{Contender, LockGrant};
+use quorate_cli::failure::Failure;
+use quorate_client::{Contender, LockGuard, Loss};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use crate::context::Context;
@@ -34,23 +34,22 @@ pub(crate) async fn hold(
     command: &[OsString],
 ) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
-    let session = Session::open(&context.client, ttl_s).await?;
+    // The server raises a TTL that is too short.
+    let ttl = Duration::from_secs(ttl_s.max(0).unsigned_abs());
+    let session = context.client.session(ttl).await?;
     let contender = contender(session.lease());
-    let grant = tokio::select! {
-        grant = session.hold(contender) => grant,
-        () = session.lease_lost() => Err(Failure::error("the lease expired while waiting")),
+    let lock = tokio::select! {
+        lock = session.acquire(contender) => lock.map_err(Failure::from),
         _ = signals.next() => Err(Failure::error("context canceled")),
     };
-    let done = match grant {
-        Ok(grant) if command.is_empty() => {
-            wait_for_signal(context, &session, &grant, &mut signals).await
-        }
-        Ok(grant) => {
+    let done = match lock {
+        Ok(lock) if command.is_empty() => wait_for_signal(context, &lock, &mut signals).await,
+        Ok(lock) => {
             let mut job = Command::new(&command[0]);
             job.args(&command[1..])
-                .env("ETCD_LOCK_KEY", OsStr::from_bytes(&grant.key))
-                .env("ETCD_LOCK_REV", grant.revision.to_string());
-            let result = run(job, session.lock_lost(&grant), &mut signals).await;
+                .env("ETCD_LOCK_KEY", OsStr::from_bytes(&lock.grant().key))
+                .env("ETCD_LOCK_REV", lock.token().to_string());
+            let result = run(job, lock.lost(), &mut signals).await;
             result.map_err(|mut failure| {
                 if failure.text.is_empty() {
                     failure.text = format!("exit status {}", failure.code);
@@ -61,19 +60,19 @@ pub(crate) async fn hold(
         Err(failure) => Err(failure),
     };
     let closed = session.close().await;
-    done.and(closed)
+    done.and(closed.map_err(Failure::from))
 }
 
 /// Prints the held key, and holds it until a signal arrives.
 async fn wait_for_signal(
     context: &Context,
-    session: &Session<'_>,
-    grant: &LockGrant,
+    lock: &LockGuard,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    super::get::show(context, &super::get::read(context, &grant.key).await?)?;
+    let response = super::get::read(context, &lock.grant().key).await?;
+    super::get::show(context, &response)?;
     tokio::select! {
-        () = session.lock_lost(grant) => Err(Failure::error(LOST)),
+        _ = lock.lost() => Err(Failure::error(LOST)),
         _ = signals.next() => Ok(()),
     }
 }
@@ -81,7 +80,7 @@ async fn wait_for_signal(
 /// Runs a command, and kills it if `loss` completes. Forwards signals to it.
 pub(crate) async fn run(
     mut command: Command,
-    loss: impl Future<Output = ()>,
+    loss: impl Future<Output = Loss>,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let name = command.get_program().display().to_string();
@@ -105,7 +104,7 @@ pub(crate) async fn run(
                     Err(error) => Err(Failure::error(format!("{name}: {error}"))),
                 };
             }
-            () = &mut loss, if !is_lost => {
+            _ = &mut loss, if !is_lost => {
                 is_lost = true;
                 let _ = killpg(job, Signal::SIGKILL);
             }

@@ -7,6 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, MemberListRequest, MoveLeaderRequest, StatusRequest,
 };
@@ -17,15 +18,13 @@ use crate::env::Env;
 use crate::source::Source;
 use crate::stop::Stop;
 
-pub(super) const NOT_FOUND: &str = "etcdserver: requested lease not found";
-const EXISTS: &str = "etcdserver: lease already exists";
 const RENEW_PAUSE: Duration = Duration::from_millis(300);
 /// Time limit for a batch. etcd does not respond for an expired lease until it has revoked it.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn grant(etcd: &Client, Lease { id, ttl }: Lease) -> Result<(), Stop> {
     match etcd.request(LeaseGrantRequest { id, ttl }, true).await {
-        Err(error) if error.text == EXISTS => Ok(()),
+        Err(error) if error.reason == Some(Reason::LeaseExists) => Ok(()),
         result => Ok(result.map(drop)?),
     }
 }
@@ -45,7 +44,7 @@ pub(super) async fn revoke_ended(source: &Source, old: &[i64], new: &[Lease]) ->
     let new: HashSet<i64> = new.iter().map(|lease| lease.id).collect();
     for &id in old.iter().filter(|id| !new.contains(id)) {
         match source.client.request(LeaseRevokeRequest { id }, true).await {
-            Err(error) if error.text == NOT_FOUND => {}
+            Err(error) if error.reason == Some(Reason::LeaseNotFound) => {}
             result => drop(result?),
         }
         source.env.watchdog.step();

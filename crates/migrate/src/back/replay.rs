@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{
@@ -88,7 +89,7 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
         ..transaction(ops, source.env.limits.txn_ops)
     };
     let response = match etcd.request(request.clone(), false).await {
-        Err(error) if error.text == leases::NOT_FOUND => {
+        Err(error) if error.reason == Some(Reason::LeaseNotFound) => {
             let ids = writes.iter().map(|kv| kv.lease).filter(|id| *id != 0);
             for id in BTreeSet::from_iter(ids) {
                 let ttl = ENDED_TTL_S;

@@ -3,15 +3,14 @@
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{TryFutureExt as _, stream};
-use quorate_client::client::Client;
-use quorate_client::watcher::Watcher;
+use quorate_client::{Client, Watcher};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchResponse,
 };
 use quorate_proto::inspect::Tenant;
 
-use super::snapshot::{download, request_error};
+use super::snapshot::{download, error_text, request_error};
 use crate::host::{Cluster, Snapshot, Watch};
 use crate::request::{Request, Response, with_requests};
 use crate::stop::{RequestError, Stop};
@@ -40,7 +39,7 @@ impl Cluster for Client {
         endpoint: &'a str,
         request: http::Request<String>,
     ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
-        Box::pin(Client::http(self, endpoint, request).map_err(|failure| failure.text))
+        Box::pin(Client::http(self, endpoint, request).map_err(error_text))
     }
 
     fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
@@ -73,30 +72,31 @@ impl Cluster for Client {
     }
 
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        let client = Client::new(self.settings.clone());
-        Ok(Box::new(client.map_err(|failure| failure.text)?))
+        let client = Client::new(self.settings().clone());
+        Ok(Box::new(client.map_err(error_text)?))
     }
 
     fn for_tenant(&self, tenant: Option<&Tenant>) -> Result<Box<dyn Cluster>, String> {
-        let mut settings = self.settings.clone();
+        let mut settings = self.settings().clone();
         settings.tenant = tenant.map(|it| it.name.clone());
-        let client = Client::new(settings).map_err(|failure| failure.text)?;
+        let client = Client::new(settings).map_err(error_text)?;
         client.bind_tenant(tenant.map_or(0, |it| it.instance));
         Ok(Box::new(client))
     }
 
     fn endpoints(&self) -> &[String] {
-        &self.settings.endpoints
+        &self.settings().endpoints
     }
 
     fn login(&self) -> Option<(&str, &str)> {
-        Some((&*self.settings.user, &*self.settings.password)).filter(|(name, _)| !name.is_empty())
+        let settings = self.settings();
+        Some((&*settings.user, &*settings.password)).filter(|(name, _)| !name.is_empty())
     }
 }
 
-impl Watch for Watcher<'_> {
+impl Watch for Watcher {
     fn next(&mut self) -> LocalBoxFuture<'_, Result<WatchResponse, String>> {
-        Box::pin(Watcher::next(self).map_err(|failure| failure.text))
+        Box::pin(Watcher::next(self).map_err(error_text))
     }
 
     fn request_progress(&mut self) {

@@ -1,10 +1,10 @@
 //! Converts the arguments of the command to the settings of a client.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::{Args as _, Command, FromArgMatches as _};
-use quorate_client::settings::Settings;
+use quorate_cli::retries::note_notices;
+use quorate_client::Settings;
 
 use crate::command::Migrate;
 
@@ -30,26 +30,24 @@ impl Migrate {
         }
     }
 
-    /// The settings of a client, whose defaults are those of `quoratectl`.
+    /// The settings of a client. `user` may contain the password.
     fn settings(
         &self,
         urls: &str,
         user: Option<&String>,
         files: [&Option<PathBuf>; 3],
     ) -> Settings {
-        // Checksums of large databases take a while.
-        let timeout = format!("--command-timeout={}s", self.stall_timeout.max(30));
-        let words = ["", &timeout, "--endpoints", urls];
-        let mut words = Vec::from_iter(words.map(OsString::from));
-        if let Some(user) = user {
-            words.extend(["--user".into(), user.into()]);
+        let [cacert, cert, key] = files.map(Clone::clone);
+        Settings {
+            endpoints: urls.split(',').map(str::to_owned).collect(),
+            // Checksums of large databases take a while.
+            request_timeout: Duration::from_secs(self.stall_timeout.max(30).into()),
+            user: user.cloned().unwrap_or_default(),
+            cacert,
+            cert,
+            key,
+            on_notice: Some(note_notices(false)),
+            ..Settings::default()
         }
-        for (flag, file) in ["--cacert", "--cert", "--key"].into_iter().zip(files) {
-            if let Some(file) = file {
-                words.extend([flag.into(), file.into()]);
-            }
-        }
-        let matches = Settings::augment_args(Command::new("")).get_matches_from(words);
-        Settings::from_arg_matches(&matches).expect("flags with a value each")
     }
 }

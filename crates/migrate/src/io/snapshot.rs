@@ -4,8 +4,8 @@ use std::fs::File;
 use std::sync::Arc;
 
 use futures_util::stream::{self, LocalBoxStream};
-use quorate_client::client::{self, Client};
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
+use quorate_client::{Client, Error};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{Download, History, ImportError};
 use quorate_proto::etcdserverpb::SnapshotRequest;
@@ -21,9 +21,17 @@ use crate::stop::{RequestError, Stop};
 /// Size of the versions that the reading thread passes on at once, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
-pub(super) fn request_error(error: client::RequestError) -> RequestError {
-    let (is_temporary, text) = (error.is_temporary(), Failure::from(error).text);
-    RequestError { text, is_temporary }
+pub(super) fn request_error(error: Error) -> RequestError {
+    RequestError {
+        reason: error.reason(),
+        is_temporary: error.is_temporary(),
+        text: error_text(error),
+    }
+}
+
+/// The message of an error, with the names of flags.
+pub(super) fn error_text(error: Error) -> String {
+    Failure::from(error).text
 }
 
 /// Downloads to a file without a name, which is deleted when it is closed.
@@ -37,7 +45,7 @@ pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<
         client.snapshot(SnapshotRequest {}).await
     };
     let mut responses = client.call(rpc, true).await.map_err(request_error)?;
-    let broken = |status| request_error(client::RequestError::Status(status));
+    let broken = |status| request_error(Error::from(status));
     while let Some(response) = responses.message().await.map_err(broken)? {
         download.append(&response.blob).map_err(failed)?;
         on_progress();

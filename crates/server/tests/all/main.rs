@@ -1,4 +1,5 @@
-//! Tests the server's settings, and how a member finds its cluster.
+//! Tests the server's settings, how a member finds its cluster, and the client library.
 
 mod bootstrap;
+mod client;
 mod config;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_migrate::{Request, RequestError, Response};
+use quorate_proto::Reason;
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_proto::inspect::TenantsResponse;
@@ -19,7 +20,7 @@ use quorate_store::{
 };
 use serde_json::json;
 
-use super::etcd::{COMPACTED, FUTURE, command, error, permanent};
+use super::etcd::{command, error, permanent};
 use super::history::{History, deletion, key_value};
 use super::v2::{Listing, V2Entry, respond};
 use crate::compare::everything;
@@ -221,8 +222,8 @@ impl NewCluster {
         let compacted = self.store().compacted();
         let revision = match revision {
             0 => self.revision(),
-            _ if revision > self.revision() => return Err(permanent(FUTURE)),
-            _ if revision <= compacted => return Err(permanent(COMPACTED)),
+            _ if revision > self.revision() => return Err(permanent(Reason::FutureRevision)),
+            _ if revision <= compacted => return Err(permanent(Reason::Compacted)),
             _ => revision,
         };
         Ok(pb::HashKvResponse {

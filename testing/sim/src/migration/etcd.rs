@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::Method;
 use quorate_migrate::{Request, RequestError, Response};
 use quorate_model::{Model, Times};
+use quorate_proto::Reason;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
@@ -195,7 +196,7 @@ impl Etcd {
             }),
             Request::Users(_) => Box::new(pb::AuthUserListResponse::default()),
             Request::Roles(_) => Box::new(pb::AuthRoleListResponse::default()),
-            Request::MirrorStatus(_) => return Err(permanent("unknown service")),
+            Request::MirrorStatus(_) => return Err(permanent(Reason::UnknownMethod)),
             request => panic!("etcd gets {request:?}"),
         })
     }
@@ -211,9 +212,9 @@ impl Etcd {
     /// Returns no keys, only their number.
     fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         if request.revision > self.revision() {
-            return Err(permanent(FUTURE));
+            return Err(permanent(Reason::FutureRevision));
         } else if (1..self.v3.compacted).contains(&request.revision) {
-            return Err(permanent(COMPACTED));
+            return Err(permanent(Reason::Compacted));
         }
         let range = convert::range(request).expect("a valid range").range;
         let count = self
@@ -301,9 +302,6 @@ impl Etcd {
     }
 }
 
-pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-pub(super) const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
-
 /// A command of a client.
 pub(super) fn command(operation: Operation, now: u64) -> Command {
     Command {
@@ -326,9 +324,10 @@ fn times(now: u64) -> Times {
     }
 }
 
-pub(super) fn permanent(text: &str) -> RequestError {
+pub(super) fn permanent(reason: Reason) -> RequestError {
     RequestError {
-        text: text.to_owned(),
+        text: reason.name().to_owned(),
+        reason: Some(reason),
         is_temporary: false,
     }
 }
@@ -337,19 +336,25 @@ pub(super) fn permanent(text: &str) -> RequestError {
 pub(super) fn error(refusal: Refusal) -> RequestError {
     use mirror::Refusal::{Incomplete, Invalid, LeaseMissing, OtherRevision};
     match refusal {
-        Refusal::Compacted { .. } => permanent(COMPACTED),
-        Refusal::Future { .. } => permanent(FUTURE),
-        Refusal::LeaseNotFound { .. } => permanent("etcdserver: requested lease not found"),
-        Refusal::LeaseExists { .. } => permanent("etcdserver: lease already exists"),
+        Refusal::Compacted { .. } => permanent(Reason::Compacted),
+        Refusal::Future { .. } => permanent(Reason::FutureRevision),
+        Refusal::LeaseNotFound { .. } => permanent(Reason::LeaseNotFound),
+        Refusal::LeaseExists { .. } => permanent(Reason::LeaseExists),
         Refusal::Mirror(Invalid(part)) => panic!("migrate sends an invalid {part}"),
         Refusal::Mirror(refusal) => RequestError {
             is_temporary: matches!(refusal, Incomplete(_) | LeaseMissing(_) | OtherRevision(_)),
+            reason: Reason::of_mirror(&refusal),
+            text: refusal.to_string(),
+        },
+        Refusal::Tenant(refusal) => RequestError {
+            is_temporary: refusal == tenant::Refusal::Closed,
+            reason: Reason::of_tenant(&refusal),
             text: refusal.to_string(),
         },
         refusal => RequestError {
-            is_temporary: refusal == tenant::Refusal::Closed.into(),
-            // As the client library, for an error that is not one of etcd.
-            text: format!("{refusal} (FailedPrecondition)"),
+            is_temporary: false,
+            reason: None,
+            text: refusal.to_string(),
         },
     }
 }

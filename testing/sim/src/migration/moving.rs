@@ -338,8 +338,11 @@ impl Cluster for Connection {
         let (slot, timeout_at) = self.0.0.borrow_mut().send(self.1, request);
         Box::pin(self.0.wait(move |world| {
             let (text, is_temporary) = ("no response".to_owned(), true);
-            let timeout =
-                (world.now >= timeout_at).then_some(Err(RequestError { text, is_temporary }));
+            let timeout = (world.now >= timeout_at).then_some(Err(RequestError {
+                text,
+                reason: None,
+                is_temporary,
+            }));
             timeout.or_else(|| slot.take())
         }))
     }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::task::Waker;
 
 use quorate_migrate::{Request, RequestError, Response, Side};
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde_json::json;
 
@@ -21,8 +22,6 @@ use crate::tally::Fault;
 
 /// Time that the new cluster lets a batch wait for the one before it, in milliseconds.
 const ORDER_TIMEOUT_MS: u64 = 5_000;
-
-const QUEUE_FULL: &str = "etcdserver: too many requests";
 
 /// Any request of the command.
 #[derive(Clone, Debug)]
@@ -193,7 +192,10 @@ impl Network {
             self.world.tally.add(Fault::Overload, 1);
             self.world.log(format_args!("the queue is full"));
             self.world.command.has_overrun_queue = true;
-            let refusal = Some(Err(permanent(QUEUE_FULL)));
+            let refusal = Some(Err(RequestError {
+                is_temporary: true,
+                ..permanent(Reason::TooManyRequests)
+            }));
             return Delivery::Response(Rc::new(RefCell::new(refusal)));
         }
         let world = &mut self.world;

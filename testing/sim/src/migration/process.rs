@@ -166,6 +166,7 @@ impl Connection {
         }
         Err(RequestError {
             text: "no response".to_owned(),
+            reason: None,
             is_temporary: true,
         })
     }

@@ -1,6 +1,6 @@
 //! Finds what `quorate migrate` has left unfinished.
 
-use quorate_client::client::Client;
+use quorate_client::Client;
 use quorate_proto::mirrorpb::{StatusRequest, StatusResponse};
 use tokio::time::timeout;
 
@@ -12,8 +12,8 @@ const MAX_IDS: usize = 20;
 /// Returns no findings if the status is unavailable: other checks report the causes of that.
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
     let request = client.read(StatusRequest { with_leases: true });
-    match timeout(client.settings.dial_timeout, request).await {
-        Ok(Ok(status)) => findings(&status, client.settings.tenant.as_deref()),
+    match timeout(client.settings().dial_timeout, request).await {
+        Ok(Ok(status)) => findings(&status, client.settings().tenant.as_deref()),
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }

@@ -1,7 +1,7 @@
 //! Finds tenants that are stopped, nearly full, or left over.
 
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
+use quorate_client::{Client, Reason};
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{Tenant, TenantsRequest};
 use quorate_store::tenant::Limit;
@@ -10,9 +10,9 @@ use super::checks::{Finding, MIN_FREE_QUOTA, finding};
 
 /// Finds nothing in an etcd, or if the client is not the operator.
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
-    let tenants = match client.request(TenantsRequest::default(), true).await {
+    let tenants = match client.read(TenantsRequest::default()).await {
         Ok(response) => response.tenants,
-        Err(error) if error.is_temporary() => {
+        Err(error) if error.is_temporary() || error.reason() == Some(Reason::InvalidToken) => {
             let problem = format!("they were not checked: {}", Failure::from(error).text);
             let action = "solve the other problems, or raise --command-timeout, and run this again";
             return vec![finding("tenants", problem, action)];

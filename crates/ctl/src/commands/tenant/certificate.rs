@@ -4,10 +4,9 @@ use std::fs;
 use std::path::{self, Path, PathBuf};
 
 use futures_util::future::try_join_all;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
-use quorate_client::note;
-use quorate_client::settings::Settings;
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_client::{Client, Settings};
 use quorate_net::tls::{Authority, Holder};
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_proto::inspect::Tenant;
@@ -36,7 +35,7 @@ pub(crate) struct Certificate {
 
 impl Certificate {
     pub(super) async fn run(self, context: &Context, tenant: &Tenant) -> Result<(), Failure> {
-        let server_ca = context.client.settings.cacert.as_ref();
+        let server_ca = context.client.settings().cacert.as_ref();
         let Some(ca_cert) = self.ca_cert.as_ref().or(server_ca) else {
             let text = "a certificate needs TLS: connect with --cacert, or name the authority with --ca-cert";
             return Err(Failure::arguments(text));
@@ -61,12 +60,12 @@ impl Certificate {
             .map_err(failed)?;
         let settings = Settings {
             user: String::new(),
-            auth_jwt_token: String::new(),
+            token: String::new(),
             tenant: None,
             cacert: Some(server_ca.unwrap_or(ca_cert).clone()),
             cert: Some(cert.clone()),
             key: Some(key.clone()),
-            ..context.client.settings.clone()
+            ..context.client.settings().clone()
         };
         let checks = urls.iter().map(|url| check(&settings, url, tenant));
         if let Err(failure) = try_join_all(checks).await {
@@ -94,7 +93,7 @@ impl Certificate {
 async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Failure> {
     let client = Client::new(Settings {
         endpoints: vec![url.to_owned()],
-        command_timeout: settings.dial_timeout,
+        request_timeout: settings.dial_timeout,
         ..settings.clone()
     })?;
     match client.read(MemberListRequest::default()).await {
@@ -105,7 +104,10 @@ async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Fa
                  members with --trusted-ca-file and --client-cert-auth. No files were written"
             )));
         }
-        Err(failure) => note!("the certificate was not tested at {url}: {}", failure.text),
+        Err(error) => note!(
+            "the certificate was not tested at {url}: {}",
+            Failure::from(error).text
+        ),
     }
     Ok(())
 }

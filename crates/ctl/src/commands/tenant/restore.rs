@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate_backup::{LastState, REVISION_BUMP};
-use quorate_client::failure::Failure;
+use quorate_cli::failure::Failure;
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
 use quorate_migrate::{Data, Destination};

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::header::AUTHORIZATION;
 use http::{Method, Request};
+use quorate_client::{Reason, etcd_reason};
 use quorate_net::tls::Tls;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -73,14 +74,13 @@ impl<'a> Keys<'a> {
             .send(url, &path, request, body, REQUEST_TIMEOUT)
             .await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let reason = || {
-            let message = body["message"]
-                .as_str()
-                .unwrap_or("not a response of etcd's v3 API");
-            format!("status {}, {message}", response.status)
-        };
+        let message = body["message"].as_str();
+        let message = message.unwrap_or("not a response of etcd's v3 API");
+        let reason = || format!("status {}, {message}", response.status);
         match response.status {
             200 => Ok(body),
+            // Only a login gets this error. It needs no token then.
+            400..500 if etcd_reason(message) == Some(Reason::AuthDisabled) => Ok(Value::Null),
             400..500 => Err(Failure::Final(DiscoveryError::BadEndpoint(reason()))),
             _ => Err(Failure::Unavailable(reason())),
         }
@@ -93,15 +93,8 @@ impl<'a> Keys<'a> {
             return Ok(String::new());
         }
         let request = json!({"name": name, "password": password});
-        match self.send_to(url, "auth/authenticate", "", &request).await {
-            Ok(response) => Ok(response["token"].as_str().unwrap_or_default().to_owned()),
-            Err(Failure::Final(DiscoveryError::BadEndpoint(reason)))
-                if reason.ends_with("authentication is not enabled") =>
-            {
-                Ok(String::new())
-            }
-            Err(failure) => Err(failure),
-        }
+        let response = self.send_to(url, "auth/authenticate", "", &request).await?;
+        Ok(response["token"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Reads the keys in `[key, end)`, or only `key` if `end` is empty.

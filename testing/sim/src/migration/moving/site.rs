@@ -1,6 +1,7 @@
 //! One of the two clusters of a move.
 
 use quorate_migrate::{Request, RequestError, Response, Snapshot};
+use quorate_proto::Reason;
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader, WatchResponse};
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
@@ -11,7 +12,7 @@ use quorate_store::tenant::{Change, Status, Tenant};
 use quorate_store::{KeyRange, Operation, Refusal, auth};
 
 use crate::migration::cluster::NewCluster;
-use crate::migration::etcd::{COMPACTED, error, permanent};
+use crate::migration::etcd::{error, permanent};
 use crate::rng::Rng;
 
 pub(super) const NAME: &str = "a";
@@ -192,7 +193,7 @@ impl Site {
             }
             Request::ChangeTenant(request) => Box::new(self.change(&request, now)?),
             Request::Range(range) if (1..store.compacted()).contains(&range.revision) => {
-                return Err(permanent(COMPACTED));
+                return Err(permanent(Reason::Compacted));
             }
             Request::Range(_) => Box::new(pb::RangeResponse {
                 header,
@@ -216,7 +217,7 @@ impl Site {
     }
 
     fn tenants(&self) -> Result<TenantsResponse, RequestError> {
-        let missing = || permanent(&format!("tenant {NAME} not found"));
+        let missing = || permanent(Reason::TenantNotFound);
         let Tenant {
             status,
             instance,

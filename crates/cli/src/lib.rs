@@ -1,0 +1,45 @@
+//! What `quoratectl`, `quorate-fleet` and `quorate migrate` share on top of the client library: the
+//! flags for connecting, password prompts, shell completion, notes, and exit codes.
+//!
+//! Prints no results, and sends no requests.
+
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
+pub mod completion;
+mod discovery;
+pub mod failure;
+pub mod flags;
+mod notes;
+pub mod retries;
+pub mod terminal;
+
+use tokio::runtime::{Builder, Runtime};
+
+use failure::Failure;
+pub use notes::note;
+
+/// Maximum number of threads that wait for child processes or files.
+const MAX_BLOCKING_THREADS: usize = 1 << 14;
+
+/// Creates a single-threaded runtime with additional threads for blocking work.
+///
+/// # Errors
+/// If the system denies the required resources.
+pub fn runtime() -> Result<Runtime, Failure> {
+    let mut builder = Builder::new_current_thread();
+    builder.max_blocking_threads(MAX_BLOCKING_THREADS);
+    let runtime = builder.enable_all().build();
+    runtime.map_err(|error| Failure::error(format!("cannot create the runtime: {error}")))
+}
+
+/// Returns this machine's id from `/etc/machine-id`.
+///
+/// # Errors
+/// If the file is missing or empty.
+pub fn machine_id() -> Result<String, Failure> {
+    let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    match id.trim() {
+        "" => Err(Failure::error("/etc/machine-id has no id: set --machine")),
+        id => Ok(id.to_owned()),
+    }
+}

@@ -1,0 +1,355 @@
+//! Opens connections to one endpoint: URLs, TLS, HTTP/2 for gRPC, and HTTP/1.1.
+
+use std::future::ready;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper_util::rt::TokioIo;
+use quorate_net::tls::{TlsError, authority_error, client_config, dial};
+use quorate_net::{Url, UrlError};
+use quorate_proto::Reason;
+use rustls::pki_types::ServerName;
+use rustls::{CertificateError, ClientConfig};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+use tokio_util::io::InspectReader;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::error::{Error, ErrorKind};
+use crate::settings::Settings;
+
+/// Go's gRPC servers close connections that send keepalive pings more often.
+const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// Valid settings, and the certificates that they name.
+pub(crate) struct Transport {
+    pub(crate) settings: Settings,
+    tls: Option<Arc<ClientConfig>>,
+    /// Whether endpoints without a scheme use TLS.
+    tls_by_default: bool,
+}
+
+/// An HTTP/2 connection. It never reconnects: the caller decides what a broken connection means.
+pub(crate) struct Socket {
+    pub(crate) channel: Channel,
+    /// Its owner is dropped together with the stream.
+    alive: Weak<()>,
+}
+
+impl Socket {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.alive.strong_count() == 0
+    }
+}
+
+impl Transport {
+    /// Checks the settings, and reads the certificate files.
+    pub(crate) fn new(mut settings: Settings) -> Result<Self, Error> {
+        for endpoint in &mut settings.endpoints {
+            // etcdctl parses endpoints as CSV, so scripts may quote them.
+            let surrounding = |c: char| c.is_whitespace() || c == '"';
+            *endpoint = endpoint.trim_matches(surrounding).to_owned();
+        }
+        settings.endpoints.retain(|endpoint| !endpoint.is_empty());
+        if settings.endpoints.is_empty() {
+            let text = "no available endpoints: set `endpoints`";
+            return Err(Error::new(
+                ErrorKind::InvalidSettings,
+                Some(Reason::NoEndpoints),
+                text,
+            ));
+        }
+        // Messages and results contain the endpoints.
+        let has_login = |endpoint: &String| {
+            endpoint.contains('@') && !Url::parse(endpoint).is_ok_and(|url| url.scheme.is_unix())
+        };
+        if settings.endpoints.iter().any(has_login) {
+            return Err(invalid(
+                "an endpoint contains a user or password: remove it, and set `user`",
+            ));
+        }
+        for file in [&mut settings.cacert, &mut settings.cert, &mut settings.key] {
+            // From an environment variable that is empty.
+            file.take_if(|path| path.as_os_str().is_empty());
+        }
+        if settings.cert.is_some() != settings.key.is_some() {
+            return Err(invalid("`cert` and `key` must both be set"));
+        }
+        let cacert = settings.cacert.as_deref();
+        let identity = settings.cert.as_deref().zip(settings.key.as_deref());
+        let tls_by_default = cacert.is_some() || identity.is_some() || settings.tls_by_default;
+        let is_secure = |endpoint: &String| {
+            parse(endpoint, tls_by_default).is_ok_and(|url| url.scheme.is_secure())
+        };
+        let tls = if settings.endpoints.iter().any(is_secure) {
+            let config = client_config(cacert, identity, settings.insecure_skip_tls_verify);
+            Some(Arc::new(config.map_err(tls_error)?))
+        } else {
+            None
+        };
+        Ok(Self {
+            settings,
+            tls,
+            tls_by_default,
+        })
+    }
+
+    /// Connects and waits for the server's first bytes: the kernel also accepts connections for a
+    /// suspended process.
+    pub(crate) async fn connect(&self, endpoint: &str) -> io::Result<Socket> {
+        let url = parse(endpoint, self.tls_by_default).map_err(io::Error::other)?;
+        let (sender, first_bytes) = oneshot::channel();
+        let mut sender = Some(sender);
+        let owner = Arc::new(());
+        let alive = Arc::downgrade(&owner);
+        let stream = self.stream(&url, self.tls.clone()).await?;
+        let stream = InspectReader::new(stream, move |bytes: &[u8]| {
+            let _owner = &owner;
+            if !bytes.is_empty() {
+                let is_http1 = bytes.starts_with(b"HTTP/1");
+                // The receiver may have timed out.
+                sender.take().map(|sender| sender.send(is_http1));
+            }
+        });
+        let mut stream = Some(TokioIo::new(stream));
+        let not_connected = || io::Error::from(io::ErrorKind::NotConnected);
+        let once = tower::service_fn(move |_: Uri| ready(stream.take().ok_or_else(not_connected)));
+        let is_secure = url.scheme.is_secure();
+        let scheme = if is_secure { "https" } else { "http" };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{}", url.authority()))
+            .map_err(io::Error::other)?
+            .http2_keep_alive_interval(self.settings.keepalive_time.max(MIN_KEEPALIVE))
+            .keep_alive_timeout(self.settings.keepalive_timeout);
+        let channel = endpoint.connect_with_connector(once).await;
+        let channel = channel.map_err(io::Error::other)?;
+        let lacks_certificate = is_secure && self.settings.cert.is_none();
+        match first_bytes.await {
+            Ok(false) => Ok(Socket { channel, alive }),
+            Ok(true) => Err(refused(
+                "it refuses gRPC without TLS: use an https URL and `cacert`",
+            )),
+            Err(_) if lacks_certificate => Err(refused(
+                "it closes the connection: if it requires a client certificate, use `cert` \
+                 and `key`",
+            )),
+            Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
+        }
+    }
+
+    /// Sends a request with HTTP/1.1, on a new connection.
+    pub(crate) async fn http(
+        &self,
+        endpoint: &str,
+        mut request: hyper::Request<String>,
+    ) -> Result<hyper::Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
+        let url = parse(endpoint, self.tls_by_default)?;
+        let tls = self.tls.clone().map(|mut config| {
+            Arc::make_mut(&mut config).alpn_protocols.clear();
+            config
+        });
+        let stream = TokioIo::new(self.stream(&url, tls).await?);
+        let (mut sender, connection) = http1::handshake(stream).await?;
+        tokio::spawn(connection);
+        request.headers_mut().insert(HOST, url.authority().parse()?);
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = body.collect().await?.to_bytes();
+        Ok(hyper::Response::from_parts(head, body))
+    }
+
+    /// Why a server with `--join` is not a member yet. Until it is, it refuses gRPC.
+    pub(crate) async fn wait_reason(&self, endpoint: &str) -> Option<(Reason, String)> {
+        let request = hyper::Request::get("/readyz").body(String::new()).ok()?;
+        let response = self.http(endpoint, request).await.ok()?;
+        let reason = Reason::of_headers(response.headers())?;
+        let text = str::from_utf8(response.body()).ok()?.trim_end();
+        matches!(reason, Reason::NotMember | Reason::MemberRemoved)
+            .then(|| (reason, text.to_owned()))
+    }
+
+    /// Connects to a URL, over TLS if its scheme says so.
+    async fn stream(
+        &self,
+        url: &Url,
+        tls: Option<Arc<ClientConfig>>,
+    ) -> io::Result<Either<TcpStream, TlsStream<TcpStream>>> {
+        let stream = dial(url).await?;
+        let Some(config) = tls.filter(|_| url.scheme.is_secure()) else {
+            return Ok(Either::Left(stream));
+        };
+        let name = self.server_name(url).to_owned();
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        Ok(Either::Right(stream.map_err(explain)?))
+    }
+
+    /// The name that the certificate of the server at `url` must have.
+    fn server_name<'a>(&'a self, url: &'a Url) -> &'a str {
+        let name = self.settings.server_name.as_deref();
+        name.unwrap_or_else(|| url.server_name())
+    }
+}
+
+/// Parses an endpoint as etcdctl does: `a:2379`, `:2379` for this machine, an IPv4 address in
+/// brackets, and any path.
+fn parse(endpoint: &str, tls_by_default: bool) -> Result<Url, UrlError> {
+    if let Ok(url) = Url::parse(endpoint)
+        && url.scheme.is_unix()
+    {
+        return Ok(url);
+    }
+    let scheme = if tls_by_default { "https" } else { "http" };
+    let (scheme, rest) = endpoint.split_once("://").unwrap_or((scheme, endpoint));
+    let address = rest.split('/').next().unwrap_or_default();
+    let in_brackets = address
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once(']'));
+    Url::parse(&match in_brackets {
+        Some((host, port)) if !host.contains(':') => format!("{scheme}://{host}{port}"),
+        _ if address.starts_with(':') => format!("{scheme}://127.0.0.1{address}"),
+        _ => format!("{scheme}://{address}"),
+    })
+}
+
+fn invalid(text: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidSettings, None, text)
+}
+
+/// Why the TLS settings cannot be used.
+fn tls_error(error: TlsError) -> Error {
+    invalid(match &error {
+        TlsError::NoAuthorities => {
+            format!("{error}: set `cacert` to the file of the servers' authority")
+        }
+        TlsError::File { flag, path, reason } => format!("`{flag}`: {}: {reason}", path.display()),
+        TlsError::OtherKey { .. }
+        | TlsError::SelfSigned { .. }
+        | TlsError::Thread(_)
+        | TlsError::Verifier(_)
+        | TlsError::Protocol(_) => error.to_string(),
+    })
+}
+
+/// An error of a server that responds, so that it is running.
+fn refused(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// Replaces errors of the handshake that a wrong URL or a missing setting causes.
+fn explain(error: io::Error) -> io::Error {
+    if let Some(text) = authority_error(&error) {
+        return refused(text);
+    }
+    let cause = error.get_ref();
+    let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    match cause {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => refused(
+            "its certificate is from an unknown authority: set `cacert` to the file of this \
+             authority",
+        ),
+        Some(rustls::Error::InvalidMessage(_)) => refused("it does not use TLS: use an http URL"),
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn transport(endpoints: &[&str]) -> Transport {
+        let transport = Transport::new(Settings {
+            endpoints: endpoints.iter().map(ToString::to_string).collect(),
+            ..Settings::default()
+        });
+        transport.unwrap()
+    }
+
+    #[test]
+    fn an_endpoint_may_be_a_unix_socket() {
+        for (endpoint, path, name) in [
+            ("unix:///run/q.sock", "/run/q.sock", "q.sock"),
+            ("unix:/run/q.sock", "/run/q.sock", "q.sock"),
+            ("unixs://localhost:m1", "localhost:m1", "localhost"),
+        ] {
+            let url = parse(endpoint, false).expect("a socket");
+            assert_eq!(
+                (&url.authority()[..], url.server_name()),
+                ("localhost", name)
+            );
+            assert!(url.scheme.is_unix() && url.host == path);
+        }
+    }
+
+    #[test]
+    fn endpoints_are_parsed_as_by_etcdctl() {
+        for (written, address, is_secure) in [
+            ("127.0.0.1:2379", "127.0.0.1:2379", false),
+            (" https://a:1\n", "a:1", true),
+            ("HTTPS://A:1/", "A:1", true),
+            ("\"http://a:1\"", "a:1", false),
+            (":2379", "127.0.0.1:2379", false),
+            ("https://:2379", "127.0.0.1:2379", true),
+            ("https://[127.0.0.1]:2379", "127.0.0.1:2379", true),
+            ("[localhost]:2379", "localhost:2379", false),
+            ("http://[fd00::2]:2379", "[fd00::2]:2379", false),
+        ] {
+            let transport = transport(&[" ", written]);
+            let [endpoint] = &transport.settings.endpoints[..] else {
+                panic!("an empty endpoint is ignored");
+            };
+            let url = parse(endpoint, false).expect("an endpoint");
+            let found = (&url.authority()[..], url.scheme.is_secure());
+            assert_eq!(found, (address, is_secure));
+            assert!(
+                written.contains(endpoint.as_str()),
+                "as {written:?} is written"
+            );
+        }
+    }
+
+    #[test]
+    fn a_server_name_replaces_the_host_of_the_endpoint() {
+        let mut transport = transport(&["a:1"]);
+        let url = Url::parse("https://m1.example.net:2379").unwrap();
+        assert_eq!(transport.server_name(&url), "m1.example.net");
+        transport.settings.server_name = Some("example.org".to_owned());
+        assert_eq!(transport.server_name(&url), "example.org");
+    }
+
+    #[tokio::test]
+    async fn a_server_that_requires_tls_is_recognised() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let response = b"HTTP/1.0 400 Bad Request\r\n\r\n";
+            stream.write_all(response).await.unwrap();
+            // Closing the connection could discard the response.
+            std::future::pending::<()>().await;
+        });
+        let result = transport(&[&address]).connect(&address).await;
+        let error = result.map(drop).unwrap_err().to_string();
+        assert!(error.contains("`cacert`"), "{error}");
+    }
+
+    #[test]
+    fn tls_errors_name_the_missing_setting() {
+        let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
+        let text = explain(io::Error::new(io::ErrorKind::InvalidData, unknown)).to_string();
+        assert!(text.contains("set `cacert`"), "{text}");
+        let text = tls_error(TlsError::NoAuthorities).to_string();
+        assert!(text.contains("set `cacert`"), "{text}");
+        let other = explain(io::ErrorKind::ConnectionRefused.into());
+        assert_eq!(other.kind(), io::ErrorKind::ConnectionRefused);
+    }
+}
