@@ -24,13 +24,15 @@ impl Cluster {
         self.put_something();
         self.resume_tenants();
         self.wait("rest", Self::is_at_rest);
-        let mut quiet_from = self.now_ms;
+        let (mut quiet_from, deadline_ms) = (self.now_ms, self.now_ms + REST_MS);
         while self.now_ms < quiet_from + LIMITS_MS {
-            let member_count = self.ledger.store().members().len();
+            let acknowledged = self.requests.acknowledged;
             self.go_on_quietly();
-            // A removal that was still queued may change the leader, or release writes behind it.
-            if self.ledger.store().members().len() != member_count {
+            // Requests may still be queued after an outage, or behind a removal. They may grant
+            // leases, or change the leader.
+            if self.requests.acknowledged != acknowledged {
                 quiet_from = self.now_ms;
+                assert!(quiet_from < deadline_ms, "P10: the requests do not end");
             }
         }
         self.wait("rest", |cluster| {
