@@ -78,7 +78,7 @@ export function Backup() {
   };
   const { done, all, saved, error } = state;
   return html`
-    <${Heading} title="Backup" note="A snapshot has all keys, leases, users and roles of one moment, but none of other tenants. etcd can read it, too.">
+    <${Heading} title="Backup" note="A snapshot is a point-in-time copy of one store, which etcd can read, too. Only the continuous backup includes all tenants.">
       ${done === undefined ? html`<button class="primary" onClick=${start}>Download a snapshot</button>`
         : html`<button onClick=${() => abort.current.abort()}>Cancel</button>`}
     <//>

@@ -34,6 +34,7 @@ use prost::Message;
 use prost_reflect::DynamicMessage;
 use prost_reflect::MessageDescriptor;
 use quorate_proto::Reason;
+use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::method::{Kind, Method};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -272,7 +273,8 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         }
     }
-    for name in ["authorization", "traceparent", "tracestate"] {
+    let store = SnapshotRequest::STORE_HEADER;
+    for name in ["authorization", "traceparent", "tracestate", store] {
         if let Some(value) = headers.get(name) {
             metadata.insert(name, value.clone());
         }

@@ -1,6 +1,7 @@
 //! The Maintenance service: status, alarms, checksums, snapshots, and leader transfer.
 
 use bytes::Bytes;
+use http::HeaderValue;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentResponse, DowngradeInfo, DowngradeRequest,
@@ -16,7 +17,7 @@ use tonic::Status;
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, hash, snapshot, status};
-use crate::audit::AuditEntry;
+use crate::audit::{AuditEntry, Outcome};
 use crate::{tenant, version};
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
@@ -160,10 +161,18 @@ impl Api {
         }
     }
 
-    /// Sends a snapshot of the store.
-    pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
+    /// Sends a snapshot of the store. `store` is the header that names it.
+    pub(super) async fn snapshot(
+        &self,
+        caller: &Caller,
+        store: Option<HeaderValue>,
+    ) -> Result<Responses, Status> {
         let entry = AuditEntry::new(self.source, "Snapshot").with_audit_log(&self.node);
         let entry = self.begin_audit(entry, caller).await;
+        if let Err(status) = snapshot::check_store(self, store).await {
+            entry.finish(Outcome::Refused(status.message()));
+            return Err(status);
+        }
         Ok(messages::framed(snapshot::stream(self, entry)?))
     }
 

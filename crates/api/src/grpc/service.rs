@@ -32,6 +32,7 @@ use crate::tenant::{self, Selection};
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_node::{Node, Rate, RateLimiter};
+use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
 /// The body of a unary call: one message with its prefix.
@@ -105,12 +106,12 @@ impl Api {
             Ok(admitted) => admitted,
             Err(status) => return status.into_http(),
         };
-        let body = request.into_body();
         match method {
             // Boxed to keep the future of the frequent calls small.
-            Method::Stream(method) => Box::pin(self.stream(method, admitted, body)).await,
+            Method::Stream(method) => Box::pin(self.stream(method, admitted, request)).await,
             Method::Unary(method) => {
-                match self.unary(method, admitted, Payload::Arriving(body)).await {
+                let payload = Payload::Arriving(request.into_body());
+                match self.unary(method, admitted, payload).await {
                     CallResponse::Message(message) => unary::respond(message),
                     CallResponse::Http(response) => response,
                 }
@@ -235,7 +236,17 @@ impl Api {
     }
 
     /// Serves a streaming call.
-    async fn stream(&self, method: StreamMethod, admitted: Admitted, body: Body) -> Response<Body> {
+    async fn stream(
+        &self,
+        method: StreamMethod,
+        admitted: Admitted,
+        request: Request<Body>,
+    ) -> Response<Body> {
+        let store = request
+            .headers()
+            .get(SnapshotRequest::STORE_HEADER)
+            .cloned();
+        let body = request.into_body();
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
         let needs_apply = Policy::of(Method::Stream(method)).needs_apply;
@@ -258,7 +269,7 @@ impl Api {
             }
             StreamMethod::MaintenanceSnapshot => {
                 let request = self.request(&caller, body, &call);
-                request.and_then(|()| self.snapshot(&caller)).await
+                request.and_then(|()| self.snapshot(&caller, store)).await
             }
             StreamMethod::ElectionObserve => {
                 let request = self.request(&caller, body, &call);

@@ -6,6 +6,9 @@
 //! snapshot is aborted if the client reads nothing for a minute, or takes longer than the size
 //! allows (docs/decisions/005-snapshots.md).
 //!
+//! SAVE-1: a file has one store. So while tenants exist, a call that names no store fails: its
+//!     client would take the file for a backup of the cluster.
+//!
 //! Source: docs/spec/v3-api.md §2.12.
 
 use std::io::{self, Write};
@@ -14,15 +17,17 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
+use http::HeaderValue;
 use quorate_etcd_files::{SnapshotHeader, SnapshotWriter, WriteError};
-use quorate_proto::etcdserverpb::SnapshotResponse;
+use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use quorate_store::Store;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::{Api, status};
 use crate::audit::{AuditEntry, Outcome};
-use crate::version;
+use crate::{tenant, version};
 use quorate_node::{Node, SnapshotSource, Spool, Unavailable};
 
 /// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as
@@ -35,6 +40,33 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit of a snapshot: this, plus its size divided by `MIN_BYTES_PER_SECOND`.
 const MIN_TIME_LIMIT: Duration = Duration::from_secs(600);
 const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
+
+/// Checks the header that names the store of a snapshot (SAVE-1). A call that reaches a tenant
+/// has named that tenant, and needs no header.
+pub(super) async fn check_store(api: &Api, header: Option<HeaderValue>) -> Result<(), Status> {
+    let Some(store) = header else {
+        if api.view(Store::tenant_count).await == 0 {
+            return Ok(());
+        }
+        return Err(Status::failed_precondition(
+            "this cluster has tenants, and a snapshot has only one store: back up all of them with \
+             the continuous backup (--backup-to). To save one store, run `quoratectl --tenant NAME \
+             snapshot save FILE`, or `quoratectl snapshot save --default-store FILE`",
+        ));
+    };
+    match store.to_str() {
+        Ok(SnapshotRequest::DEFAULT_STORE) if tenant::is_tenant(&api.node) => {
+            Err(Status::invalid_argument(
+                "this call reaches a tenant, not the default store: remove --default-store, or \
+                 connect without --tenant and without a tenant's certificate or host name",
+            ))
+        }
+        Ok(SnapshotRequest::DEFAULT_STORE | SnapshotRequest::CURRENT_STORE) => Ok(()),
+        _ => Err(Status::invalid_argument(
+            "the header quorate-store must be `default` or `current`",
+        )),
+    }
+}
 
 /// Starts a snapshot and returns its responses. `entry` is logged when it ends.
 ///

@@ -8,5 +8,6 @@ mod hosts;
 mod isolation;
 mod limits;
 mod operator;
+mod overview;
 mod pipelining;
 mod recorded;

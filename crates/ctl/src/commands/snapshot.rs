@@ -8,12 +8,11 @@ use std::process::Command;
 use quorate_cli::failure::Failure;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::inspect::TenantsRequest;
 use sha2::{Digest as _, Sha256};
 
 use crate::arguments::required;
 use crate::context::Context;
-use crate::print::{note, size};
+use crate::print::size;
 use crate::progress::Progress;
 
 /// Length of the final SHA-256.
@@ -28,6 +27,9 @@ pub(crate) enum Snapshot {
     Save {
         /// The file. It appears only when it is complete.
         file: Option<PathBuf>,
+        /// Save only the default store. A cluster with tenants requires this or --tenant.
+        #[arg(long)]
+        default_store: bool,
     },
     /// Describe a file: `quorate util snapshot status`.
     #[command(disable_help_flag = true)]
@@ -61,7 +63,11 @@ impl Snapshot {
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Save { file } = self else {
+        let Self::Save {
+            file,
+            default_store,
+        } = self
+        else {
             unreachable!("the other commands run locally")
         };
         let file = required(file, "snapshot save expects one argument <filename>")?;
@@ -73,7 +79,7 @@ impl Snapshot {
         let out = out.map_err(|error| {
             Failure::interrupted(format!("could not open {} ({error})", part.display()))
         })?;
-        let saved = save(context, out)
+        let saved = save(context, default_store, out)
             .await
             .and_then(|version| publish(&part, &file).map(|()| version));
         if saved.is_err() {
@@ -81,7 +87,6 @@ impl Snapshot {
             let _ = std::fs::remove_file(&part);
         }
         let version = saved.map_err(|failure| Failure::interrupted(failure.text))?;
-        warn_of_tenants(context).await;
         let print = context.print;
         print.line(format_args!("Snapshot saved at {}", file.display()))?;
         match &version[..] {
@@ -91,27 +96,16 @@ impl Snapshot {
     }
 }
 
-/// A snapshot has one store. etcd, and a tenant's own connection, refuse the request.
-async fn warn_of_tenants(context: &Context) {
-    if context.client.settings().tenant.is_none()
-        && let Ok(response) = context.client.read(TenantsRequest::default()).await
-        && !response.tenants.is_empty()
-    {
-        note(format_args!(
-            "warning: the file has only the default store, and none of the {} tenants. Save each \
-             with --tenant NAME, or all with the continuous backup (--backup-to)",
-            response.tenants.len()
-        ));
-    }
-}
-
 /// Writes the snapshot to `out`, and verifies its checksum. Returns the storage version, which is
 /// empty before etcd 3.6.
-async fn save(context: &Context, mut out: File) -> Result<String, Failure> {
+async fn save(context: &Context, default_store: bool, mut out: File) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
-        let mut client =
-            client.max_decoding_message_size(context.client.settings().receive_limit());
+        let mut client = client.max_decoding_message_size(context.client.settings().receive_limit());
+        if default_store {
+            let request = SnapshotRequest::of(SnapshotRequest::DEFAULT_STORE);
+            return client.snapshot(request).await;
+        }
         client.snapshot(SnapshotRequest {}).await
     };
     let mut responses = context.client.call(rpc, true).await?;

@@ -42,7 +42,8 @@ pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
         let mut client = client.max_decoding_message_size(usize::MAX);
-        client.snapshot(SnapshotRequest {}).await
+        let request = SnapshotRequest::of(SnapshotRequest::CURRENT_STORE);
+        client.snapshot(request).await
     };
     let mut responses = client.call(rpc, true).await.map_err(request_error)?;
     let broken = |status| request_error(Error::from(status));

@@ -137,8 +137,9 @@ fn alarms(raised: &BTreeMap<quorate_store::Alarm, AlarmBy>, members: &[Member]) 
 /// Cause and remedy of the alarm CORRUPT.
 const CORRUPT: (&str, &str) = (
     "the members have different data and no majority agrees, so all writes are refused",
-    "compare the members with `quoratectl endpoint hashkv --cluster`; keep the one with the correct data, remove the \
-     others and add them again with empty data directories; then run `quoratectl alarm disarm`",
+    "compare the members with `quoratectl endpoint hashkv --cluster`, and again with --tenant for \
+     each tenant; keep the one with the correct data, remove the others and add them again with \
+     empty data directories; then run `quoratectl alarm disarm`",
 );
 
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {

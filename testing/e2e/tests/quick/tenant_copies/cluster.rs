@@ -113,8 +113,11 @@ fn a_forced_cluster_keeps_its_tenants_and_files_say_that_they_lack_them() {
     let mut member = start(&["a"], &[]);
     Client(&member, "a").put("k", LONG);
     let (id, file) = (Client(&member, "a").id(), path(&member, "default.db"));
-    let output = ctl(&member, &format!("snapshot save {file}")).success();
-    assert!(output.contains("none of the 1 tenants"), "{output}");
+    let save = |flags: &str| ctl(&member, &format!("snapshot save {file} {flags}"));
+    assert_fails(save(""), "the continuous backup (--backup-to)");
+    assert_fails(save("--default-store --tenant=a"), "reaches a tenant");
+    assert!(fs::metadata(&file).is_err());
+    save("--default-store").success();
     member.kill();
 
     let export = |flags: &[&str]| {

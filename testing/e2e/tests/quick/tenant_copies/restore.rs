@@ -220,7 +220,7 @@ fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
     }
 
     let empty = path(&member, "default.db");
-    ctl(&member, &format!("snapshot save {empty}")).success();
+    ctl(&member, &format!("snapshot save --default-store {empty}")).success();
     let restore_empty = format!("tenant restore a --from-snapshot {empty}");
     assert_fails(ctl(&member, &restore_empty), "has no keys");
 

@@ -106,7 +106,7 @@ fn use_tenant(site: &mut Site, cycle: u32) -> Result<()> {
     let (name, file) = (&format!("tenant-{cycle}"), site.path("tenant.db"));
     let (snapshot, backup) = (&file.to_string_lossy(), site.path("backup"));
     site.ctl(&["tenant", "create", name])?;
-    site.ctl(&["snapshot", "save", snapshot])?;
+    site.ctl(&["snapshot", "save", "--default-store", snapshot])?;
     site.ctl(&["tenant", "restore", name, "--from-snapshot", snapshot])?;
     site.ctl(&["--tenant", name, "put", "marker", "last write"])?;
     site.ctl(&["tenant", "delete", name, "--force"])?;
