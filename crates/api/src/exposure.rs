@@ -8,9 +8,13 @@
 //!
 //! The admission of requests enforces that. The checks here refuse the changes after which it would
 //! lock the operator out: creating the first tenant, and disabling authentication.
+//!
+//! A peer receives the data of all stores, and no login protects its port. So no tenant is created
+//! while a member is known to accept peers from the network without a certificate or a join secret.
 
 use futures_util::future::join_all;
 use quorate_node::Node;
+use quorate_proto::inspect::Listener;
 use quorate_store::{MemberInfo, Store};
 
 /// The error for a client that EXPOSURE-1 refuses while authentication is disabled.
@@ -18,7 +22,7 @@ pub(crate) const UNPROTECTED: &str = "this cluster has tenants, and its authenti
      clients from the network: select a tenant, or enable authentication at a loopback URL or with \
      --root-password-file";
 
-/// Why the operator would be unprotected without authentication.
+/// Why the clients of tenants could reach the data of others.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Exposure {
     #[error(
@@ -27,41 +31,83 @@ pub(crate) enum Exposure {
     )]
     Listener { member: String, url: String },
     #[error(
-        "member {0} does not respond, so the clients of tenants might act as the operator there: \
-         start it, or have authentication enabled"
+        "anyone who reaches {url} of member {member} can act as a peer, and read the data of all \
+         tenants: use https peer URLs, with --join-secret-file or --peer-trusted-ca-file"
+    )]
+    PeerListener { member: String, url: String },
+    #[error(
+        "member {0} does not respond, so its ports might be open to the clients of tenants: start \
+         it, upgrade it, or remove it"
     )]
     Unknown(String),
 }
 
-/// Checks that no member serves clients from the network without a certificate.
-pub(crate) async fn check_listeners(node: &Node) -> Result<(), Exposure> {
-    let all = |store: &Store| Vec::from_iter(store.members().values().cloned());
-    let members = node.reader().view_cluster(all).await;
-    // One that has never started is protected by EXPOSURE-1 when it does.
-    let has_started =
-        |member: &&MemberInfo| !member.name.is_empty() || member.id == node.member_id();
-    let started = members.iter().filter(has_started);
-    let checks = started.map(|member| check_member(node, member));
-    join_all(checks).await.into_iter().collect()
+/// Checks that a tenant may be created. The caller has applied all committed changes.
+pub(crate) async fn check_create(node: &Node) -> Result<(), Exposure> {
+    let state = |store: &Store| (store.auth().is_enabled(), store.tenant_count() == 0);
+    let (has_auth, is_first) = node.reader().view(state).await;
+    for (member, listeners) in open_listeners(node).await {
+        let listeners = match listeners {
+            Some(listeners) => listeners,
+            None if is_first => return Err(Exposure::Unknown(member)),
+            // A restore must work while a member is down.
+            None => continue,
+        };
+        for Listener {
+            url, is_for_peers, ..
+        } in listeners
+        {
+            if is_for_peers {
+                return Err(Exposure::PeerListener { member, url });
+            }
+            // After the first tenant, EXPOSURE-1 protects the client ports.
+            if is_first && !has_auth {
+                return Err(Exposure::Listener { member, url });
+            }
+        }
+    }
+    Ok(())
 }
 
-async fn check_member(node: &Node, member: &MemberInfo) -> Result<(), Exposure> {
-    let listeners = if member.id == node.member_id() {
-        node.config().network_listeners.clone()
-    } else {
-        let status = node.inspector().status_of(member.id).await;
-        let status = status.and_then(|report| report.status);
-        let unknown = || Exposure::Unknown(member.name.clone());
-        status.ok_or_else(unknown)?.network_listeners
-    };
-    let mut listeners = listeners.into_iter();
-    match listeners.find(|it| !it.is_for_peers && !it.requires_certificate) {
-        Some(listener) => Err(Exposure::Listener {
-            member: member.name.clone(),
-            url: listener.url,
-        }),
-        None => Ok(()),
+/// Checks that no member serves clients from the network without a certificate.
+async fn check_client_listeners(node: &Node) -> Result<(), Exposure> {
+    for (member, listeners) in open_listeners(node).await {
+        let Some(listeners) = listeners else {
+            return Err(Exposure::Unknown(member));
+        };
+        let mut listeners = listeners.into_iter();
+        if let Some(Listener { url, .. }) = listeners.find(|listener| !listener.is_for_peers) {
+            return Err(Exposure::Listener { member, url });
+        }
     }
+    Ok(())
+}
+
+/// The name of each member, and its listeners on the network that require no certificate; `None` if
+/// the member does not respond.
+async fn open_listeners(node: &Node) -> Vec<(String, Option<Vec<Listener>>)> {
+    let all = |store: &Store| Vec::from_iter(store.members().values().cloned());
+    let members = node.reader().view_cluster(all).await;
+    // One that has never started has no listeners yet.
+    let has_started =
+        |member: &MemberInfo| !member.name.is_empty() || member.id == node.member_id();
+    let reports = members
+        .into_iter()
+        .filter(has_started)
+        .map(|member| async move {
+            let mut listeners = if member.id == node.member_id() {
+                Some(node.config().network_listeners.clone())
+            } else {
+                let report = node.inspector().status_of(member.id).await;
+                let status = report.and_then(|report| report.status);
+                status.map(|status| status.network_listeners)
+            };
+            if let Some(listeners) = &mut listeners {
+                listeners.retain(|listener| !listener.requires_certificate);
+            }
+            (member.name, listeners)
+        });
+    join_all(reports).await
 }
 
 /// Checks that the authentication of `node`'s store may be disabled.
@@ -70,7 +116,7 @@ pub(crate) async fn check_disable(node: &Node) -> Result<(), Exposure> {
     // If this fails, so will the change. A tenant may have been created through another member.
     let _ = node.reader().read_index().await;
     match node.reader().view(protects_tenants).await {
-        true => check_listeners(node).await,
+        true => check_client_listeners(node).await,
         false => Ok(()),
     }
 }

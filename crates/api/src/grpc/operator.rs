@@ -33,20 +33,14 @@ use crate::tenant::{self, Selection};
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Api {
-    /// Checks that no unauthenticated client from the network can act as the operator, on any
-    /// member. A tenant may be created only then.
+    /// Checks that no unauthenticated client from the network can act as the operator or as a peer,
+    /// on any member. A tenant may be created only then.
     ///
     /// # Errors
     /// Names a member that serves such clients, or does not respond.
     pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
         self.linearize().await?;
-        // Further tenants change nothing (EXPOSURE-1), and a restore must work while a member is
-        // down.
-        let is_settled = |store: &Store| store.auth().is_enabled() || store.tenant_count() > 0;
-        if self.view(is_settled).await {
-            return Ok(());
-        }
-        let checked = exposure::check_listeners(&self.node).await;
+        let checked = exposure::check_create(&self.node).await;
         checked.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 

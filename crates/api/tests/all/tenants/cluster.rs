@@ -31,7 +31,7 @@ fn a_member_that_lags_catches_up_before_it_refuses_a_tenant() {
             let response = router.respond(request.body(Body::empty()).unwrap()).await;
             assert_eq!(response.status(), 200);
         }
-        // Further tenants need no check of the members.
+        // Further tenants do not need every member.
         cluster.members.remove(follower).stop().await;
         let leader = &cluster.members[leader - usize::from(follower < leader)];
         let api = Api::new(leader.node.clone(), Duration::MAX);

@@ -127,3 +127,34 @@ fn tenants_and_an_open_network_listener_need_authentication_in_either_order() {
         assert!(send(&local, disable, token).await.starts_with("200"));
     }));
 }
+
+#[test]
+fn no_tenant_is_created_while_the_peer_port_is_open_to_the_network() {
+    let directory = TempDir::new().unwrap();
+    let mut config = Config::default();
+    config.member.data_dir = directory.path().join("member");
+    config.member.max_segment_bytes = SEGMENT_BYTES;
+    config.member.logins.bcrypt_cost = 4;
+    // `with_node` binds no port.
+    let url = Url::parse("http://0.0.0.0:2").unwrap();
+    config.listen_peer_urls = vec![ListenUrl::from_url(url).unwrap()];
+    block_on(with_node(&config, async |running| {
+        let (node, local) = (&running.node, router(&running.node));
+        let expect_refusal = async |token: &str| {
+            let request = r#"POST /v3/inspect/tenant/change {"action":"CREATE","name":"a"}"#;
+            let response = send(&local, request, token).await;
+            assert!(response.contains("reaches http://0.0.0.0:2"), "{response}");
+        };
+        expect_refusal("").await;
+        // Neither users nor an earlier tenant protect that port.
+        for request in [ADD_ROOT, "PUT /v2/auth/enable"] {
+            assert!(send(&local, request, "").await.starts_with("20"));
+        }
+        let login = r#"POST /v3/auth/authenticate {"name":"root","password":"pw"}"#;
+        let login: Value = serde_json::from_str(&send(&local, login, "").await[4..]).unwrap();
+        let token = login["token"].as_str().unwrap();
+        expect_refusal(token).await;
+        create(node, 1, "earlier", false).await;
+        expect_refusal(token).await;
+    }));
+}
