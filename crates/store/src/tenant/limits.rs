@@ -60,7 +60,9 @@ impl Limit {
                 "use smaller ranges, and let fewer keys expire with one lease or directory",
             ),
             Self::Watches => ("max-watches", 10_000, "cancel watches"),
-            Self::Connections => ("max-connections", 1_000, "close connections"),
+            // An API server opens 62 connections, and one more for each CRD. This is enough for
+            // three of them with 1,600 CRDs.
+            Self::Connections => ("max-connections", 5_000, "close connections"),
             Self::RequestsPerSecond => ("max-requests-per-second", 5_000, "try again later"),
             Self::BytesPerSecond => ("max-bytes-per-second", 64 << 20, "try again later"),
         }

@@ -82,8 +82,11 @@ fn commands_and_rows_of_tenants_are_stable() {
         status: Some(Status::Suspended),
         limits: vec![(Limit::Keys, 9)],
     };
+    // A default may change without a change of the format.
+    let mut created = Tenant::new(7, "a");
+    created.limits.set([(Limit::Connections, 1_000)]);
     let changes = [
-        ("create", Change::Create(Tenant::new(7, "a"))),
+        ("create", Change::Create(created)),
         ("set", set),
         ("replace", Change::Replace { id: 7, source: 8 }),
         ("delete", Change::Delete { id: 8 }),
