@@ -64,6 +64,19 @@ tests:
           - {labels: '{alertname="QuorateBackupOld"}', value: 1}
           - {labels: '{alertname="QuorateBackupFailing"}', value: 1}
 
+  - name: the quota alerts watch the default store, and not the sums with tenants
+    interval: 1m
+    input_series:
+      - {series: 'quorate_default_store_bytes{job="quorate", instance="a"}', values: '99x30'}
+      - {series: 'quorate_default_store_quota_bytes{job="quorate", instance="a"}', values: '100x30'}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="a"}', values: '200+100x30'}
+      - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '9000x30'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~".*Database.*"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="etcdDatabaseQuotaLowSpace"}', value: 1}
+
   - name: a healthy cluster with one member down for maintenance raises no alert
     interval: 1m
     input_series:

@@ -40,6 +40,7 @@ pub(crate) async fn respond(
         _ => {
             monitor(
                 node,
+                config,
                 Role::Client,
                 request.method(),
                 &String::from_utf8_lossy(path),
@@ -60,13 +61,14 @@ pub(crate) fn is_probe(path: &[u8]) -> bool {
 /// Serves the monitoring endpoints, which are all that a metrics port serves.
 pub(crate) async fn monitor(
     node: &Node,
+    config: &Config,
     port: Role,
     method: &Method,
     path: &str,
     query: Option<&str>,
 ) -> Response<Body> {
     match path {
-        "/metrics" => metrics::respond(node, port).await,
+        "/metrics" => metrics::respond(node, config, port).await,
         "/health" => health::health(node, method, query).await,
         path if path.starts_with("/livez") || path.starts_with("/readyz") => {
             health::probe(node, method, path, query).await

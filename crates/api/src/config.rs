@@ -18,6 +18,8 @@ pub struct Config {
     pub host_whitelist: AllowList,
     /// The domain below which host names select tenants.
     pub tenant_domain: Option<TenantDomain>,
+    /// Whether a metrics port names tenants.
+    pub metrics_tenant_names: bool,
     /// Whether `/v2` is served.
     pub enable_v2: bool,
     /// Whether v3 is also served as JSON over HTTP.
@@ -36,6 +38,7 @@ impl Default for Config {
             cors: AllowList::Only(BTreeSet::new()),
             host_whitelist: AllowList::Only(BTreeSet::new()),
             tenant_domain: None,
+            metrics_tenant_names: false,
             enable_v2: true,
             enable_grpc_gateway: true,
             console: Console::ReadLocally,

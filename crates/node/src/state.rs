@@ -176,6 +176,12 @@ impl State {
         }
     }
 
+    /// The watchers of each store.
+    pub fn hubs(&self) -> Vec<Arc<quorate_stream::Hubs>> {
+        let scopes = self.scopes.all();
+        scopes.iter().map(|scope| scope.hubs.clone()).collect()
+    }
+
     /// What the clients of a tenant use on this member; nothing if its store does not exist.
     pub fn load(&self, store: StoreId) -> crate::scope::Load {
         let scope = self.scopes.get(store);

@@ -17,6 +17,7 @@ use quorate_metrics::{Bounds, Text};
 use quorate_stream::Limits;
 
 use super::process;
+use crate::Config;
 use crate::grpc::EMPTY_BYTES;
 use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
 use crate::web::text_response;
@@ -25,16 +26,20 @@ use quorate_net::tls::MAX_HANDSHAKES;
 use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
 use quorate_store::Store;
+use tenants::Tenants;
 
-/// Answers `/metrics`. Only a metrics port names tenants: their clients can reach the others.
-pub(super) async fn respond(node: &Node, port: Role) -> Response<Body> {
+/// Answers `/metrics`. Only a metrics port has series by tenant: tenants can reach the others.
+pub(super) async fn respond(node: &Node, config: &Config, port: Role) -> Response<Body> {
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
     let (reader, node) = (node.reader(), node.clone());
-    reader.view(|store| state(&mut out, &node, store)).await;
+    let tenants = Tenants::collect(&node).await;
+    reader
+        .view(|store| state(&mut out, &node, store, &tenants))
+        .await;
     out.gauge("quorate_data_format", reader.format().await);
     out.gauge("quorate_state_holds", node.state().hold_count().await);
     if port == Role::Metrics {
-        tenants::render(&mut out, &node).await;
+        tenants.render(&mut out, config.metrics_tenant_names);
     }
     node.inspector().measure_disk().await;
     // This lists the process's open files, which may take long.
@@ -63,9 +68,9 @@ fn render(mut out: Text, node: &Node) -> String {
     limits(&mut out, node);
     tls(&mut out, node);
     probes(&mut out, node.metrics());
-    node.metrics()
-        .tree
-        .render(&mut out, node.watches().tree.watchers());
+    let hubs = node.state().hubs();
+    let tree_watchers = hubs.iter().map(|hubs| hubs.tree.watchers()).sum();
+    node.metrics().tree.render(&mut out, tree_watchers);
     node.metrics().calls.render(&mut out);
     node.metrics().applied.render(&mut out);
     process::render(&mut out);
@@ -261,14 +266,15 @@ fn shortages(out: &mut Text, node: &Node) {
     out.gauge("quorate_keys_memory_bytes_bound", memory.max_keys_bytes);
 }
 
-fn state(out: &mut Text, node: &Node, store: &Store) {
+fn state(out: &mut Text, node: &Node, store: &Store, tenants: &Tenants) {
     let is_voter = store.voters().any(|id| id == node.member_id());
     out.gauge("etcd_server_is_learner", u8::from(!is_voter));
     let (config, metrics) = (node.config(), node.metrics());
     let live = EMPTY_BYTES + store.live_bytes();
-    out.gauge("etcd_mvcc_db_total_size_in_bytes", live);
-    out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", live);
-    out.gauge("etcd_debugging_mvcc_keys_total", store.key_count());
+    let (all_bytes, all_keys) = (live + tenants.bytes, store.key_count() + tenants.keys);
+    out.gauge("etcd_mvcc_db_total_size_in_bytes", all_bytes);
+    out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", all_bytes);
+    out.gauge("etcd_debugging_mvcc_keys_total", all_keys);
     out.gauge("etcd_debugging_mvcc_current_revision", store.revision());
     out.gauge("etcd_debugging_mvcc_compact_revision", store.compacted());
     out.gauge("etcd_debugging_auth_revision", store.auth().revision());
@@ -276,8 +282,16 @@ fn state(out: &mut Text, node: &Node, store: &Store) {
     out.gauge("quorate_history_bytes", store.history_bytes());
 
     out.gauge("quorate_history_max_bytes", config.history_memory_bytes);
-    let quota = config.quota_bytes.unwrap_or(0);
-    out.gauge("etcd_server_quota_backend_bytes", quota);
+    // etcd's alerts divide the size by the quota, so both must cover the same stores.
+    let all_quotas = config
+        .quota_bytes
+        .and_then(|quota| quota.checked_add(tenants.quota_bytes));
+    out.gauge("etcd_server_quota_backend_bytes", all_quotas.unwrap_or(0));
+    out.gauge("quorate_default_store_bytes", live);
+    out.gauge(
+        "quorate_default_store_quota_bytes",
+        config.quota_bytes.unwrap_or(0),
+    );
     let applied = &metrics.applied;
     out.counter("etcd_mvcc_put_total", applied.puts.get());
     out.counter("etcd_mvcc_delete_total", applied.deletes.get());
@@ -287,11 +301,12 @@ fn state(out: &mut Text, node: &Node, store: &Store) {
 }
 
 fn watches_and_leases(out: &mut Text, node: &Node) {
-    let (metrics, hub) = (node.metrics(), &node.watches().keys);
+    let (metrics, hubs) = (node.metrics(), node.state().hubs());
     let streams = metrics.watch_streams.get();
     out.gauge("etcd_debugging_mvcc_watch_stream_total", streams);
-    out.gauge("etcd_debugging_mvcc_watcher_total", hub.watchers());
-    let slow = hub.slow_watchers();
+    let watchers: usize = hubs.iter().map(|hubs| hubs.keys.watchers()).sum();
+    out.gauge("etcd_debugging_mvcc_watcher_total", watchers);
+    let slow: usize = hubs.iter().map(|hubs| hubs.keys.slow_watchers()).sum();
     out.gauge("etcd_debugging_mvcc_slow_watcher_total", slow);
     let (applied, events) = (&metrics.applied, metrics.events_sent.get());
     let (renewed, expired) = (metrics.leases_renewed.get(), applied.expired.get());

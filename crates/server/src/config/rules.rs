@@ -142,6 +142,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         cors: AllowList::new(settings.list("cors")),
         host_whitelist: AllowList::new(settings.list("host-whitelist")),
         tenant_domain: tenant_domain(settings.text("tenant-domain"))?,
+        metrics_tenant_names: settings.get("metrics-tenant-names"),
         log_level: match settings.get("debug") {
             true => Level::DEBUG,
             false => log_level(settings.text("log-level"))?,

@@ -283,6 +283,8 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
         flag("audit-log-max-bytes", Uint, "104857600",
             "Size at which the audit log is rotated: at least 1048576, or 0 for never. Nine older files are kept."),
         flag("listen-metrics-urls", Urls, "", "Additional URLs for /metrics and /health."),
+        flag("metrics-tenant-names", Bool, "false",
+            "Name the largest and busiest tenants at --listen-metrics-urls, which require no login."),
         flag("warning-unary-request-duration", Duration, "300ms",
             "Log requests that take at least this long, with the step that delayed them.")
             .renamed_from("experimental-warning-unary-request-duration"),

@@ -49,6 +49,8 @@ pub struct Config {
     pub host_whitelist: AllowList,
     /// The domain below which host names select tenants.
     pub tenant_domain: Option<quorate_api::TenantDomain>,
+    /// Whether a metrics port names tenants.
+    pub metrics_tenant_names: bool,
     /// The lowest level that is logged.
     pub log_level: Level,
     /// The format of log messages.

@@ -122,10 +122,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: syncs of checkpoints of {{ $labels.instance }} take {{ $value }} s"
           action: No request waits for them, but a restart replays a longer log. Look for other users of this disk.
+      # etcd's metrics are sums over all stores, which would hide a full default store.
       - alert: etcdDatabaseQuotaLowSpace
         expr: |
-          100 * etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}
-            / (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0) > 95
+          100 * (quorate_default_store_bytes{job=~".*(etcd|quorate).*"}
+            or etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"})
+            / ((quorate_default_store_quota_bytes{job=~".*(etcd|quorate).*"}
+              or etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"}) > 0) > 95
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -133,8 +136,10 @@ groups:
           action: When it is full, writes are refused. Compact the history, delete keys, or raise --quota-backend-bytes.
       - alert: etcdExcessiveDatabaseGrowth
         expr: |
-          predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)
-            > (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0)
+          (predict_linear(quorate_default_store_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)
+            or predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600))
+            > ((quorate_default_store_quota_bytes{job=~".*(etcd|quorate).*"}
+              or etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"}) > 0)
         for: 10m
         labels: {severity: warning}
         annotations:

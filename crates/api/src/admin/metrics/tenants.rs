@@ -1,4 +1,5 @@
-//! Metrics by tenant, for the largest and the busiest ones. The others are summed.
+//! Metrics by tenant, for the largest and the busiest ones. The others are summed. A metrics port
+//! requires no login, so it names tenants only with `--metrics-tenant-names`.
 //!
 //! All are gauges: a counter of the others would fall whenever a tenant leaves them.
 
@@ -6,6 +7,7 @@ use std::cmp::Reverse;
 
 use quorate_metrics::Text;
 use quorate_node::{Load, Node};
+use quorate_store::tenant::Limit;
 use quorate_store::{AlarmKind, Store, StoreId};
 
 /// For each metric, the tenants with this many of the highest values have series of all metrics.
@@ -29,33 +31,66 @@ const NAMES: [&str; 8] = [
 /// The name of a tenant, and its value of each metric in [`NAMES`].
 type Row = (String, [u64; NAMES.len()]);
 
-/// Adds nothing in a cluster without tenants.
-pub(super) async fn render(out: &mut Text, node: &Node) {
-    let (mut rows, mut next) = (Vec::new(), Some(StoreId::DEFAULT));
-    while let Some(first) = next.take() {
-        let step = node.reader().view_in_turn(|default| {
-            for (id, store) in default.stores(first).take(STEP_TENANTS) {
-                rows.extend(row(store, node.state().load(id)));
-                next = Some(StoreId(id.0 + 1));
+/// The figures of all tenants.
+#[derive(Default)]
+pub(super) struct Tenants {
+    rows: Vec<Row>,
+    /// What counts against their quotas.
+    pub(super) bytes: u64,
+    /// Keys, including deleted ones that are not compacted.
+    pub(super) keys: usize,
+    /// The sum of their quotas; `u64::MAX` if a tenant has none.
+    pub(super) quota_bytes: u64,
+}
+
+impl Tenants {
+    /// Reads counters only, so the work does not depend on the data of the tenants.
+    pub(super) async fn collect(node: &Node) -> Self {
+        let mut tenants = Self::default();
+        let has_tenants = node.reader().view(Store::tenant_count).await > 0;
+        let mut next = has_tenants.then_some(StoreId::DEFAULT);
+        while let Some(first) = next {
+            let step = node.reader().view_in_turn(|default| {
+                let mut stores = default.stores(first);
+                for (id, store) in stores.by_ref().take(STEP_TENANTS) {
+                    tenants.add(store, node.state().load(id));
+                }
+                stores.next().map(|(id, _)| id)
+            });
+            next = step.await;
+        }
+        tenants
+    }
+
+    fn add(&mut self, store: &Store, load: Load) {
+        let Some(tenant) = store.tenant() else {
+            return;
+        };
+        self.rows.push((tenant.name.clone(), values(store, load)));
+        self.bytes += store.live_bytes();
+        self.keys += store.key_count();
+        let quota_bytes = tenant.limits.max(Limit::QuotaBytes);
+        self.quota_bytes = self.quota_bytes.saturating_add(quota_bytes);
+    }
+
+    /// Adds nothing in a cluster without tenants, and only the sums without `with_names`.
+    pub(super) fn render(self, out: &mut Text, with_names: bool) {
+        if self.rows.is_empty() {
+            return;
+        }
+        out.gauge("quorate_tenants", self.rows.len());
+        let rows = summarize(self.rows, if with_names { TOP_TENANTS } else { 0 });
+        for (column, name) in NAMES.into_iter().enumerate() {
+            out.family(name, "gauge");
+            for (tenant, values) in &rows {
+                out.sample(&[("tenant", tenant)], values[column]);
             }
-        });
-        step.await;
-    }
-    if rows.is_empty() {
-        return;
-    }
-    out.gauge("quorate_tenants", rows.len());
-    let rows = summarize(rows);
-    for (column, name) in NAMES.into_iter().enumerate() {
-        out.family(name, "gauge");
-        for (tenant, values) in &rows {
-            out.sample(&[("tenant", tenant)], values[column]);
         }
     }
 }
 
-fn row(store: &Store, load: Load) -> Option<Row> {
-    let values = [
+fn values(store: &Store, load: Load) -> [u64; NAMES.len()] {
+    [
         store.live_bytes(),
         store.history_bytes(),
         store.is_raised(AlarmKind::NoSpace).into(),
@@ -64,17 +99,16 @@ fn row(store: &Store, load: Load) -> Option<Row> {
         load.last_minute.requests,
         load.last_minute.refused,
         load.last_minute.bytes,
-    ];
-    Some((store.tenant()?.name.clone(), values))
+    ]
 }
 
-/// Keeps the top rows of each metric, and adds one with the sums of the others.
-fn summarize(rows: Vec<Row>) -> Vec<Row> {
+/// Keeps the `top_count` highest rows of each metric, and adds one with the sums of the others.
+fn summarize(rows: Vec<Row>, top_count: usize) -> Vec<Row> {
     let mut is_top = vec![false; rows.len()];
     for column in 0..NAMES.len() {
         let mut order = Vec::from_iter((0..rows.len()).filter(|row| rows[*row].1[column] > 0));
         order.sort_by_key(|row| Reverse(rows[*row].1[column]));
-        for row in order.into_iter().take(TOP_TENANTS) {
+        for row in order.into_iter().take(top_count) {
             is_top[row] = true;
         }
     }
@@ -97,7 +131,7 @@ mod tests {
     fn ten_thousand_tenants_have_few_series_with_the_same_sums() {
         let values = |row: u64| std::array::from_fn(|column| (row + 100 * column as u64) % 10_000);
         let rows = Vec::from_iter((0..10_000).map(|row| (row.to_string(), values(row))));
-        let summary = summarize(rows);
+        let summary = summarize(rows, TOP_TENANTS);
         assert_eq!(summary.len(), TOP_TENANTS * NAMES.len() + 1);
         for column in 0..NAMES.len() {
             let values = summary.iter().map(|(_, values)| values[column]);

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::client::{Client, HANG_TIMEOUT, assert_refused, base64, change, create, start};
-use crate::metrics::client::HttpClient as _;
 
 const REQUESTS: &str = "limit max-requests-per-second of 1 is exceeded";
 
@@ -417,21 +416,6 @@ fn requests_that_wait_keep_a_limited_number_of_bytes() {
         assert_refused(a.put(&"x".repeat(1_400_000)).await, "too many requests");
         a.put("1").await.unwrap();
         drop((open, account));
-        member.stop().await;
-    });
-}
-
-#[test]
-fn only_a_metrics_port_names_tenants() {
-    block_on(async {
-        let member = start().await;
-        let [a, ..] = connect(&member).await;
-        a.put("1").await.unwrap();
-        let text = member.fetch_metrics("/metrics").await.body;
-        assert!(text.contains("\nquorate_tenants 2\n"));
-        assert!(text.contains("\nquorate_tenant_connections{tenant=\"a\"} 1\n"));
-        let response = member.fetch("GET /metrics").await;
-        assert!(response.status == 200 && !response.body.contains("quorate_tenant"));
         member.stop().await;
     });
 }

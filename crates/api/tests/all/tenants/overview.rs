@@ -1,10 +1,12 @@
 //! What the operator gets about a whole cluster includes its tenants, or fails.
 
 use quorate_embedded::block_on;
-use quorate_store::tenant::Change;
+use quorate_store::tenant::{Change, Limit, Limits};
 use serde_json::json;
 
-use super::client::{Client, assert_refused, change, start};
+use super::client::{Client, assert_refused, change, create, start, start_with};
+use super::limits::set;
+use crate::metrics::client::HttpClient as _;
 
 #[test]
 fn snapshot_1_a_call_must_name_its_store_while_tenants_exist() {
@@ -40,6 +42,74 @@ fn snapshot_1_a_call_must_name_its_store_while_tenants_exist() {
         }
         save(&operator).await.unwrap();
         drop((operator, a));
+        member.stop().await;
+    });
+}
+
+#[test]
+fn only_a_metrics_port_names_tenants_and_only_on_request() {
+    block_on(async {
+        for with_names in [false, true] {
+            let member = start_with(|config| config.metrics_tenant_names = with_names).await;
+            create(&member.node, 0xa, "bakery", true).await;
+            let client = Client::connect(&member, "bakery.etcd.test").await;
+            client.put("1").await.unwrap();
+            let text = member.fetch_metrics("/metrics").await.body;
+            let label = if with_names { "bakery" } else { "(others)" };
+            let series = format!("\nquorate_tenant_connections{{tenant=\"{label}\"}} 1\n");
+            assert!(text.contains("\nquorate_tenants 1\n") && text.contains(&series));
+            assert_eq!(text.contains("bakery"), with_names);
+            for request in ["GET /metrics", "GET /debug/vars"] {
+                let response = member.fetch(request).await;
+                assert!(response.status == 200 && !response.body.contains("bakery"));
+                assert!(!response.body.contains("quorate_tenant"));
+            }
+            drop(client);
+            member.stop().await;
+        }
+    });
+}
+
+#[test]
+fn the_metrics_of_etcd_cover_all_stores() {
+    block_on(async {
+        let member = start().await;
+        // More than are read in one step.
+        let ids = 0x100..0x100 + 300;
+        let names: Vec<_> = ids.clone().map(|id| format!("t{id}")).collect();
+        let creations = ids
+            .zip(&names)
+            .map(|(id, name)| create(&member.node, id, name, true));
+        futures_util::future::join_all(creations).await;
+        let mut watches = Vec::new();
+        for host in ["localhost", "a.etcd.test", "t555.etcd.test"] {
+            let client = Client::connect(&member, host).await;
+            client.put(&"x".repeat(100_000)).await.unwrap();
+            client.ok("Lease/LeaseGrant", json!({"TTL": 600})).await;
+            watches.push(client.watch().await);
+        }
+        let scrape = member.scrape().await;
+        let get = |name: &str| scrape.get(name, &[]).unwrap() as u64;
+        for name in [
+            "etcd_debugging_mvcc_keys_total",
+            "etcd_debugging_mvcc_watcher_total",
+            "etcd_debugging_mvcc_watch_stream_total",
+            "etcd_debugging_lease_granted_total",
+        ] {
+            assert_eq!(get(name), 3, "{name}");
+        }
+        assert_eq!(get("quorate_tenants"), 302);
+        assert_eq!(get("etcd_mvcc_db_total_size_in_bytes") / 100_000, 3);
+        assert_eq!(get("quorate_default_store_bytes") / 100_000, 1);
+        let quota = "etcd_server_quota_backend_bytes";
+        let of_tenants = 302 * Limits::default().get(Limit::QuotaBytes);
+        assert_eq!(
+            get(quota),
+            get("quorate_default_store_quota_bytes") + of_tenants
+        );
+        set(&member, Limit::QuotaBytes, 0).await;
+        assert_eq!(member.scrape().await.get(quota, &[]), Some(0.0));
+        drop(watches);
         member.stop().await;
     });
 }

@@ -371,11 +371,12 @@ fn slow_disk(member: &Member) -> Option<Finding> {
     Some(finding("disk latency", problem, action))
 }
 
-/// etcd's status has the quota since 3.6, its metrics in all versions.
+/// etcd's status has the quota since 3.6, its metrics in all versions. Ours include the tenants.
 fn full_quota(member: &Member) -> Option<Finding> {
     let status = member.status.as_ref().ok()?;
     let quota = member.metrics.total("etcd_server_quota_backend_bytes");
-    let quota = quota.filter(|quota| *quota > 0.0)?;
+    let reported = (status.db_size_quota > 0).then_some(status.db_size_quota as f64);
+    let quota = reported.or(quota).filter(|quota| *quota > 0.0)?;
     let used = status.db_size as f64;
     (used > (1.0 - MIN_FREE_QUOTA) * quota).then(|| {
         let (name, percent) = (member.name(), 100.0 * used / quota);
