@@ -3,6 +3,7 @@
 //!
 //! The message is that of the API, so members of different versions can read it.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,8 @@ use prost::Message as _;
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_net::tls::Tls;
-use quorate_proto::inspect::{Certificate, MemberStatus, WorkProblem};
+use quorate_proto::inspect::{Capacity, Certificate, LimitRefusals, MemberStatus, WorkProblem};
+use quorate_store::tenant::Limit;
 use tokio::time::timeout;
 
 use crate::backup::Backups;
@@ -32,6 +34,10 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a report waits for the sizes on the disk. The previous ones are used after that.
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of [`LimitRefusals`] in a status.
+const MAX_REFUSALS: usize = 100;
+/// The memory of a live key whose name has 56 bytes, which is typical of Kubernetes.
+const KEY_MEMORY_BYTES: u64 = 200;
 const DAY_S: i64 = 24 * 60 * 60;
 
 /// The answer of another member to a request for its status.
@@ -164,6 +170,7 @@ impl Inspector {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let live_bytes = self.state.read(thread).store().live_bytes();
         let free_bytes = *self.disk_usage.free_bytes.lock();
+        let [memory, disk, connections] = self.capacities(free_bytes);
         MemberStatus {
             version: VERSION.to_owned(),
             raft_term: raft.term,
@@ -189,7 +196,59 @@ impl Inspector {
             work_problems: (self.background().problems.into_iter())
                 .map(work_problem)
                 .collect(),
+            refusals: self.refusals(),
+            memory,
+            disk,
+            connections,
         }
+    }
+
+    fn refusals(&self) -> Vec<LimitRefusals> {
+        let (mut refusals, now) = (Vec::new(), Instant::now());
+        for scope in self.state.scopes.all() {
+            if let Some(tenant) = scope.tenant() {
+                refusals.extend(scope.refusals.report(&tenant, now));
+            }
+        }
+        refusals.sort_by_key(|refusals| Reverse(refusals.count));
+        refusals.truncate(MAX_REFUSALS);
+        refusals
+    }
+
+    /// Memory, disk and connections, with the sums of the tenants' limits on them.
+    fn capacities(&self, free_bytes: Option<u64>) -> [Option<Capacity>; 3] {
+        let scopes = self.state.scopes.all();
+        let tenants: Vec<_> = scopes.iter().filter_map(|scope| scope.tenant()).collect();
+        let capacity = |total, used, limit, factor| {
+            let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
+            let limit_sum = limits.reduce(u64::saturating_add)?.saturating_mul(factor);
+            Some(Capacity {
+                total,
+                used,
+                limit_sum,
+            })
+        };
+        let (memory, network) = (
+            self.shortages().memory_use(),
+            &self.process.metrics().network,
+        );
+        let disk = self.directory_bytes().zip(free_bytes);
+        let connections = network.connections.count() as u64;
+        [
+            capacity(
+                memory.max_keys_bytes,
+                memory.keys_bytes,
+                Limit::Keys,
+                KEY_MEMORY_BYTES,
+            ),
+            disk.and_then(|(used, free)| capacity(used + free, used, Limit::QuotaBytes, 1)),
+            capacity(
+                network.connections_bound.get(),
+                connections,
+                Limit::Connections,
+                1,
+            ),
+        ]
     }
 
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {

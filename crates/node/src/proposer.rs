@@ -100,12 +100,27 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
-        match self.submit(requester, &operation, None).await? {
-            Submitted::Refused(outcome) => Ok(outcome),
-            Submitted::Queued(receiver, deadline) => {
+        let result = match self.submit(requester, &operation, None).await {
+            Ok(Submitted::Refused(outcome)) => Ok(outcome),
+            Ok(Submitted::Queued(receiver, deadline)) => {
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
                 self.conclude(result, deadline).await
             }
+            Err(error) => Err(error),
+        };
+        self.count_refusal(requester, &result);
+        result
+    }
+
+    /// Remembers for the operator that a limit has refused a client's write.
+    fn count_refusal(&self, requester: &Requester, result: &Result<Outcome, Unavailable>) {
+        let is_client = || *requester != Requester::Member;
+        match result.as_ref().map(|outcome| &outcome.result) {
+            Ok(Err(Refusal::Tenant(refusal))) if is_client() => {
+                self.reader.scope.count_refusal(refusal);
+            }
+            Err(error) if is_client() => self.reader.scope.count_error(*error),
+            Ok(_) | Err(_) => {}
         }
     }
 
@@ -154,6 +169,7 @@ impl Proposer {
             Err(error) => Err(error),
         };
         pending.finish(result.as_ref());
+        self.count_refusal(requester, &result);
         result
     }
 

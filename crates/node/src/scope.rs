@@ -6,13 +6,15 @@
 
 mod long_reads;
 mod meter;
+mod refusals;
 mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
 
-use quorate_store::tenant::{Limit, Status, Tenant};
+use quorate_store::tenant::{Limit, Refusal, Status, Tenant};
 use quorate_store::{AlarmKind, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};
 use tokio::sync::watch::Sender;
@@ -24,6 +26,7 @@ use crate::mutex::Mutex;
 use long_reads::LongReads;
 pub use meter::{Account, OpenRequest, RateLimiter};
 use meter::{AnonymousMeters, Meter};
+use refusals::{Cause, Refusals};
 pub use usage::{Counts, Load, Rate};
 
 /// Rows of a tenant's sorted ranges that are being sent. Each takes 16 bytes meanwhile.
@@ -52,6 +55,7 @@ pub struct Scope {
     sorted_rows: Arc<Semaphore>,
     meter: Arc<Meter>,
     anonymous_meters: Mutex<AnonymousMeters>,
+    pub(crate) refusals: Arc<Refusals>,
 }
 
 /// Whether a store has a NOSPACE alarm.
@@ -64,6 +68,7 @@ pub(crate) struct NoSpace {
 
 impl Scope {
     fn new(id: StoreId, store: &Store, identities: Identities) -> Arc<Self> {
+        let refusals = Arc::new(Refusals::default());
         let scope = Self {
             store: id,
             tenant_id: store.tenant().map_or(0, |tenant| tenant.id),
@@ -79,8 +84,9 @@ impl Scope {
             long_reads: LongReads::default(),
             scans: Arc::new(Semaphore::new(1)),
             sorted_rows: Arc::new(Semaphore::new(MAX_SORTED_ROWS as usize)),
-            meter: Meter::new(),
-            anonymous_meters: Mutex::default(),
+            meter: Meter::new(refusals.clone()),
+            anonymous_meters: Mutex::new(AnonymousMeters::new(refusals.clone())),
+            refusals,
         };
         scope.follow(store);
         scope.follow_tenant(store);
@@ -133,12 +139,27 @@ impl Scope {
             return Ok(());
         }
         let watches = self.watches();
-        (self.meter).with(|usage| usage.check(Limit::Watches, watches))
+        (self.meter).admit(|usage| usage.check(Limit::Watches, watches))
     }
 
     /// Admits a write of this length while a disk is full (USAGE-4).
     pub(crate) fn use_reserve(&self, bytes: usize) -> Result<(), Unavailable> {
         self.meter.with(|usage| usage.use_reserve(bytes as u64))
+    }
+
+    /// Remembers an error for the operator, if a limit has caused it. [`Account`] and
+    /// [`Self::admit_watch`] do that themselves.
+    pub fn count_error(&self, error: Unavailable) {
+        if let Some(cause) = Cause::of_error(error) {
+            self.refusals.add(cause, Instant::now());
+        }
+    }
+
+    /// The same for a refusal by the store.
+    pub(crate) fn count_refusal(&self, refusal: &Refusal) {
+        if let Some(cause) = Cause::of_refusal(refusal) {
+            self.refusals.add(cause, Instant::now());
+        }
     }
 
     /// Waits until the tenant may keep the order of this many more rows.

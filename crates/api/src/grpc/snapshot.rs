@@ -77,6 +77,7 @@ pub(super) fn stream(
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
     let Some(permit) = api.own.snapshots.try_acquire() else {
+        api.node.scope().count_error(Unavailable::TooManyRequests);
         let status = status::unavailable(Unavailable::TooManyRequests);
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);

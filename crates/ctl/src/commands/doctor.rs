@@ -42,7 +42,11 @@ impl Doctor {
         findings.extend(tenants::check(client).await);
         findings.extend(own_certificates(client));
         findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
-        show(*print, &findings, skipped.as_deref())?;
+        let mut notes = checks::notes(&cluster);
+        if self.skip.iter().any(|check| check == "capacity") {
+            notes.clear();
+        }
+        show(*print, &findings, &notes, skipped.as_deref())?;
         findings.is_empty().then_some(()).ok_or(Failure::exit(1))
     }
 }
@@ -209,7 +213,12 @@ async fn query_member(
     }
 }
 
-fn show(print: Printer, findings: &[Finding], skipped: Option<&str>) -> Result<(), Failure> {
+fn show(
+    print: Printer,
+    findings: &[Finding],
+    notes: &[String],
+    skipped: Option<&str>,
+) -> Result<(), Failure> {
     match print.format {
         Format::Json => {
             let problems = findings.iter().map(|finding| {
@@ -221,12 +230,20 @@ fn show(print: Printer, findings: &[Finding], skipped: Option<&str>) -> Result<(
             } else {
                 &[]
             };
-            print.line(json!({"problems": problems, "skipped": checks, "skipped_because": skipped}))
+            let mut report =
+                json!({"problems": problems, "skipped": checks, "skipped_because": skipped});
+            if !notes.is_empty() {
+                report["notes"] = notes.into();
+            }
+            print.line(report)
         }
         Format::Simple => {
             for found in findings {
                 let (check, problem, action) = (found.check, &found.problem, &found.action);
                 print.line(format_args!("{check}: {problem}\n    {action}"))?;
+            }
+            for note in notes {
+                print.line(format_args!("note: {note}"))?;
             }
             if let Some(reason) = skipped {
                 let checks = NEEDS_QUORATE.join(", ");

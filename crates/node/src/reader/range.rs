@@ -113,10 +113,12 @@ impl Reader {
                 store.permit_read_txn(requester, txn)?;
                 // First, because it also bounds the work of the next check.
                 if self.exceeds_work(store, txn) {
+                    self.scope.count_error(Unavailable::TooMuchWork);
                     return Ok(Err(Unavailable::TooMuchWork));
                 }
                 if let Some(operation) = as_write {
                     let checked = store.check_tenant(requester, operation);
+                    let checked = checked.inspect_err(|refusal| self.scope.count_refusal(refusal));
                     checked.map_err(quorate_store::Refusal::Tenant)?;
                 }
                 if store.txn_response_bytes(txn, max_bytes) > max_bytes {
@@ -127,7 +129,11 @@ impl Reader {
         };
         match self.read(within(SMALL_BYTES as u64)).await {
             Ok(Err(Unavailable::ResponseTooLong(_))) => {
-                self.read_in_turn(within(self.max_response_bytes())).await
+                let result = self.read_in_turn(within(self.max_response_bytes())).await;
+                if let Ok(Err(error @ Unavailable::ResponseTooLong(_))) = &result {
+                    self.scope.count_error(*error);
+                }
+                result
             }
             result => result,
         }

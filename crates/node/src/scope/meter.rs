@@ -16,6 +16,7 @@ use quorate_net::{CONNECTION, ConnectionGroup};
 use quorate_store::tenant::Limits;
 use tokio::time::{Sleep, sleep};
 
+use super::refusals::{Cause, Refusals};
 use super::usage::{Counts, Load, Rate, Ticket, Usage};
 use crate::error::Unavailable;
 use crate::mutex::Mutex;
@@ -30,14 +31,16 @@ pub(super) struct Meter {
     created: Instant,
     usage: Mutex<Usage>,
     group: Arc<ConnectionGroup>,
+    refusals: Arc<Refusals>,
 }
 
 impl Meter {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(refusals: Arc<Refusals>) -> Arc<Self> {
         Arc::new(Self {
             created: Instant::now(),
             usage: Mutex::default(),
             group: Arc::default(),
+            refusals,
         })
     }
 
@@ -48,9 +51,23 @@ impl Meter {
         decide(&mut usage)
     }
 
+    /// [`Self::with`], for a decision whose refusal the operator should see.
+    pub(super) fn admit<T>(
+        &self,
+        decide: impl FnOnce(&mut Usage) -> Result<T, Unavailable>,
+    ) -> Result<T, Unavailable> {
+        self.with(decide).inspect_err(|error| self.count(*error))
+    }
+
+    fn count(&self, error: Unavailable) {
+        if let Some(cause) = Cause::of_error(error) {
+            self.refusals.add(cause, Instant::now());
+        }
+    }
+
     /// Adds this task's connection.
     fn connect(self: &Arc<Self>) -> Result<Arc<Self>, Unavailable> {
-        self.with(Usage::connect)?;
+        self.admit(Usage::connect)?;
         let _ = CONNECTION.try_with(|open| open.join(self.group.clone()));
         Ok(self.clone())
     }
@@ -65,9 +82,17 @@ pub(super) struct AnonymousMeters {
     retained: usize,
     /// Of the meters that were removed.
     total: Counts,
+    refusals: Arc<Refusals>,
 }
 
 impl AnonymousMeters {
+    pub(super) fn new(refusals: Arc<Refusals>) -> Self {
+        Self {
+            refusals,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn of(&mut self, address: IpAddr) -> Arc<Meter> {
         if self.by_address.len() > 2 * self.retained + MAX_UNUSED_METERS {
             self.by_address.retain(|_, meter| {
@@ -79,7 +104,8 @@ impl AnonymousMeters {
             });
             self.retained = self.by_address.len();
         }
-        let meter = self.by_address.entry(address).or_insert_with(Meter::new);
+        let new = || Meter::new(self.refusals.clone());
+        let meter = self.by_address.entry(address).or_insert_with(new);
         meter.with(|usage| usage.set_limits(self.limits));
         meter.clone()
     }
@@ -127,7 +153,7 @@ impl Account {
         bytes: usize,
     ) -> Result<OpenRequest, Unavailable> {
         let meter = self.meter()?;
-        let delay = meter.with(|usage| usage.begin_request(is_keep_alive))?;
+        let delay = meter.admit(|usage| usage.begin_request(is_keep_alive))?;
         let open = OpenRequest {
             meter,
             delay,
@@ -168,7 +194,8 @@ impl OpenRequest {
     /// # Errors
     /// [`Unavailable::TooManyRequests`].
     pub fn keep(&self, bytes: usize) -> Result<(), Unavailable> {
-        self.meter.usage.lock().keep(bytes as u64)?;
+        let result = self.meter.usage.lock().keep(bytes as u64);
+        result.inspect_err(|error| self.meter.count(*error))?;
         self.kept_bytes.fetch_add(bytes as u64, Relaxed);
         Ok(())
     }
@@ -251,7 +278,7 @@ mod tests {
         let (mut meters, mut limits) = (AnonymousMeters::default(), Limits::default());
         limits.set([(Limit::Connections, 1)]);
         meters.set_limits(limits);
-        let identified = Meter::new();
+        let identified = Meter::new(Arc::default());
         let mut open = |address: u32| {
             let meter = meters.of(IpAddr::from(address.to_be_bytes()));
             Account::open(&meter, &identified)

@@ -131,6 +131,25 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
     ctl(&member, "--tenant=a del key").success();
 }
 
+#[test]
+fn doctor_reports_refusals_on_another_member_and_notes_overcommitment() {
+    let members: [Member; 3] = cluster(&["--tenant-domain=etcd.test"]);
+    let create = "tenant create a --open --max-leases=1 --quota-bytes=1000TiB";
+    ctl(&members[1], create).success();
+    let host = [("Host", "a.etcd.test")];
+    let grant = || members[1].http("POST", "/v3/lease/grant", &host, r#"{"TTL": 600}"#);
+    assert_eq!([grant().status, grant().status], [200, 429]);
+    let problem = "limits: a has reached its --max-leases of 1. Refusals: 1 on m1";
+    wait_until(problem, || {
+        ctl(&members[0], "doctor").text.contains(problem)
+    });
+    ctl(&members[1], "tenant set a --max-leases=100").success();
+    wait_until("only a note", || {
+        let text = ctl(&members[0], "doctor").text;
+        text.contains("note: overcommitted disk space") && !text.contains("limits:")
+    });
+}
+
 /// UPKEEP-4
 #[test]
 fn a_full_default_store_stops_no_tenant() {

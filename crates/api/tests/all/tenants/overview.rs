@@ -1,15 +1,18 @@
 //! What the operator gets about a whole cluster includes its tenants, or fails.
 
-use quorate_embedded::block_on;
+use axum::body::Body;
+use axum::http::Request;
+use quorate_embedded::{block_on, respond};
+use quorate_node::{Access, Unavailable};
 use quorate_store::tenant::{Change, Limit, Limits};
 use serde_json::json;
 
-use super::client::{Client, assert_refused, change, create, start, start_with};
+use super::client::{Client, assert_refused, base64, change, create, start, start_with};
 use super::limits::set;
 use crate::metrics::client::HttpClient as _;
 
 #[test]
-fn snapshot_1_a_call_must_name_its_store_while_tenants_exist() {
+fn save_1_a_call_must_name_its_store_while_tenants_exist() {
     block_on(async {
         let member = start().await;
         let operator = Client::connect(&member, "localhost").await;
@@ -34,8 +37,9 @@ fn snapshot_1_a_call_must_name_its_store_while_tenants_exist() {
         let path = "/v3/maintenance/snapshot";
         let (status, _, text) = operator.http("POST", path, "{}").await;
         assert!(status == 400 && text.contains("has tenants"), "{text}");
-        let (status, ..) = store(&operator, "current").http("POST", path, "{}").await;
-        assert_eq!(status, 200);
+        let request = Request::post(path).header("quorate-store", "current");
+        let request = request.body(Body::from("{}")).unwrap();
+        assert_eq!(respond(&member.node, request).await.status(), 200);
 
         for id in [0xa, 0xb] {
             change(&member.node, Change::Delete { id }).await;
@@ -75,12 +79,9 @@ fn the_metrics_of_etcd_cover_all_stores() {
     block_on(async {
         let member = start().await;
         // More than are read in one step.
-        let ids = 0x100..0x100 + 300;
-        let names: Vec<_> = ids.clone().map(|id| format!("t{id}")).collect();
-        let creations = ids
-            .zip(&names)
-            .map(|(id, name)| create(&member.node, id, name, true));
-        futures_util::future::join_all(creations).await;
+        for id in 256..556 {
+            create(&member.node, id, &format!("t{id}"), true).await;
+        }
         let mut watches = Vec::new();
         for host in ["localhost", "a.etcd.test", "t555.etcd.test"] {
             let client = Client::connect(&member, host).await;
@@ -110,6 +111,74 @@ fn the_metrics_of_etcd_cover_all_stores() {
         set(&member, Limit::QuotaBytes, 0).await;
         assert_eq!(member.scrape().await.get(quota, &[]), Some(0.0));
         drop(watches);
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_member_reports_each_limit_that_has_refused_a_client_until_it_is_raised() {
+    block_on(async {
+        let member = start().await;
+        let a = Client::connect(&member, "a.etcd.test").await;
+        a.put("1").await.unwrap();
+        a.ok("Lease/LeaseGrant", json!({"TTL": 600})).await;
+        let watch = a.watch().await;
+        let limits = [
+            Limit::Connections,
+            Limit::Keys,
+            Limit::Leases,
+            Limit::Watches,
+        ];
+        for limit in limits {
+            set(&member, limit, 1).await;
+        }
+        let second = Client::connect(&member, "a.etcd.test").await;
+        assert_refused(second.get().await, "max-connections");
+        let put = a.call("KV/Put", json!({"key": base64("other")})).await;
+        assert_refused(put, "max-keys");
+        let grant = a.call("Lease/LeaseGrant", json!({"TTL": 600})).await;
+        assert_refused(grant, "max-leases");
+        // The refusal is a response, and not the status of the call.
+        let create = json!({"create_request": {"key": base64("k")}});
+        let _ = a.call("Watch/Watch", create).await;
+
+        let reported = async || {
+            let status = member.node.inspector().own_status().await;
+            let refusals = status.refusals.into_iter();
+            let mut names: Vec<_> = refusals
+                .map(|refusals| (refusals.tenant, refusals.limit))
+                .collect();
+            names.sort();
+            names
+        };
+        let expected = limits.map(|limit| ("a".to_owned(), limit.name().to_owned()));
+        assert_eq!(reported().await, expected);
+        set(&member, Limit::Connections, 2).await;
+        assert_eq!(reported().await, expected[1..]);
+        let connections = member.node.inspector().own_status().await.connections;
+        let default = Limits::default().get(Limit::Connections);
+        assert_eq!(connections.unwrap().limit_sum, 2 + default);
+        drop((a, second, watch));
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_status_has_only_the_most_frequent_refusals_of_a_thousand_tenants() {
+    block_on(async {
+        let member = start_with(|_| ()).await;
+        for id in 1..=1_000 {
+            create(&member.node, id, &format!("t{id}"), true).await;
+        }
+        for id in (1..=1_000).chain([777]) {
+            let store = member.node.reader().view(|all| all.find_by_id(id)).await;
+            let node = member.node.for_tenant(store.unwrap(), Access::Client);
+            node.unwrap()
+                .scope()
+                .count_error(Unavailable::TooManyRequests);
+        }
+        let refusals = member.node.inspector().own_status().await.refusals;
+        assert_eq!((refusals.len(), &*refusals[0].tenant), (100, "t777"));
         member.stop().await;
     });
 }

@@ -2,6 +2,7 @@
 
 mod exposure;
 mod facts;
+mod limits;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use crate::metrics::quantile;
 use crate::print::size;
 use facts::is_local;
 pub(crate) use facts::{Cluster, Finding, Member, finding};
+pub(crate) use limits::notes;
 
 /// The checks that etcd does not report enough for.
 pub(crate) const NEEDS_QUORATE: &[&str] = &[
@@ -78,6 +80,7 @@ impl Cluster {
         let all = all.into_iter().flatten().chain(self.alarms());
         let all = all.chain(each).chain(inspected).chain(self.differences());
         let all = all.chain(self.work_problems()).chain(exposure::check(self));
+        let all = all.chain(limits::check(self));
         all.chain(backups(&self.inspected)).collect()
     }
 
