@@ -183,22 +183,32 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let deadline = deadline_after(self.timeout);
-        loop {
-            let (link, connection) = self.links.connect(deadline).await?;
+        let mut may_be_executed = false;
+        let error = loop {
+            let (link, connection) = match self.links.connect(deadline).await {
+                Ok(connected) => connected,
+                Err(error) => break error,
+            };
             let status = match timeout_at(deadline, rpc(connection)).await {
                 Ok(Ok(response)) => return Ok((response.into_inner(), link)),
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("context deadline exceeded"),
             };
             let error = self.links.fail(&link, status);
-            let can_retry = error.fails_over && (is_repeatable || !error.may_be_executed());
+            may_be_executed |= error.may_be_executed();
+            let can_retry = error.fails_over && (is_repeatable || !may_be_executed);
             if !can_retry || Instant::now() + RETRY_PAUSE >= deadline {
-                return Err(error);
+                break error;
             }
             self.settings()
                 .notify(Notice::Debug(&format!("{error}; retrying")));
             sleep(RETRY_PAUSE).await;
-        }
+        };
+        Err(if may_be_executed {
+            error.possibly_executed()
+        } else {
+            error
+        })
     }
 
     /// Returns the body at a path of the first endpoint, such as `/metrics`.

@@ -65,7 +65,8 @@ pub enum ErrorKind {
     Unavailable,
     /// The request may have been executed, or may still be: repeat it only if that is harmless.
     OutcomeUnknown,
-    /// The request may have been executed, but its response is unusable, as the next one would be.
+    /// The request may have been executed, but there is no usable response, and no reason to expect
+    /// one from another attempt.
     BadResponse,
     /// The session has ended, or may have: open a new one.
     SessionExpired,
@@ -100,6 +101,16 @@ impl Error {
         Self::new(ErrorKind::Refused, etcd_reason(description), text)
     }
 
+    /// Makes [`Self::may_be_executed`] true, and changes nothing else.
+    pub(crate) fn possibly_executed(mut self) -> Self {
+        self.kind = if self.is_temporary() {
+            ErrorKind::OutcomeUnknown
+        } else {
+            ErrorKind::BadResponse
+        };
+        self
+    }
+
     /// What the caller may do next.
     pub fn kind(&self) -> ErrorKind {
         self.kind
@@ -115,7 +126,7 @@ impl Error {
         self.code
     }
 
-    /// Whether the request may have changed the store.
+    /// Whether any attempt of the request may have changed the store.
     pub fn may_be_executed(&self) -> bool {
         matches!(
             self.kind,

@@ -236,6 +236,26 @@ async fn a_write_is_not_sent_on_a_connection_that_was_closed_while_idle() {
     assert_eq!(server.connections(), 2);
 }
 
+#[tokio::test]
+async fn the_last_error_remembers_that_an_earlier_attempt_may_have_been_executed() {
+    let client = Server::healthy().await.client();
+    let (timed_out, no_leader) = ("etcdserver: request timed out", "etcdserver: no leader");
+    let refusal = Status::not_found("etcdserver: requested lease not found");
+    let overload = Status::resource_exhausted("etcdserver: too many requests");
+    for (first, last, kind) in [
+        (no_leader, &refusal, ErrorKind::Refused),
+        (timed_out, &refusal, ErrorKind::BadResponse),
+        (timed_out, &overload, ErrorKind::OutcomeUnknown),
+    ] {
+        let statuses = Mutex::new(vec![last.clone(), Status::unavailable(first)]);
+        let rpc = |_| std::future::ready(Err(statuses.lock().unwrap().pop().unwrap()));
+        let error = client.call::<(), _>(rpc, true).await.unwrap_err();
+        assert_eq!(error.kind(), kind, "{first}, {last}");
+        assert_eq!(error.reason(), Error::from(last.clone()).reason());
+        assert_eq!(error.to_string(), last.message());
+    }
+}
+
 /// The compiler checks this test.
 #[test]
 fn all_types_and_futures_can_be_sent_to_other_threads() {

@@ -101,7 +101,8 @@ impl Snapshot {
 async fn save(context: &Context, default_store: bool, mut out: File) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
-        let mut client = client.max_decoding_message_size(context.client.settings().receive_limit());
+        let mut client =
+            client.max_decoding_message_size(context.client.settings().receive_limit());
         if default_store {
             let request = SnapshotRequest::of(SnapshotRequest::DEFAULT_STORE);
             return client.snapshot(request).await;
