@@ -1,6 +1,6 @@
 //! The error of a request: what the caller may do next, and the cause.
 //!
-//! etcd's texts are part of its protocol, and [`ETCD_TEXTS`] is the only place that compares them.
+//! etcd's texts are part of its protocol, and this is the only module that compares them.
 //! Quorate's own errors carry their [`Reason`] in a header.
 //!
 //! Source: docs/spec/v3-api.md §2.14.
@@ -45,6 +45,12 @@ const ETCD_TEXTS: &[(&str, Reason)] = &[
     ("etcdserver: authentication is not enabled", Reason::AuthDisabled),
     ("etcdserver: root user does not have root role", Reason::RootLacksRole),
     ("etcdserver: role name already exists", Reason::RoleExists),
+];
+
+/// How the refusals begin that etcd and Quorate send with the code Unknown.
+#[rustfmt::skip]
+const REFUSAL_PREFIXES: &[&str] = &[
+    "etcdserver: ", "auth: ", "mvcc: ", "membership: ", "mutex: ", "election: ", "\"leader\" field",
 ];
 
 /// The reason for an error text of etcd, for callers that get one without this library, as from
@@ -148,7 +154,9 @@ impl From<Status> for Error {
     fn from(status: Status) -> Self {
         use Reason as R;
         let code = status.code();
-        let reason = Reason::of_status(&status).or_else(|| etcd_reason(status.message()));
+        let (header, text) = (Reason::of_status(&status), status.message());
+        let reason = header.or_else(|| etcd_reason(text));
+        let is_from_server = REFUSAL_PREFIXES.iter().any(|start| text.starts_with(start));
         let is_rejected = matches!(
             reason,
             Some(R::NoLeader | R::LeaderChanged | R::Stalled | R::InvalidToken)
@@ -170,15 +178,22 @@ impl From<Status> for Error {
             (Some(R::RequestTooLarge), _) => ErrorKind::Refused,
             (Some(R::ResponseTooLarge), _) | (_, Code::Internal) => ErrorKind::BadResponse,
             (_, Code::Aborted | Code::ResourceExhausted) => ErrorKind::Unavailable,
+            // A proxy has reset the stream, or has responded with HTTP 500.
+            (None, Code::Unknown) if !is_from_server => ErrorKind::BadResponse,
             _ => ErrorKind::Refused,
         };
-        Self {
+        let error = Self {
             kind,
             reason,
             message: describe(&status),
             fails_over,
             code: Some(code),
+        };
+        // etcd may apply a write before it finds the quota exceeded. Quorate refuses it first.
+        if reason == Some(R::NoSpace) && header.is_none() {
+            return error.possibly_executed();
         }
+        error
     }
 }
 
@@ -221,6 +236,10 @@ mod tests {
             (Code::Unknown, "etcdserver: too many requests", Unavailable, false),
             (Code::ResourceExhausted, "a limit of a tenant", Unavailable, false),
             (Code::ResourceExhausted, "grpc: received message larger than max", Refused, false),
+            (Code::Unknown, "grpc-status header missing", BadResponse, false),
+            (Code::Unknown, "etcdserver: re-configuration failed", Refused, false),
+            (Code::Unknown, "auth: permission denied", Refused, false),
+            (Code::Unknown, "election: not leader", Refused, false),
             (Code::OutOfRange, RESPONSE_TOO_LARGE, BadResponse, false),
             (Code::PermissionDenied, "etcdserver: permission denied", Refused, false),
         ];
@@ -237,6 +256,15 @@ mod tests {
         let error = Error::from(Reason::TenantNotFound.attach(status()));
         assert_eq!(error.reason(), Some(Reason::TenantNotFound));
         assert_eq!(error.to_string(), "tenant a not found (NotFound)");
+    }
+
+    #[test]
+    fn only_quorate_promises_that_a_write_beyond_the_quota_was_not_executed() {
+        let status = || Status::resource_exhausted("etcdserver: mvcc: database space exceeded");
+        let errors = [status(), Reason::NoSpace.attach(status())].map(Error::from);
+        let kinds = errors.each_ref().map(Error::kind);
+        assert_eq!(kinds, [ErrorKind::OutcomeUnknown, ErrorKind::Unavailable]);
+        assert_eq!(errors.map(|error| error.reason), [Some(Reason::NoSpace); 2]);
     }
 
     #[test]

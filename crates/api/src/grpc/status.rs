@@ -1,7 +1,8 @@
 //! Maps errors to etcd's gRPC codes and texts, which clients compare.
 //!
 //! Our own programs decide by a [`Reason`] instead. Of the errors that etcd has, too, only those
-//! carry one that the console needs: the client library knows etcd's texts.
+//! carry one that the console needs, or that promise more than etcd's: the client library knows
+//! etcd's texts.
 //!
 //! Source: docs/spec/v3-api.md §2.14.
 
@@ -63,7 +64,11 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
         R::NotLearner => (FailedPrecondition, "can only promote a learner member"),
         // The same status as if the `Member` had refused the change.
         R::LastVoter => return unavailable(Unavailable::NotDone(NotDone::NotEnoughStarted)),
-        R::NoSpace => (Code::ResourceExhausted, "mvcc: database space exceeded"),
+        // The reason tells the client that, unlike in etcd, the write was not applied.
+        R::NoSpace => {
+            let status = of_etcd(Code::ResourceExhausted, "mvcc: database space exceeded");
+            return Reason::NoSpace.attach(status);
+        }
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),
         R::NoClusterSize => return Status::failed_precondition(refusal.to_string()),
         R::Auth(refusal) => return auth(refusal),
