@@ -174,8 +174,8 @@ impl From<Status> for Error {
             // etcd may send these with the code Unknown.
             (Some(R::TimedOut | R::Interrupted), _) => ErrorKind::OutcomeUnknown,
             (Some(R::TooManyRequests | R::ProposalDropped), _) => ErrorKind::Unavailable,
-            // Go's gRPC library sends it with the code of a temporary error.
-            (Some(R::RequestTooLarge), _) => ErrorKind::Refused,
+            // These have the code of a temporary error.
+            (Some(R::RequestTooLarge | R::TooMuchWork), _) => ErrorKind::Refused,
             (Some(R::ResponseTooLarge), _) | (_, Code::Internal) => ErrorKind::BadResponse,
             (_, Code::Aborted | Code::ResourceExhausted) => ErrorKind::Unavailable,
             // A proxy has reset the stream, or has responded with HTTP 500.
@@ -265,6 +265,12 @@ mod tests {
         let kinds = errors.each_ref().map(Error::kind);
         assert_eq!(kinds, [ErrorKind::OutcomeUnknown, ErrorKind::Unavailable]);
         assert_eq!(errors.map(|error| error.reason), [Some(Reason::NoSpace); 2]);
+    }
+
+    #[test]
+    fn a_request_that_is_too_much_work_is_refused_for_good() {
+        let status = Reason::TooMuchWork.attach(Status::resource_exhausted("split it"));
+        assert_eq!(Error::from(status).kind(), ErrorKind::Refused);
     }
 
     #[test]

@@ -45,6 +45,8 @@ reasons! {
     TenantMoved = "TENANT_MOVED",
     /// The connection belongs to a tenant, and only the operator may make this call.
     OperatorOnly = "OPERATOR_ONLY",
+    /// The request would return or examine more than the server allows: split it.
+    TooMuchWork = "TOO_MUCH_WORK",
     /// The store is not being copied from another one, or no longer.
     NotMirror = "NOT_MIRROR",
     /// The server runs with `--join`, and is not a member yet.
@@ -150,6 +152,7 @@ impl Reason {
             R::NameExists(_) => Some(Self::TenantExists),
             R::Moved(_) => Some(Self::TenantMoved),
             R::OperatorOnly => Some(Self::OperatorOnly),
+            R::ReadsTooMuch => Some(Self::TooMuchWork),
             R::IdExists(_)
             | R::Invalid
             | R::KeyTooLong
@@ -157,7 +160,6 @@ impl Reason {
             | R::UnfinishedMove
             | R::IsMirror
             | R::Closed
-            | R::ReadsTooMuch
             | R::TooMany
             | R::TooManyUsers
             | R::TooManyAlarms

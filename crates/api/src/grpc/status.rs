@@ -184,11 +184,12 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
             | NotDone::NameInUse
             | NotDone::AnotherIsJoining,
         ) => Code::FailedPrecondition,
+        Unavailable::ResponseTooLong(_) | Unavailable::TooMuchWork => {
+            return Reason::TooMuchWork.attach(of_etcd(Code::ResourceExhausted, error));
+        }
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
-        | Unavailable::ResponseTooLong(_)
-        | Unavailable::TooMuchWork
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader
         | Unavailable::Incomplete

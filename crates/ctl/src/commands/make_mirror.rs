@@ -171,7 +171,11 @@ impl MakeMirror {
 /// server's limit for a response, or `--max-recv-bytes`.
 fn may_be_too_large(error: &Error) -> bool {
     let was_sent = error.code().is_some();
-    was_sent && error.is_temporary() || error.reason() == Some(Reason::ResponseTooLarge)
+    was_sent && error.is_temporary()
+        || matches!(
+            error.reason(),
+            Some(Reason::ResponseTooLarge | Reason::TooMuchWork)
+        )
 }
 
 impl Mirror {
