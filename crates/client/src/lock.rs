@@ -14,6 +14,9 @@ use crate::error::{Error, ErrorKind};
 use crate::session::{RETRY_PAUSE, Session, Task};
 use crate::watcher::Watcher;
 
+/// How often a holder reads its key while the server refuses to watch it.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A lock or a leadership that this client has won. It keeps its session alive.
 ///
 /// Dropping it sends no request, because the work under the lock may still be running. The lock
@@ -152,15 +155,14 @@ async fn contend(client: &Client, mut contender: Contender) -> Result<LockGrant,
 }
 
 /// Sets `is_deleted` when the key of `grant` is deleted.
-async fn watch_key(client: Client, grant: LockGrant, is_deleted: watch::Sender<bool>) {
+pub(crate) async fn watch_key(client: Client, grant: LockGrant, is_deleted: watch::Sender<bool>) {
     loop {
         match client.idempotent_txn(&grant.check()).await {
             Ok(response) if !response.succeeded => break,
             Ok(response) => {
                 let result = deleted(&client, grant.key.clone(), response.revision + 1).await;
-                // If the key cannot be watched, only the loss of the lease is detected.
                 if result.is_err() {
-                    return;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
             Err(_) => sleep(RETRY_PAUSE).await,

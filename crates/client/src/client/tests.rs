@@ -14,7 +14,8 @@ use tokio::task::{AbortHandle, yield_now};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::*;
-use crate::{Contender, Events, LockGuard, Session, Txn, Watcher};
+use crate::lock::watch_key;
+use crate::{Contender, Events, LockGrant, LockGuard, Session, Txn, Watcher};
 
 /// Fails the first request with this status and executes the others.
 #[derive(Clone)]
@@ -52,7 +53,10 @@ impl Kv for FailsOnce {
     }
 
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.respond()
+        let mut response = self.respond::<TxnResponse>()?;
+        // The conditions hold only for the first request after the failure.
+        response.get_mut().succeeded = self.requests.load(Ordering::Relaxed) == 2;
+        Ok(response)
     }
 
     async fn compact(
@@ -254,6 +258,20 @@ async fn the_last_error_remembers_that_an_earlier_attempt_may_have_been_executed
         assert_eq!(error.reason(), Error::from(last.clone()).reason());
         assert_eq!(error.to_string(), last.message());
     }
+}
+
+/// The server has no watch service.
+#[tokio::test]
+async fn a_holder_polls_its_key_if_the_watch_is_refused() {
+    let server = Server::healthy().await;
+    let grant = LockGrant {
+        key: "l/1".into(),
+        revision: 2,
+    };
+    let is_deleted = tokio::sync::watch::Sender::new(false);
+    watch_key(server.client(), grant, is_deleted.clone()).await;
+    assert!(*is_deleted.borrow());
+    assert_eq!(server.requests.load(Ordering::Relaxed), 3);
 }
 
 /// The compiler checks this test.
