@@ -59,9 +59,13 @@ impl Session {
     /// the holder is the lease: a second call for the same name succeeds at once.
     ///
     /// # Errors
-    /// [`ErrorKind::SessionExpired`], or the error of a request. The contender may then keep its
-    /// position in the queue until the session ends.
+    /// [`ErrorKind::SessionExpired`], or the error of a request.
+    ///
+    /// An error, or dropping the future, ends the session and all its locks: the contender's key
+    /// may be in the queue, where it would win without a guard. The key is deleted after the TTL,
+    /// or by [`Self::close`]. Use a session for each lock that you may stop waiting for.
     pub async fn acquire(&self, contender: Contender) -> Result<LockGuard, Error> {
+        let attempt = Attempt(Some(self));
         let grant = tokio::select! {
             grant = contend(&self.client, contender) => grant?,
             () = self.expired() => return Err(expired()),
@@ -69,6 +73,7 @@ impl Session {
         if self.remaining().is_zero() {
             return Err(expired());
         }
+        attempt.succeed();
         let is_deleted = watch::Sender::new(false);
         let key_watch = watch_key(self.client.clone(), grant.clone(), is_deleted.clone());
         Ok(LockGuard {
@@ -120,14 +125,38 @@ impl LockGuard {
         }
     }
 
-    /// Passes the lock to the next client. It never affects a later holder.
+    /// Passes the lock to the next client. It never affects a holder in another session. Wait for
+    /// it before this session acquires the same lock again.
     ///
     /// # Errors
     /// If the key may still exist. The lock counts as lost, and the call can be repeated.
+    ///
+    /// An error, or dropping the future, ends the session and all its locks: the request may still
+    /// be executed, and would delete the key that the session's next [`Session::acquire`] reuses.
     pub async fn release(&self) -> Result<(), Error> {
         self.is_deleted.send_replace(true);
+        let attempt = Attempt(Some(&self.session));
         let release = self.grant.release();
-        self.session.client.idempotent_txn(&release).await.map(drop)
+        self.session.client.idempotent_txn(&release).await?;
+        attempt.succeed();
+        Ok(())
+    }
+}
+
+/// An attempt to acquire or release a lock. Unless it succeeds, it ends its session.
+struct Attempt<'a>(Option<&'a Session>);
+
+impl Attempt<'_> {
+    fn succeed(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if let Some(session) = self.0 {
+            session.abandon();
+        }
     }
 }
 

@@ -121,13 +121,18 @@ impl Session {
         self.renewal.0.abort();
     }
 
+    /// Ends the session for all its clones and guards, without a request.
+    pub(crate) fn abandon(&self) {
+        self.stop_renewing();
+        self.countdown.send_modify(Countdown::end);
+    }
+
     /// Revokes the lease, which deletes its keys and releases its locks.
     ///
     /// # Errors
     /// If the lease may still exist. It then expires after its TTL.
     pub async fn close(self) -> Result<(), Error> {
-        self.stop_renewing();
-        self.countdown.send_modify(Countdown::end);
+        self.abandon();
         match self
             .client
             .read(LeaseRevokeRequest { id: self.lease })

@@ -185,6 +185,34 @@ fn each_holder_has_a_greater_token_and_fences_the_earlier_ones() -> Result<(), E
 }
 
 #[test]
+fn only_an_unfinished_acquire_or_release_ends_the_session() -> Result<(), Error> {
+    block_on(async {
+        let member = Member::start().await;
+        let client = builder(&member).build()?;
+        let (holder, waiter) = (client.session(LONG).await?, client.session(LONG).await?);
+        let contender = |lease| Contender::lock(b"l", lease);
+        let first = holder.acquire(contender(holder.lease())).await?;
+        first.release().await?;
+        let lock = holder.acquire(contender(holder.lease())).await?;
+
+        let mut queue = client.watch_prefix("l/", lock.token() + 1);
+        tokio::select! {
+            result = waiter.acquire(contender(waiter.lease())) => panic!("{result:?}"),
+            event = queue.next() => assert!(matches!(event?, Event::Put(_))),
+        }
+        assert_eq!(waiter.remaining(), Duration::ZERO);
+
+        drop(queue);
+        member.stop().await;
+        assert!(!holder.remaining().is_zero());
+        let result = timeout(Duration::ZERO, lock.release()).await;
+        assert!(!matches!(result, Ok(Ok(()))));
+        assert_eq!(holder.remaining(), Duration::ZERO);
+        Ok(())
+    })
+}
+
+#[test]
 fn closing_a_session_deletes_its_keys() -> Result<(), Error> {
     block_on(async {
         let member = Member::start().await;
