@@ -122,7 +122,7 @@ impl Agent {
                 () = end() => return Ok(session.close().await?),
                 () = session.expired() => continue,
                 // After a crash, the previous agent holds the name until its lease expires.
-                name = retry(async || session.acquire(announce()).await) => name,
+                name = session.acquire_with_retries(announce, pause) => name,
             };
             note!("{}: accepting work", self.id);
             tokio::select! {
@@ -202,10 +202,10 @@ impl Agent {
     async fn work(&self, session: &Session, mut job: Job) -> Instance {
         let name = key("runs", &job.instance);
         let contender = || Contender::lock(&name, session.lease());
-        let lock = retry(async || session.acquire(contender()).await).await;
+        let lock = session.acquire_with_retries(contender, pause).await;
         self.keep(session, &lock, &mut job).await;
         // Another machine may run the instance now, because all its processes here have ended.
-        retry(async || lock.release().await).await;
+        lock.release_with_retries(pause).await;
         job.instance
     }
 
@@ -370,8 +370,13 @@ async fn retry<T, E: Into<Failure>>(mut request: impl AsyncFnMut() -> Result<T, 
     loop {
         match request().await {
             Ok(response) => return response,
-            Err(error) => note_retry(&error.into()),
+            Err(error) => pause(error).await,
         }
-        sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Logs the error of a request, and waits until it may be retried.
+async fn pause<E: Into<Failure>>(error: E) {
+    note_retry(&error.into());
+    sleep(RETRY_PAUSE).await;
 }

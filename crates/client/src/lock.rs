@@ -66,6 +66,31 @@ impl Session {
     /// or by [`Self::close`]. Use a session for each lock that you may stop waiting for.
     pub async fn acquire(&self, contender: Contender) -> Result<LockGuard, Error> {
         let attempt = Attempt(Some(self));
+        let lock = self.acquire_once(contender).await?;
+        attempt.succeed();
+        Ok(lock)
+    }
+
+    /// As [`Self::acquire`], but an error does not end the session: it runs `pause`, and tries
+    /// again. That continues after [`Self::expired`], so wait for both.
+    pub async fn acquire_with_retries(
+        &self,
+        contender: impl Fn() -> Contender,
+        pause: impl AsyncFn(Error),
+    ) -> LockGuard {
+        let attempt = Attempt(Some(self));
+        loop {
+            match self.acquire_once(contender()).await {
+                Ok(lock) => {
+                    attempt.succeed();
+                    return lock;
+                }
+                Err(error) => pause(error).await,
+            }
+        }
+    }
+
+    async fn acquire_once(&self, contender: Contender) -> Result<LockGuard, Error> {
         let grant = tokio::select! {
             grant = contend(&self.client, contender) => grant?,
             () = self.expired() => return Err(expired()),
@@ -73,7 +98,6 @@ impl Session {
         if self.remaining().is_zero() {
             return Err(expired());
         }
-        attempt.succeed();
         let is_deleted = watch::Sender::new(false);
         let key_watch = watch_key(self.client.clone(), grant.clone(), is_deleted.clone());
         Ok(LockGuard {
@@ -134,12 +158,26 @@ impl LockGuard {
     /// An error, or dropping the future, ends the session and all its locks: the request may still
     /// be executed, and would delete the key that the session's next [`Session::acquire`] reuses.
     pub async fn release(&self) -> Result<(), Error> {
-        self.is_deleted.send_replace(true);
         let attempt = Attempt(Some(&self.session));
-        let release = self.grant.release();
-        self.session.client.idempotent_txn(&release).await?;
+        self.release_once().await?;
         attempt.succeed();
         Ok(())
+    }
+
+    /// As [`Self::release`], but an error does not end the session: it runs `pause`, and tries
+    /// again. After one success, a late request finds no key with its token.
+    pub async fn release_with_retries(&self, pause: impl AsyncFn(Error)) {
+        let attempt = Attempt(Some(&self.session));
+        while let Err(error) = self.release_once().await {
+            pause(error).await;
+        }
+        attempt.succeed();
+    }
+
+    async fn release_once(&self) -> Result<(), Error> {
+        self.is_deleted.send_replace(true);
+        let release = self.grant.release();
+        self.session.client.idempotent_txn(&release).await.map(drop)
     }
 }
 
