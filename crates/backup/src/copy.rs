@@ -5,9 +5,10 @@ use bytes::Bytes;
 use quorate_log::{CopiedValue, EntryAt};
 use quorate_member::StateMachine;
 use quorate_member::transfer::Receiving;
-use quorate_store::ClusterTime;
 use quorate_store::codec::{DecodeError, Read, Write as _};
+use quorate_store::{ClusterTime, Loader, Selection};
 
+use crate::partial::NOWHERE;
 use crate::{BackupError, FullCopy, Point, Repository};
 
 /// Writes values somewhere, and returns their locations.
@@ -98,33 +99,31 @@ impl Repository {
         digest: u64,
         pause: &dyn Fn(),
     ) -> Result<(), BackupError> {
-        let nowhere = EntryAt {
-            segment: 1,
-            offset: 0,
-        };
-        let mut discard = |values: &[CopiedValue]| {
+        let mut discard = |_: &[CopiedValue]| {
             pause();
-            Ok(vec![nowhere; values.len()])
+            Ok(Vec::new())
         };
-        let begin = |head| Receiving::begin(head).map(Receiving::digest_only);
-        self.read_copy(copy, digest, begin, &mut discard).map(drop)
+        self.read_copy(copy, digest, &Loader::digest_only, &mut discard)
+            .map(drop)
     }
 
-    /// Rebuilds the copied state, and compares its digest.
+    /// Rebuilds the selected stores, or all of them. Compares the digest of all stores.
     pub(crate) fn load_copy(
         &self,
         copy: &FullCopy,
-        digest: u64,
+        selection: Option<&Selection>,
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
-        self.read_copy(copy, digest, Receiving::begin, store_values)
+        let loader = || (selection.cloned()).map_or_else(Loader::default, Loader::of_selection);
+        self.read_copy(copy, self.digest_of(copy)?, &loader, store_values)
     }
 
+    /// `store_values` gets only the values that the loader keeps.
     fn read_copy(
         &self,
         copy: &FullCopy,
         digest: u64,
-        begin: fn(Bytes) -> Result<Receiving, DecodeError>,
+        loader: &dyn Fn() -> Loader,
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
         let name = copy.name();
@@ -136,11 +135,20 @@ impl Repository {
                 // Copied, because the state keeps some rows, and with them their buffer.
                 let frame = Bytes::copy_from_slice(&part.bytes().map_err(invalid)?);
                 let Some(state) = &mut state else {
-                    state = Some(begin(frame).map_err(invalid)?);
+                    let receiving = Receiving::begin(frame).map_err(invalid)?;
+                    state = Some(receiving.with_loader(loader()));
                     continue;
                 };
-                let positions = store_values(&Receiving::values(&frame).map_err(invalid)?.0)?;
-                state.take(frame, &positions).map_err(invalid)?;
+                for piece in Receiving::split_by_store(&frame).map_err(invalid)? {
+                    let (mut values, _) = Receiving::values(&piece).map_err(invalid)?;
+                    let count = values.len();
+                    if state.discards_values() {
+                        values.clear();
+                    }
+                    let mut positions = store_values(&values)?;
+                    positions.resize(count, NOWHERE);
+                    state.take(piece, &positions).map_err(invalid)?;
+                }
             }
         }
         let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;

@@ -35,6 +35,7 @@ mod lookup;
 mod object;
 mod one_store;
 mod owner;
+mod partial;
 mod registry;
 mod repository;
 mod restore;

@@ -1,4 +1,5 @@
 //! Restores a moment of one store: to read it, or to restore one tenant in a running cluster.
+//! The keys and values of the other stores are read and checked, but not kept.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -29,15 +30,14 @@ pub fn restore_store<D: Disk>(
         let restored = restore_scope(backup, Scope::Default, target, &mut journal)?;
         return Ok((restored, journal));
     };
+    let scope = Scope::Tenant(name);
     let mut restored = match target {
-        RecoveryTarget::Time(_) => {
-            restore_scope(backup, Scope::Tenant(name), target, &mut journal)?
-        }
+        RecoveryTarget::Time(_) => restore_scope(backup, scope, target, &mut journal)?,
         RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
-            let (position, index) = find_entry(backup, name, target, new_journal)?;
+            let until = find_entry(backup, name, target, new_journal)?;
             let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
             let (state_machine, _) =
-                replay_until(backup, (position, index), &mut journal, &mut |_| {}, visit)?;
+                replay_until(backup, scope, until, &mut journal, &mut |_| {}, visit)?;
             Restored::latest(state_machine)
         }
     };
@@ -95,7 +95,14 @@ pub fn last_state<D: Disk>(
         };
         let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
-        match replay_until(backup, until, journal, &mut visit_entry, visit) {
+        match replay_until(
+            backup,
+            Scope::Tenant(name),
+            until,
+            journal,
+            &mut visit_entry,
+            visit,
+        ) {
             Ok(_) => {}
             Err(NotCovered(_) | Corrupt(..)) => may_be_outdated = true,
             Err(error) => return Err(error),
@@ -161,7 +168,14 @@ fn find_entry<D: Disk>(
         };
         let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
-        let replayed = replay_until(backup, until, journal, &mut visit_entry, visit);
+        let replayed = replay_until(
+            backup,
+            Scope::Tenant(name),
+            until,
+            journal,
+            &mut visit_entry,
+            visit,
+        );
         last_id = last_id.or(period_id);
         let (exact, first) = entries_by_id.remove(&last_id).unwrap_or_default();
         if last_id.is_some() && !matches!(error, Corrupt(..)) {

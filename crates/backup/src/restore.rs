@@ -6,6 +6,9 @@
 //!
 //! Tenants share the log, so they are restored to the same entry as the default store. In a gap,
 //! each store is rolled back through its own history, and the restore fails if one cannot be.
+//!
+//! A restore of one store leaves out the others; see [`Selection`]. The digest of a log chunk
+//! covers all stores, so it is compared only until a command is skipped.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -15,12 +18,13 @@ use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Purged, StateMachine};
 use quorate_store::{
-    Command, Head, LeaseTime, Revision, Store, StoreId, TenantHeads, UnixMs, Values,
+    Command, Head, LeaseTime, Revision, Selection, Store, StoreId, TenantHeads, UnixMs, Values,
 };
 
 use crate::BackupError::{Corrupt, NotCovered};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
+use crate::partial;
 use crate::search::{self, Boundary};
 use crate::timeline::{Reading, Repetition, TOLERANCE_MS, majority_cut};
 use crate::{BackupError, Catalog, FullCopy, LogChunk, RecoveryTarget, Repository};
@@ -39,7 +43,8 @@ const NO_BOUNDARY: Boundary = Boundary {
 /// A restored state, whose long values are in the journal.
 #[derive(Debug)]
 pub struct Restored {
-    /// Has all versions up to the revision of `head`, and possibly later ones.
+    /// Has all versions up to the revision of `head`, and possibly later ones. After
+    /// [`crate::restore_store`], the other stores may be stubs without keys.
     pub state_machine: StateMachine,
     /// The store of `head`: the default one, unless [`crate::restore_store`] has selected a tenant.
     pub store: StoreId,
@@ -57,6 +62,21 @@ pub(crate) enum Scope<'a> {
     Cluster,
     Default,
     Tenant(&'a str),
+}
+
+impl<'a> Scope<'a> {
+    /// The tenant with this name, or the default store.
+    pub(crate) fn of(tenant: Option<&'a str>) -> Self {
+        tenant.map_or(Self::Default, Self::Tenant)
+    }
+
+    fn selection(self) -> Option<Selection> {
+        match self {
+            Self::Cluster => None,
+            Self::Default => Some(Selection::new(None)),
+            Self::Tenant(name) => Some(Selection::new(Some(name))),
+        }
+    }
 }
 
 /// Restores a moment of all stores, and writes their values to `journal`. A revision is one of the
@@ -95,16 +115,13 @@ pub(crate) fn restore_scope<D: Disk>(
     let count = last_before.map_or(0, |last| last + 1);
     let (before, after) = catalog.copies.split_at(count);
     let mut recovery = Recovery {
-        repository,
-        catalog,
-        scope,
         target,
         boundary,
         repetition: match target {
             RecoveryTarget::Time(time) => Some(Repetition::new(time)),
             RecoveryTarget::Latest | RecoveryTarget::Revision(_) => None,
         },
-        journal,
+        ..Recovery::until((repository, catalog), scope, u64::MAX, journal)
     };
     let mut errors = Vec::new();
     let loaded = before.iter().rev().map(|copy| recovery.load(copy));
@@ -130,7 +147,8 @@ pub(crate) fn restore_scope<D: Disk>(
 }
 
 /// Rebuilds the states from the full copy at `position` in the catalog up to the next one, or to
-/// the end of the backup. Begins with an earlier copy if that one is corrupt.
+/// the end of the backup. Begins with an earlier copy if that one is corrupt. Only the stores of
+/// the tenant with this name, or else the default store, are certain to have their keys.
 ///
 /// Calls `visit` after the copy and after each log chunk. Compactions are purged only after a call,
 /// so each call sees the whole history since the previous one, down to [`Store::oldest_unpurged`].
@@ -140,35 +158,27 @@ pub(crate) fn restore_scope<D: Disk>(
 /// may still have that history. Those of the repository and of `journal`.
 pub fn replay<D: Disk, B>(
     backup: (&Repository, &Catalog),
+    tenant: Option<&str>,
     position: usize,
     journal: &mut Journal<D>,
     visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, BackupError> {
-    Ok(replay_until(backup, (position, u64::MAX), journal, &mut |_| {}, visit)?.1)
+    let (scope, until) = (Scope::of(tenant), (position, u64::MAX));
+    Ok(replay_until(backup, scope, until, journal, &mut |_| {}, visit)?.1)
 }
 
 /// As [`replay`], at most up to the entry `last`. Calls `visit_entry` after the copy and after each
 /// entry.
 pub(crate) fn replay_until<D: Disk, B>(
     (repository, catalog): (&Repository, &Catalog),
+    scope: Scope<'_>,
     (position, last): (usize, u64),
     journal: &mut Journal<D>,
     visit_entry: &mut dyn FnMut(&StateMachine),
     visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
 ) -> Result<(StateMachine, ControlFlow<B>), BackupError> {
     let values = DiskValues(journal.disk().clone());
-    let mut recovery = Recovery {
-        repository,
-        catalog,
-        scope: Scope::Cluster,
-        target: RecoveryTarget::Latest,
-        boundary: Boundary {
-            next: last.saturating_add(1),
-            ..NO_BOUNDARY
-        },
-        repetition: None,
-        journal,
-    };
+    let mut recovery = Recovery::until((repository, catalog), scope, last, journal);
     let (copies, mut errors) = (catalog.copies.iter().take(position + 1), Vec::new());
     let loaded = first_intact(copies.rev().map(|copy| recovery.load(copy)), &mut errors);
     let first_error = || Err(errors.into_iter().next().unwrap_or(BackupError::NoCopy));
@@ -184,14 +194,18 @@ pub(crate) fn replay_until<D: Disk, B>(
     let mut chunks = chunks
         .iter()
         .zip(repository.get_all(chunks.iter().map(LogChunk::name)));
+    // The default store may be a stub, whose revision stands still.
+    let mut logged_revision = 0;
     loop {
         let flow = visit(state_machine.store(), &values);
         if flow.is_break() || state_machine.applied().0 >= end {
             return Ok((state_machine, flow));
         }
         while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
-        let missing = RecoveryTarget::Revision(state_machine.store().revision().next().get());
+        let revision = state_machine.store().revision().get().max(logged_revision);
+        let missing = RecoveryTarget::Revision(revision.saturating_add(1));
         let (chunk, content) = chunks.next().ok_or(NotCovered(missing))?;
+        logged_revision = chunk.end.revision;
         let entries = LogEntries::decode(chunk, content?)?;
         recovery.replay(&mut state_machine, chunk, entries, visit_entry)?;
     }
@@ -230,12 +244,64 @@ struct Recovery<'a, D> {
     /// For a time: the search may have missed the chunks in which a clock first showed it.
     repetition: Option<Repetition>,
     journal: &'a mut Journal<D>,
+    /// `None` for all stores.
+    selection: Option<Selection>,
+    /// The last one that was loaded.
+    copy: FullCopy,
 }
 
-impl<D: Disk> Recovery<'_, D> {
+impl<'a, D: Disk> Recovery<'a, D> {
+    /// A recovery that stops after the entry `last`.
+    fn until(
+        (repository, catalog): (&'a Repository, &'a Catalog),
+        scope: Scope<'a>,
+        last: u64,
+        journal: &'a mut Journal<D>,
+    ) -> Self {
+        Self {
+            repository,
+            catalog,
+            scope,
+            target: RecoveryTarget::Latest,
+            boundary: Boundary {
+                next: last.saturating_add(1),
+                ..NO_BOUNDARY
+            },
+            repetition: None,
+            journal,
+            selection: scope.selection(),
+            copy: FullCopy::default(),
+        }
+    }
+
     fn load(&mut self, copy: &FullCopy) -> Result<StateMachine, BackupError> {
-        let (repository, digest) = (self.repository, self.repository.digest_of(copy)?);
-        repository.load_copy(copy, digest, &mut |values| Ok(self.append(values)?))
+        self.copy = *copy;
+        let (repository, selection) = (self.repository, self.selection.clone());
+        let store_values = &mut |values: &[CopiedValue]| Ok(self.append(values)?);
+        repository.load_copy(copy, selection.as_ref(), store_values)
+    }
+
+    /// Rebuilds the state at the same entry, after the selection has grown.
+    fn reload(&mut self, state_machine: &mut StateMachine) -> Result<(), BackupError> {
+        let (repository, catalog) = (self.repository, self.catalog);
+        let (last, _) = std::mem::take(state_machine).applied();
+        let mut recovery = Recovery {
+            selection: self.selection.clone(),
+            ..Recovery::until((repository, catalog), self.scope, last, self.journal)
+        };
+        *state_machine = recovery.load(&self.copy)?;
+        let mut chunks = catalog.log_after(state_machine.applied().0);
+        chunks.retain(|chunk| chunk.first <= last);
+        let contents = repository.get_all(chunks.iter().map(LogChunk::name));
+        for (chunk, content) in chunks.iter().zip(contents) {
+            // Not after the last chunk, whose history a visitor may still need.
+            while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
+            let entries = LogEntries::decode(chunk, content?)?;
+            recovery.replay(state_machine, chunk, entries, &mut |_| {})?;
+        }
+        assert_eq!(state_machine.applied().0, last, "the chunks are the same");
+        self.selection = recovery.selection;
+        Ok(())
     }
 
     fn append(&mut self, values: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {
@@ -291,60 +357,96 @@ impl<D: Disk> Recovery<'_, D> {
         visit: &mut dyn FnMut(&StateMachine),
     ) -> Result<Option<Revision>, BackupError> {
         let (name, applied) = (chunk.name(), state_machine.applied().0);
-        let entries = self.store(chunk.first, entries)?;
-        let values = DiskValues(self.journal.disk().clone());
-        for entry in entries.into_iter().filter(|entry| entry.index > applied) {
-            if entry.index >= self.boundary.next {
-                return Ok(Some(state_machine.store().revision()));
-            }
-            // An empty entry has no command, and `apply` reports an invalid one.
-            if let Ok(Command { wall, time, .. }) = Command::decode(&entry.data) {
-                if time < state_machine.time() {
-                    return Err(BackupError::corrupt(&name, "its cluster time decreases"));
-                }
-                if let Some(repetition) = &mut self.repetition {
-                    repetition.add(Reading {
-                        index: entry.index,
-                        wall,
-                        time,
-                    });
-                }
-            }
-            let applied = state_machine.apply(&[entry], &values);
-            applied.map_err(|error| BackupError::corrupt(&name, error))?;
-            visit(state_machine);
-            if let RecoveryTarget::Revision(revision) = self.target
-                && revision <= state_machine.store().revision().get()
-            {
-                return self.find_in_history(state_machine.store()).map(Some);
-            }
-        }
-        digest.map_or(Ok(()), |digest| check_digest(state_machine, digest, &name))?;
-        Ok(None)
-    }
-
-    /// Writes commands to the journal, because the state will refer to the values in them.
-    fn store(
-        &mut self,
-        first: u64,
-        entries: Vec<(u64, Bytes)>,
-    ) -> Result<Vec<Committed>, LogError> {
-        let records = entries.iter().map(|(_, data)| CopiedValue {
-            store: 0,
-            key: Bytes::new(),
-            revision: 0,
-            data: data.clone(),
-        });
-        let positions = self.append(&Vec::from_iter(records))?;
-        self.journal.sync()?;
-        let entries = (first..).zip(entries).zip(positions);
-        let committed = |((index, (term, data)), location)| Committed {
+        let committed = |(index, (term, data))| Committed {
             index,
             term,
             data,
-            location: Some(location),
+            location: None,
         };
-        Ok(entries.map(committed).collect())
+        let mut entries: Vec<_> = (chunk.first..).zip(entries).map(committed).collect();
+        entries.retain(|entry| entry.index > applied);
+        let count = entries.partition_point(|entry| entry.index < self.boundary.next);
+        let (mut pending, beyond_target) = entries.split_at(count);
+        let values = DiskValues(self.journal.disk().clone());
+        while !pending.is_empty() {
+            let selected = self.select(state_machine, pending)?;
+            pending = &pending[selected.len()..];
+            for entry in self.store(selected)? {
+                self.note_time(state_machine, &entry, &name)?;
+                let applied = state_machine.apply(&[entry], &values);
+                applied.map_err(|error| BackupError::corrupt(&name, error))?;
+                visit(state_machine);
+                if let RecoveryTarget::Revision(revision) = self.target
+                    && revision <= state_machine.store().revision().get()
+                {
+                    return self.find_in_history(state_machine.store()).map(Some);
+                }
+            }
+        }
+        if !beyond_target.is_empty() {
+            return Ok(Some(state_machine.store().revision()));
+        }
+        if let Some(digest) = digest
+            && (self.selection.as_ref()).is_none_or(Selection::has_exact_digest)
+        {
+            check_digest(state_machine, digest, &name)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns at least the first of `entries`, without the commands of skipped stores.
+    fn select(
+        &mut self,
+        state_machine: &mut StateMachine,
+        entries: &[Committed],
+    ) -> Result<Vec<Committed>, BackupError> {
+        while let Some(selection) = &mut self.selection {
+            match partial::next_entries(selection, state_machine.store(), entries) {
+                Some(selected) => return Ok(selected),
+                None => self.reload(state_machine)?,
+            }
+        }
+        Ok(entries.to_vec())
+    }
+
+    /// Checks and records the clocks of the next entry of the chunk `name`.
+    fn note_time(
+        &mut self,
+        state_machine: &StateMachine,
+        entry: &Committed,
+        name: &str,
+    ) -> Result<(), BackupError> {
+        // An empty entry has no command, and `apply` reports an invalid one.
+        let Ok(Command { wall, time, .. }) = Command::decode(&entry.data) else {
+            return Ok(());
+        };
+        if time < state_machine.time() {
+            return Err(BackupError::corrupt(name, "its cluster time decreases"));
+        }
+        if let Some(repetition) = &mut self.repetition {
+            let index = entry.index;
+            repetition.add(Reading { index, wall, time });
+        }
+        Ok(())
+    }
+
+    /// Writes the entries that have no location to the journal, because the state will refer to the
+    /// values in them.
+    fn store(&mut self, mut entries: Vec<Committed>) -> Result<Vec<Committed>, LogError> {
+        let unwritten = entries.iter_mut().filter(|entry| entry.location.is_none());
+        let unwritten: Vec<_> = unwritten.collect();
+        let records = unwritten.iter().map(|entry| CopiedValue {
+            store: 0,
+            key: Bytes::new(),
+            revision: 0,
+            data: entry.data.clone(),
+        });
+        let positions = self.append(&records.collect::<Vec<_>>())?;
+        self.journal.sync()?;
+        for (entry, location) in unwritten.into_iter().zip(positions) {
+            entry.location = Some(location);
+        }
+        Ok(entries)
     }
 
     /// Takes the keys from the history in a later copy.

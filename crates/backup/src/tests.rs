@@ -9,7 +9,9 @@ use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, StateMachine};
 use quorate_store::command::{Blob, Proposal, Put, RequestId};
-use quorate_store::{BytesError, ClusterTime, Operation, UnixMs, ValueAt, Values};
+use quorate_store::{
+    BytesError, ClusterTime, Operation, Requester, StoreId, UnixMs, ValueAt, Values,
+};
 
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
@@ -21,6 +23,7 @@ mod clocks;
 mod generations;
 mod limits;
 mod members;
+mod stores;
 
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
 /// n`.
@@ -131,8 +134,19 @@ impl Source {
     }
 
     fn apply(&mut self, operation: &Operation, time: u64) {
-        let wall = UnixMs(self.clock + time);
-        let data = Proposal::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
+        self.apply_in(StoreId::DEFAULT, &Requester::Anonymous, operation, time);
+    }
+
+    fn apply_in(
+        &mut self,
+        store: StoreId,
+        requester: &Requester,
+        operation: &Operation,
+        time: u64,
+    ) {
+        let (id, wall) = (RequestId::default(), UnixMs(self.clock + time));
+        let proposal = Proposal::for_store(store, requester, id, wall, operation);
+        let data = proposal.stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
         let location = EntryAt {
             segment: index as u32,
@@ -382,7 +396,7 @@ fn a_replay_shows_each_write_before_its_compaction_is_purged() {
             std::ops::ControlFlow::<()>::Continue(())
         };
         let backup = (&source.repository, &catalog);
-        let is_complete = replay(backup, position, &mut journal(), &mut visit).is_ok();
+        let is_complete = replay(backup, None, position, &mut journal(), &mut visit).is_ok();
         (revisions[0], revisions[revisions.len() - 1], is_complete)
     };
     assert_eq!(

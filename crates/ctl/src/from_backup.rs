@@ -1,7 +1,7 @@
 //! Reads a continuous backup instead of a cluster.
 //!
 //! The states are rebuilt in this process: their keys in memory, their values in `$TMPDIR`. Only
-//! the period of one full copy is there at a time.
+//! one store, and the period of one full copy, is there at a time.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use quorate_backup::{
     BackupError, Catalog, Generation, KeyFile, LastState, Point, RecoveryTarget, Repository,
-    Restored,
+    Restored, replay,
 };
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_cli::failure::Failure;
@@ -330,9 +330,13 @@ impl Backup {
         let mut ends_with_damage = false;
         for position in self.copy_before(since)..count {
             let mut journal = ScratchDisk::journal().map_err(failed)?;
-            let backup = (&self.repository, &self.catalog);
-            let flow =
-                quorate_backup::replay(backup, position, &mut journal, &mut |store, values| {
+            let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
+            let flow = replay(
+                backup,
+                tenant,
+                position,
+                &mut journal,
+                &mut |store, values| {
                     let store = match self.select(store) {
                         Ok(Some(store)) => store,
                         Ok(None) => return ControlFlow::Continue(()),
@@ -348,7 +352,8 @@ impl Backup {
                         Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
                         result => ControlFlow::Break(result),
                     }
-                });
+                },
+            );
             match flow {
                 Ok(ControlFlow::Continue(())) => {}
                 Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd::Complete),

@@ -184,6 +184,20 @@ impl Item {
     }
 }
 
+/// Reads a value and its checksum, after the tag `kind`.
+fn read_value(kind: u8, read: &mut Read) -> Result<(CopiedValue, u32), DecodeError> {
+    let store = if kind == VALUE { 0 } else { read.u64()? };
+    let (revision, crc) = (read.u64()?, read.u32()?);
+    let (key, data) = (read.bytes()?, read.bytes()?);
+    let value = CopiedValue {
+        store,
+        key,
+        revision,
+        data,
+    };
+    Ok((value, crc))
+}
+
 /// A state that is being received.
 #[derive(Debug)]
 pub struct Receiving {
@@ -226,11 +240,39 @@ impl Receiving {
         })
     }
 
-    /// Uses [`Loader::digest_only`]. Call this before the first frame.
+    /// Uses a loader that may discard keys. Call this before the first frame.
     #[must_use]
-    pub fn digest_only(self) -> Self {
-        let loader = Loader::digest_only();
+    pub fn with_loader(self, loader: Loader) -> Self {
         Self { loader, ..self }
+    }
+
+    /// Whether the values in the next piece of [`Self::split_by_store`] will never be read.
+    pub fn discards_values(&self) -> bool {
+        self.loader.discards_keys()
+    }
+
+    /// Splits a frame after each row that begins a store. Each piece is a frame, too.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn split_by_store(frame: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
+        let (mut pieces, mut start) = (Vec::new(), 0);
+        let mut read = Read::new(frame.clone());
+        while !read.is_empty() {
+            match read.u8()? {
+                kind @ (VALUE | VALUE_IN_STORE) => drop(read_value(kind, &mut read)?),
+                ROW => {
+                    if Loader::begins_store(&read.bytes()?) {
+                        pieces.push(frame.slice(start..read.offset()));
+                        start = read.offset();
+                    }
+                }
+                // The end, or bytes that `take` refuses.
+                _ => break,
+            }
+        }
+        pieces.push(frame.slice(start..));
+        Ok(pieces)
     }
 
     /// Index and term of the last entry in the state.
@@ -262,18 +304,11 @@ impl Receiving {
         while !read.is_empty() {
             match read.u8()? {
                 kind @ (VALUE | VALUE_IN_STORE) => {
-                    let store = if kind == VALUE { 0 } else { read.u64()? };
-                    let (revision, crc) = (read.u64()?, read.u32()?);
-                    let (key, data) = (read.bytes()?, read.bytes()?);
-                    if Blob::new(data.clone()).crc != crc {
+                    let (value, crc) = read_value(kind, &mut read)?;
+                    if Blob::new(value.data.clone()).crc != crc {
                         return Err(DecodeError::Bad("checksum of a value"));
                     }
-                    moved.push(CopiedValue {
-                        store,
-                        key,
-                        revision,
-                        data,
-                    });
+                    moved.push(value);
                 }
                 ROW => {
                     read.bytes()?;
@@ -301,11 +336,7 @@ impl Receiving {
             }
             match read.u8()? {
                 kind @ (VALUE | VALUE_IN_STORE) => {
-                    if kind == VALUE_IN_STORE {
-                        read.u64()?;
-                    }
-                    let (_, crc) = (read.u64()?, read.u32()?);
-                    let (_, data) = (read.bytes()?, read.bytes()?);
+                    let (CopiedValue { data, .. }, crc) = read_value(kind, &mut read)?;
                     let at = locations.next().expect("a place for each value");
                     self.value_locations.push_back(ValueAt {
                         segment: at.segment,

@@ -170,6 +170,7 @@ mod read;
 mod refusal;
 mod response_size;
 mod revision;
+mod selection;
 mod since;
 mod store;
 pub mod tenant;
@@ -194,6 +195,7 @@ pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
+pub use selection::{ReplayStep, Selection};
 pub use store::{KeyValue, Purged, Store};
 pub use tenant::StoreId;
 pub use value::{

@@ -20,6 +20,7 @@ use crate::history::PIECE;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, dir_memory_bytes};
+use crate::selection::Selection;
 use crate::tenant::Tenant;
 use crate::walk::unzigzag;
 use crate::{
@@ -47,6 +48,8 @@ pub struct Loader {
     /// The tenant whose rows are being read. They follow those of the default store.
     tenant: Option<(StoreId, Box<Loader>)>,
     is_digest_only: bool,
+    /// Decides `is_digest_only` for each tenant. Without it, they are like the default store.
+    selection: Option<Selection>,
 }
 
 /// Changes that are read in the order of their keys, and sorted by revision.
@@ -97,6 +100,26 @@ impl Loader {
         }
     }
 
+    /// Loads the selected stores, and the others as [`Self::digest_only`] does.
+    pub fn of_selection(selection: Selection) -> Self {
+        Self {
+            is_digest_only: !selection.includes(None),
+            selection: Some(selection),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the rows after this one are of another store.
+    pub fn begins_store(row: &[u8]) -> bool {
+        row.first() == Some(&TENANT)
+    }
+
+    /// Whether it discards the keys of the store whose rows it is reading.
+    pub fn discards_keys(&self) -> bool {
+        let tenant = self.tenant.as_ref();
+        tenant.map_or(self.is_digest_only, |(_, loader)| loader.is_digest_only)
+    }
+
     /// Reads the next row.
     ///
     /// # Errors
@@ -115,8 +138,11 @@ impl Loader {
 
     fn begin_tenant(&mut self, mut read: Read) -> Result<(), DecodeError> {
         let (id, mut loader) = (StoreId(read.u64()?), Box::<Self>::default());
-        loader.is_digest_only = self.is_digest_only;
         loader.store.tenant = Some(Tenant::decode(&mut read)?);
+        loader.is_digest_only = match &self.selection {
+            Some(selection) => !selection.includes(loader.store.tenant()),
+            None => self.is_digest_only,
+        };
         // TENANT-2
         if id <= self.end_tenant()? || id > self.store.tenants.last {
             return Err(DecodeError::Bad("order of stores"));
@@ -190,6 +216,9 @@ impl Loader {
         let (key, dir) = (self.key.take(), self.dir.take());
         self.take_key(key)?;
         self.take_dir(dir);
+        if self.is_digest_only {
+            self.discard_leases_and_users();
+        }
         self.store.obsolete = self.obsolete.finish();
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.
@@ -222,6 +251,16 @@ impl Loader {
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
         Ok(self.store)
+    }
+
+    /// Keeps their part of the digest. The users of the default store decide changes of the
+    /// tenants, so they stay.
+    fn discard_leases_and_users(&mut self) {
+        self.store.leases.clear();
+        if self.store.tenant.is_some() {
+            let auth = core::mem::take(&mut self.store.auth);
+            self.store.digest = self.store.digest.wrapping_add(auth.digest());
+        }
     }
 
     /// Adds a key whose versions are complete, without compacted ones that were not purged when the

@@ -11,6 +11,8 @@ pub struct BackupStats {
     pub revision_restores: u64,
     /// Tenants in restored states.
     pub restored_tenants: u64,
+    /// Stores with keys that a restore of another store has left out.
+    pub skipped_stores: u64,
     /// Restores of a time that had to be exact.
     pub time_restores: u64,
     /// Restores of a time that warned of a wrong clock.

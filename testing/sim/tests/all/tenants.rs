@@ -31,6 +31,9 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
 #[test]
 fn restored_backups_have_each_tenant_as_it_was() {
     let runs = (0..12).map(|seed| backup_with_tenants(seed, Trace::Silent));
-    let restored: u64 = runs.map(|run| run.restored_tenants).sum();
+    let runs: Vec<_> = runs.collect();
+    let restored: u64 = runs.iter().map(|run| run.restored_tenants).sum();
     assert!(restored > 100, "only {restored} tenants were restored");
+    let skipped: u64 = runs.iter().map(|run| run.skipped_stores).sum();
+    assert!(skipped > 0, "SELECTION-1: no store was left out");
 }
