@@ -15,7 +15,7 @@ use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
 use quorate_proto::time::rfc3339;
-use quorate_store::{Cursor, Head, Store, TenantHeads};
+use quorate_store::{Cursor, Head, Revision, Store, TenantHeads};
 
 use crate::bootstrap;
 use crate::config::RestoreBackup;
@@ -304,6 +304,18 @@ fn restore_tenants(
                 tenant.name
             ));
         } else {
+            // The revision of one tenant must not fail the restore of all others.
+            let room = (Revision::MAX_ASSIGNED.get()).saturating_sub(head.revision.get());
+            if options.bump_revision > room {
+                notes.push(format!(
+                    "the revision of tenant {} can grow by only {room}: restart its clients",
+                    tenant.name
+                ));
+            }
+            let options = Options {
+                bump_revision: options.bump_revision.min(room),
+                ..options
+            };
             options.apply(&mut head, notes)?;
         }
         tenants.replaced.insert(*id, head);
