@@ -16,6 +16,7 @@
 mod change;
 mod reply;
 mod rights;
+pub(crate) mod size;
 pub mod tree;
 mod update;
 mod wire;
@@ -30,6 +31,7 @@ use crate::{KeyRange, KeySet};
 pub use crate::refusal::AuthRefusal as Refusal;
 pub use change::Change;
 pub use reply::{Login, Reply};
+pub use size::{check_copied_size, size_bytes};
 
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";

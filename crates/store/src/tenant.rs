@@ -18,6 +18,7 @@
 //!
 //! Source: docs/decisions/020-tenants.md.
 
+pub mod import;
 mod limits;
 
 use alloc::string::String;
@@ -184,6 +185,9 @@ pub enum Refusal {
     /// The tenant has [`MAX_ALARMS`].
     #[error("the tenant has the maximum of {MAX_ALARMS} alarms: disarm them")]
     TooManyAlarms,
+    /// A copy, or the hash of a password, would harm other tenants.
+    #[error("a tenant cannot have this data: {0}")]
+    Import(#[from] import::Refusal),
     /// The command would exceed a limit, which has this value.
     #[error("{}", .0.exceeded(*.1))]
     Exceeded(Limit, u64),

@@ -13,6 +13,7 @@ use tonic::Status;
 
 use crate::grpc::unary::{decode, framed};
 use crate::grpc::{Api, status};
+use crate::tenant::is_tenant;
 use quorate_node::auth::Caller;
 
 /// Time that a batch waits for the one before it.
@@ -34,7 +35,14 @@ impl Api {
             MirrorMethod::End => convert::end(decode(message)?),
             MirrorMethod::Freeze => Ok(Change::Freeze),
             MirrorMethod::ResumeExpiry => Ok(Change::ResumeExpiry),
-            MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
+            MirrorMethod::SetUsers => {
+                let request = decode(message)?;
+                if is_tenant(&self.node) {
+                    convert::check_users_of_tenant(&request)
+                        .map_err(|refusal| status::tenant(&refusal.into()))?;
+                }
+                Ok(convert::users(request))
+            }
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
                 self.linearize().await?;

@@ -156,7 +156,7 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
     let code = match refusal {
         R::NotFound(_) => Code::NotFound,
         R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
-        R::Invalid | R::KeyTooLong => Code::InvalidArgument,
+        R::Invalid | R::KeyTooLong | R::Import(_) => Code::InvalidArgument,
         R::Moved(_) | R::UnusableSource | R::UnfinishedMove | R::IsMirror => {
             Code::FailedPrecondition
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use quorate_metrics::Counter;
 use quorate_net::CONNECTION;
+use quorate_store::tenant::import::MAX_HASH_COST;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -19,6 +20,8 @@ use crate::mutex::Mutex;
 const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 /// Longest password in bytes; bcrypt ignores the rest.
 const MAX_BYTES: usize = 72;
+/// Length of a bcrypt hash in bytes.
+const HASH_BYTES: usize = 60;
 
 /// Hashes and compares passwords, a few at a time.
 pub struct Passwords {
@@ -58,6 +61,8 @@ impl Passwords {
     /// The same for a tenant, which shares the queue, and hashes one password at a time.
     pub(super) fn for_tenant(&self, tenant: u64) -> Self {
         Self {
+            // No cluster would accept a copy of a more expensive hash.
+            cost: self.cost.min(MAX_HASH_COST),
             queue: self.queue.clone(),
             tenant,
             hashing: Arc::new(Semaphore::new(1)),
@@ -102,6 +107,8 @@ impl Passwords {
         password: &str,
         compared: &Arc<Counter>,
     ) -> Result<bool, TooMany> {
+        // A longer text matches no password, and each waiting attempt would have a copy of it.
+        let hash = hash.filter(|hash| hash.len() <= HASH_BYTES);
         let is_user = hash.is_some();
         let hash = hash.unwrap_or_else(|| format!("$2b${:02}${DUMMY_HASH}", self.cost));
         let fingerprint = self.fingerprint(user, &hash, password);
@@ -167,6 +174,13 @@ fn compare(queue: &Mutex<Queue>, mut attempt: Attempt, compared: &Counter) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// IMPORT-2
+    #[test]
+    fn a_tenant_gets_no_hash_that_a_copy_would_refuse() {
+        let costs = [4, 31].map(|cost| Passwords::new(cost).for_tenant(1).cost);
+        assert_eq!(costs, [4, MAX_HASH_COST]);
+    }
 
     #[tokio::test]
     async fn a_password_is_compared_once_until_it_changes() {

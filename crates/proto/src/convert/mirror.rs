@@ -1,11 +1,13 @@
 //! Conversions for the Mirror service, which the server and the simulator share.
 
-use quorate_store::auth::User;
+use std::collections::BTreeMap;
+
+use quorate_store::auth::{Role, User, check_copied_size};
 use quorate_store::command::Blob;
 use quorate_store::mirror::{
     Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
 };
-use quorate_store::tenant::Status;
+use quorate_store::tenant::{Status, import};
 use quorate_store::tree::Path;
 use quorate_store::{Auth, LeaseTime, Revision, Store};
 
@@ -109,6 +111,22 @@ pub fn leases(request: &SetLeasesRequest) -> Change {
 
 /// A request that replaces the users and roles.
 pub fn users(request: SetUsersRequest) -> Change {
+    let is_enabled = request.is_enabled;
+    let (roles, users) = roles_and_users(request);
+    Change::Users(Auth::imported(is_enabled, 0, roles, users).into())
+}
+
+/// Checks the size of a tenant's users before [`users`], which copies the permissions of a role for
+/// each of its users. A request of a few megabytes could otherwise fill the memory.
+///
+/// # Errors
+/// [`import::Refusal::TooManyUsers`].
+pub fn check_users_of_tenant(request: &SetUsersRequest) -> Result<(), import::Refusal> {
+    let (roles, users) = roles_and_users(request.clone());
+    check_copied_size(&roles, &users)
+}
+
+fn roles_and_users(request: SetUsersRequest) -> (BTreeMap<String, Role>, BTreeMap<String, User>) {
     let roles = request.roles.into_iter().map(|role| {
         let permissions = role.permissions.into_iter().filter_map(access);
         (role.name, permissions.collect())
@@ -117,7 +135,7 @@ pub fn users(request: SetUsersRequest) -> Change {
         let password = (!user.no_password).then_some(user.password);
         (user.name, User::new(password, user.roles))
     });
-    Change::Users(Auth::imported(request.is_enabled, 0, roles, users).into())
+    (roles.collect(), users.collect())
 }
 
 /// A batch of v3 writes.

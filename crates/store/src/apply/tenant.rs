@@ -2,6 +2,7 @@
 //!
 //! Like permissions, this is checked before a command is proposed, and again when it is applied.
 
+mod import;
 mod users;
 
 use alloc::collections::BTreeMap;
@@ -31,7 +32,8 @@ impl Store {
     ///
     /// # Errors
     /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`],
-    /// [`Refusal::KeyTooLong`], [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`].
+    /// [`Refusal::KeyTooLong`], [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`],
+    /// [`Refusal::Import`].
     pub fn check_tenant(
         &self,
         requester: &Requester,
@@ -47,6 +49,9 @@ impl Store {
         }
         let max = |limit| tenant.limits.max(limit);
         let demand = self.demand(requester, operation, max(Limit::KeysPerWrite))?;
+        if let Operation::Mirror(change) = operation {
+            import::check(self, &tenant.limits, change)?;
+        }
         if demand.has_long_key {
             return Err(Refusal::KeyTooLong);
         }
@@ -208,7 +213,7 @@ impl Store {
 
     /// Adds a new key or directory. Like a lease, a directory above it expires in one command.
     fn add_node(&self, path: &[u8], demand: &mut Demand) {
-        if self.deadlines.is_empty() {
+        if self.deadlines.is_empty() && self.paused_deadlines.is_empty() {
             return;
         }
         let mut ancestors = tree::ancestors(path).take(tree::MAX_ELEMENTS);

@@ -4,6 +4,7 @@ mod allocator;
 mod extremes;
 mod formats;
 mod hostile;
+mod imports;
 mod mirror;
 mod model;
 mod scripts;

@@ -1,15 +1,13 @@
 //! Limits the size of a tenant's users and roles.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
+use crate::Auth;
+use crate::auth::Change;
+use crate::auth::size::{ITEM_BYTES, range_bytes, role_sizes, size_bytes};
 use crate::auth::tree::{Patterns, Write};
-use crate::auth::{Change, Role};
+use crate::tenant::import::check_hash;
 use crate::tenant::{MAX_AUTH_BYTES, Refusal};
-use crate::{Auth, KeyEnd, KeyRange};
-
-/// What a name or a permission counts in addition to its length, in bytes.
-const ITEM_BYTES: usize = 64;
 
 /// Refuses a change after which users and roles would exceed [`MAX_AUTH_BYTES`]. A role counts
 /// again for each of its users, whose rights are computed anew when it changes.
@@ -19,8 +17,7 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
         return Ok(());
     }
     // Once for each role: a request may name the same one a thousand times.
-    let sizes = auth.roles().iter().map(|(name, it)| (name, role_bytes(it)));
-    let sizes = BTreeMap::from_iter(sizes);
+    let sizes = role_sizes(auth.roles());
     let role = |name: &String| ITEM_BYTES + name.len() + sizes.get(name).unwrap_or(&0);
     let copies = |role: &String| {
         let users = auth.users().values();
@@ -29,8 +26,9 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
     let length = |password: Option<&String>| password.map_or(0, String::len);
     let added_bytes = match change {
         Change::AddUser { name, password } => ITEM_BYTES + name.len() + length(password.as_ref()),
-        // A client may send a hash of any length.
+        // Only here may a client send a hash, of any cost and length.
         Change::SetPassword { name, password } => {
+            check_hash(name, password)?;
             let old = auth.users().get(name).and_then(|it| it.password.as_ref());
             password.len().saturating_sub(length(old))
         }
@@ -54,11 +52,7 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
         | Change::RevokeRole { .. }
         | Change::RevokePermission { .. } => return Ok(()),
     };
-    let users = auth.users().iter().map(|(name, user)| {
-        let password_bytes = length(user.password.as_ref());
-        ITEM_BYTES + name.len() + password_bytes + user.roles.iter().map(role).sum::<usize>()
-    });
-    let bytes: usize = users.chain(auth.roles().keys().map(role)).sum();
+    let bytes = size_bytes(auth.roles(), auth.users());
     match added_bytes > 0 && bytes + added_bytes > MAX_AUTH_BYTES {
         true => Err(Refusal::TooManyUsers),
         false => Ok(()),
@@ -69,16 +63,4 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
 fn pattern_bytes(patterns: &Patterns) -> usize {
     let all = patterns.read.iter().chain(&patterns.write);
     all.map(|pattern| ITEM_BYTES + 2 * pattern.len()).sum()
-}
-
-fn role_bytes(role: &Role) -> usize {
-    role.keys().map(range_bytes).sum()
-}
-
-fn range_bytes(range: &KeyRange) -> usize {
-    let end_bytes = match &range.end {
-        KeyEnd::Before(end) => end.len(),
-        KeyEnd::Point | KeyEnd::Open => 0,
-    };
-    ITEM_BYTES + range.start.len() + end_bytes
 }
