@@ -6,12 +6,18 @@ use std::fs::File;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value};
+use quorate_store::auth::size_bytes;
+use quorate_store::{
+    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, is_dir_or_clock_row,
+};
 
 use super::bolt::Database;
 use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
 use super::error::{ImportError, invalid};
 use super::users;
+
+/// Maximum size of users and roles in bytes, where a role counts again for each of its users.
+const MAX_AUTH_BYTES: usize = 256 << 20;
 
 /// A database without its keys and directories.
 #[derive(Debug, Default)]
@@ -190,9 +196,15 @@ pub(crate) fn state_rows(
     database: &Database<File>,
     out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
-    let row = |key: &[u8], row: &[u8]| match buckets::is_row_key(key) {
-        true => out(row),
-        false => Ok(()),
+    let row = |key: &[u8], row: &[u8]| {
+        if !buckets::is_row_key(key) {
+            return Ok(());
+        }
+        // Other rows could add users or tenants that nothing has checked.
+        if !is_dir_or_clock_row(row) {
+            return Err(invalid("quorate", "a row of an unexpected kind"));
+        }
+        out(row)
     };
     for_each(database, buckets::QUORATE, row)
 }
@@ -230,6 +242,14 @@ fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
         roles.push(users::role(value).map_err(|error| invalid("authRoles", error))?);
         Ok(())
     })?;
+    let (roles, users) = (roles.into_iter().collect(), users.into_iter().collect());
+    if size_bytes(&roles, &users) > MAX_AUTH_BYTES {
+        let problem = format!(
+            "the permissions of all users take over {} MiB: revoke roles in the source",
+            MAX_AUTH_BYTES >> 20
+        );
+        return Err(invalid("authUsers", problem));
+    }
     let auth = Auth::imported(is_enabled, revision, roles, users);
     Ok(match guests_revision == Some(revision) {
         true => auth.with_guests(),

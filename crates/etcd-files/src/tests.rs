@@ -376,10 +376,20 @@ fn errors_name_the_bucket_and_the_item() {
                 keys(vec![good()]),
                 (
                     buckets::QUORATE,
-                    vec![(buckets::row_key(0).to_vec(), vec![9])],
+                    vec![(buckets::row_key(0).to_vec(), vec![5])],
                 ),
             ],
             "cannot be opened",
+        ),
+        (
+            vec![
+                keys(vec![good()]),
+                (
+                    buckets::QUORATE,
+                    vec![(buckets::row_key(0).to_vec(), vec![9])],
+                ),
+            ],
+            "bucket quorate: a row of an unexpected kind",
         ),
     ] {
         let case = Case::new();
@@ -390,4 +400,23 @@ fn errors_name_the_bucket_and_the_item() {
             .to_string();
         assert!(error.contains(expected), "{error} instead of {expected}");
     }
+}
+
+#[test]
+fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
+    use quorate_store::Auth;
+    use quorate_store::auth::{Access, Role, User};
+
+    let (range, read, write) = (KeyRange::point(vec![1; 1 << 20].into()), true, true);
+    let role = (
+        "r".to_owned(),
+        Role::from([(range, Access { read, write })]),
+    );
+    let user = |number| (format!("u{number:04}"), User::new(None, ["r".to_owned()]));
+    let [_, roles, _] = crate::users::items(&Auth::imported(false, 1, [role], []));
+    let [_, _, users] = crate::users::items(&Auth::imported(false, 1, [], (0..5_000).map(user)));
+    let case = Case::new();
+    let database = case.file(&[(buckets::AUTH_ROLES, roles), (buckets::AUTH_USERS, users)]);
+    let error = crate::History::new(&database).map(drop).unwrap_err();
+    assert!(error.to_string().contains("over 256 MiB"), "{error}");
 }

@@ -202,4 +202,4 @@ pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,
 };
-pub use walk::{Cursor, Head, TenantHeads, dir_row, key_row};
+pub use walk::{Cursor, Head, TenantHeads, dir_row, is_dir_or_clock_row, key_row};

@@ -431,6 +431,11 @@ pub fn dir_row(path: &Key, versions: &[&DirVersion], row: &mut Vec<u8>) {
     }
 }
 
+/// Whether a row is of a kind that [`Cursor::of_directories`] or [`Cursor::of_clock_times`] emits.
+pub fn is_dir_or_clock_row(row: &[u8]) -> bool {
+    matches!(row.first(), Some(&(DIR | CLOCK_TIMES)))
+}
+
 fn begin_row(kind: u8, key: &Key, versions: usize, row: &mut Vec<u8>) {
     row.clear();
     row.u8(kind);

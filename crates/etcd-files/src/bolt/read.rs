@@ -194,6 +194,9 @@ impl<S: ReadAt> Database<S> {
             database: self,
             levels: vec![first],
             last: None,
+            // A tree that is too deep gets that error first, also in a small file.
+            page_budget: self.bytes() + MAX_DEPTH as u64 * u64::from(self.meta.page_bytes),
+            item_budget: self.bytes(),
         })
     }
 
@@ -233,6 +236,10 @@ pub struct Items<'a, S> {
     /// The current pages from the root to a leaf.
     levels: Vec<Page>,
     last: Option<Vec<u8>>,
+    /// Bytes of further pages, and of further keys and values, that the file can have (BOLT-1).
+    /// Pages or items that overlap could return its bytes thousands of times.
+    page_budget: u64,
+    item_budget: u64,
 }
 
 impl<S: ReadAt> Items<'_, S> {
@@ -268,14 +275,22 @@ impl<S: ReadAt> Items<'_, S> {
             if child.count == 0 {
                 return Err(corrupt("a child page is empty"));
             }
+            let budget = self.page_budget.checked_sub(child.bytes.len() as u64);
+            self.page_budget = budget.ok_or(corrupt("pages overlap"))?;
             self.levels.push(child);
         }
         let page = self.levels.last().expect("the loop found an element");
         let item = page.item(page.next - 1)?;
+        let corrupt = |what| ReadError::Page {
+            page: page.id,
+            what,
+        };
         if self.last.as_deref().is_some_and(|last| last >= item.key) {
-            let (page, what) = (page.id, "its keys are not in order");
-            return Err(ReadError::Page { page, what });
+            return Err(corrupt("its keys are not in order"));
         }
+        let item_bytes = (item.key.len() + item.value.len()) as u64;
+        let budget = self.item_budget.checked_sub(item_bytes);
+        self.item_budget = budget.ok_or(corrupt("items overlap"))?;
         let last = self.last.get_or_insert_default();
         last.clear();
         last.extend_from_slice(item.key);

@@ -229,3 +229,33 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
         assert!(error.contains(expected), "{error} instead of {expected}");
     }
 }
+
+/// BOLT-1
+#[test]
+fn overlapping_pages_or_items_cannot_return_more_than_the_file_has() {
+    let items = (0..5_000_u32).map(|n| (n.to_be_bytes().to_vec(), vec![3; 50]));
+    let intact = written(&[(b"a", items.collect())]);
+    let pages = intact.len() / 4096;
+    // Changes each leaf except that of the root bucket, which is the last page.
+    let error_after = |change: &dyn Fn(usize, &mut [u8])| {
+        let mut bytes = intact.clone();
+        let all = bytes.chunks_mut(4096).enumerate().take(pages - 1);
+        for (id, leaf) in all.filter(|(_, page)| page[8] == 2) {
+            change(id, leaf);
+        }
+        let database = Database::open(bytes).unwrap();
+        read(&database).map(drop).unwrap_err().to_string()
+    };
+    let error = error_after(&|id, leaf| {
+        leaf[12..16].copy_from_slice(&((pages - 1 - id) as u32).to_le_bytes());
+    });
+    assert!(error.contains("pages overlap"), "{error}");
+    let error = error_after(&|_, leaf| {
+        for element in (1..=usize::from(leaf[10])).map(|number| 16 * number) {
+            let offset = u16::from_le_bytes([leaf[element + 4], leaf[element + 5]]);
+            let rest = 4096 - (element + usize::from(offset) + 4);
+            leaf[element + 12..element + 16].copy_from_slice(&(rest as u32).to_le_bytes());
+        }
+    });
+    assert!(error.contains("items overlap"), "{error}");
+}
