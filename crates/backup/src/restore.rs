@@ -322,7 +322,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
         {
             // BACKUP-6: the copy was chosen by its own time, so its history must agree.
             let stores = state_machine.store().stores(StoreId::DEFAULT);
-            let newest = stores.filter_map(|(_, it)| Some(it.changes(it.oldest()).last()?.wall.0));
+            let newest = stores.filter_map(|(_, store)| Some(store.newest_wall()?.0));
             if newest.max() > Some(time.0.saturating_add(TOLERANCE_MS)) {
                 return self.take_from_history(state_machine);
             }

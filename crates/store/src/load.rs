@@ -359,11 +359,14 @@ impl Loader {
         let row = read.rest();
         let mut times = ClockTimes::of(row.clone());
         // Decode it once now, so that `finish` cannot fail on it.
-        while let Some((at, _)) = times.step()? {
+        while let Some((at, wall)) = times.step()? {
             if at <= self.timed || at > self.store.revision {
                 return Err(DecodeError::Bad("order of clock times"));
             }
             self.timed = at;
+            if self.is_digest_only && at >= self.store.oldest() {
+                self.store.discarded_wall = Some(wall);
+            }
         }
         self.clock_times
             .extend((!self.is_digest_only).then_some(row));

@@ -103,6 +103,8 @@ pub struct Store {
     unsynced: Vec<(Key, Revision)>,
     /// A command is partly applied (JOB-1).
     pub(crate) is_paused: bool,
+    /// The wall clock of the newest change, if a loader has discarded the history.
+    pub(crate) discarded_wall: Option<UnixMs>,
 }
 
 /// The stores of the tenants. Empty, except in the default store.
@@ -165,6 +167,7 @@ impl Default for Store {
             segment_bytes: BTreeMap::new(),
             unsynced: Vec::new(),
             is_paused: false,
+            discarded_wall: None,
         }
     }
 }
@@ -340,6 +343,12 @@ impl Store {
     /// Number of keys, including deleted ones still in history.
     pub fn key_count(&self) -> usize {
         self.keys.len()
+    }
+
+    /// The wall clock of the newest change that is not compacted, also in a stub.
+    pub fn newest_wall(&self) -> Option<UnixMs> {
+        let newest = self.changes(self.oldest()).last();
+        newest.map(|change| change.wall).or(self.discarded_wall)
     }
 
     /// Changes at or after `from`, in order.
