@@ -19,6 +19,12 @@ use crate::Revision;
 /// command, and a repeated copy has old and new keys for a while.
 pub const HEADROOM: u64 = 2;
 
+/// The memory that the limit on keys allows a copy for each key, if its quota allows less.
+pub const BYTES_PER_KEY: u64 = 2 << 10;
+
+/// Leases that a copy may have beyond its limit, because the history of its keys names them.
+pub const HISTORY_LEASES: u64 = 1_000_000;
+
 /// The highest bcrypt cost of a tenant's password: about a quarter of a second. All tenants wait
 /// for the same threads to compare passwords, and a comparison cannot be interrupted.
 pub const MAX_HASH_COST: u32 = 12;

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use quorate_store::auth::{self, Access, Role, User};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
-use quorate_store::tenant::import::{HEADROOM, MAX_REVISION, MAX_VALUE_BYTES, Refusal};
+use quorate_store::tenant::import::{
+    HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal,
+};
 use quorate_store::tenant::{self, Limit, Limits, MAX_AUTH_BYTES, MAX_KEY_BYTES, Tenant};
 use quorate_store::tree::Path;
 use quorate_store::{
@@ -404,10 +406,32 @@ fn the_ancestors_of_copied_v2_nodes_count() {
     let mut target = Target::mirror(&[]);
     let deep_dir = |number| dir(format!("/{number}{}", "/a".repeat(99)), None);
     let nodes: Vec<_> = (0..2_000).map(deep_dir).collect();
-    let count = bound(Limit::KeysPerWrite) + 100;
-    let expected = exceeded("a batch of v2 nodes", Limit::KeysPerWrite, count);
+    let item = "the number of missing parents of v2 nodes";
+    let expected = exceeded(item, Limit::KeysPerWrite, 2_000 * 99);
     assert_eq!(target.write_v2(nodes.clone(), false), expected);
     assert_eq!(target.end(0, nodes), expected);
+}
+
+#[test]
+fn a_large_v2_tree_is_copied_in_one_command() {
+    let nodes = keys(0..2 * bound(Limit::KeysPerWrite)).map(|key| dir(key, None));
+    let nodes: Vec<_> = nodes.collect();
+    assert_eq!(Target::mirror(&[]).write_v2(nodes.clone(), false), Ok(()));
+    assert_eq!(Target::mirror(&[]).end(0, nodes), Ok(()));
+}
+
+#[test]
+fn leases_that_come_with_batches_count() {
+    let (mut target, max) = (Target::mirror(&[]), bound(Limit::Leases));
+    target.write(0..1, 1, LEASE).unwrap();
+    let leases = |count: u64| (1..=count.cast_signed()).map(|id| (-id, 60)).collect();
+    let expected = exceeded("the copy", Limit::Leases, max + 1);
+    assert_eq!(target.copy(Change::Leases(leases(max))), expected);
+    let mut batch = target.batch([], 1, 0);
+    batch.leases = leases(max + HISTORY_LEASES);
+    let item = "the copy, apart from 1000000 leases for its history,";
+    let expected = exceeded(item, Limit::Leases, max + 1);
+    assert_eq!(target.copy(Change::Write(batch)), expected);
 }
 
 /// Otherwise clients could create a directory that no copy accepts (IMPORT-2).

@@ -12,9 +12,29 @@ use core::ops::Bound;
 use crate::auth::{ROOT, check_copied_size};
 use crate::command::{Blob, MAX_TTL_S};
 use crate::mirror::{Batch, Change, V2Batch, V2Node, V2Write, Write};
-use crate::tenant::import::{HEADROOM, MAX_REVISION, MAX_VALUE_BYTES, Refusal, check_hash, quote};
+use crate::quota::dir_memory_bytes;
+use crate::tenant::import::{
+    BYTES_PER_KEY, HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal, check_hash,
+    quote,
+};
 use crate::tenant::{Limit, Limits, MAX_KEY_BYTES};
 use crate::{Auth, KeyRange, Revision, Store, path};
+
+/// The lowest value of a limit that counts for a copy. These numbers decide commands, so they are
+/// part of the log's format, and must not follow a change of the defaults.
+const fn floor(limit: Limit) -> u64 {
+    match limit {
+        Limit::Keys => 1_000_000,
+        Limit::Leases => 100_000,
+        Limit::KeysPerWrite => 10_000,
+        Limit::QuotaBytes
+        | Limit::HistoryBytes
+        | Limit::Watches
+        | Limit::Connections
+        | Limit::RequestsPerSecond
+        | Limit::BytesPerSecond => 0,
+    }
+}
 
 /// The store that a copy fills.
 struct Target<'a> {
@@ -34,7 +54,14 @@ pub(super) fn check(store: &Store, limits: &Limits, change: &Change) -> Result<(
         }
         Change::Leases(leases) => {
             check_ttls(leases)?;
-            target.check_limit(Limit::Leases, leases.len() as u64, || "the copy".into())
+            // A lease with keys stays, even if the source does not list it.
+            let remaining = store
+                .leases
+                .iter()
+                .filter(|(_, lease)| !lease.keys.is_empty());
+            let ids = leases.iter().map(|(id, _)| id);
+            let ids: BTreeSet<_> = ids.chain(remaining.map(|(id, _)| id)).collect();
+            target.check_limit(Limit::Leases, ids.len() as u64, || "the copy".into())
         }
         Change::Users(auth) => check_users(auth),
         Change::Begin { .. } | Change::Freeze | Change::ResumeExpiry => Ok(()),
@@ -42,7 +69,7 @@ pub(super) fn check(store: &Store, limits: &Limits, change: &Change) -> Result<(
 }
 
 impl Target<'_> {
-    /// A limit below the default does not count: the operator may have lowered it since the data
+    /// A limit below its [`floor`] does not count: the operator may have lowered it since the data
     /// was written, and nobody can raise that of a deleted tenant (IMPORT-2).
     fn check_limit(
         &self,
@@ -50,7 +77,7 @@ impl Target<'_> {
         count: u64,
         item: impl FnOnce() -> String,
     ) -> Result<(), Refusal> {
-        let max = self.limits.max(limit).max(Limits::default().max(limit));
+        let max = self.limits.max(limit).max(floor(limit));
         if count > max.saturating_mul(HEADROOM) {
             let item = item();
             return Err(Refusal::Exceeded { item, limit, count });
@@ -80,7 +107,22 @@ impl Target<'_> {
             let count = writes.iter().filter(|write| !is_missed_deletion(write));
             self.check_revision_size(revision, count.count() as u64)?;
         }
+        self.check_new_leases(&batch.leases)?;
         self.check_growth(&batch.writes)
+    }
+
+    /// Leases that only the history uses stay until the next [`Change::Leases`].
+    fn check_new_leases(&self, leases: &[(i64, i64)]) -> Result<(), Refusal> {
+        let ids = leases.iter().map(|(id, _)| *id);
+        let new_ids: BTreeSet<_> = ids
+            .filter(|id| !self.store.leases.contains_key(id))
+            .collect();
+        if new_ids.is_empty() {
+            return Ok(());
+        }
+        let count = (self.store.leases.len() + new_ids.len()) as u64;
+        let item = || format!("the copy, apart from {HISTORY_LEASES} leases for its history,");
+        self.check_limit(Limit::Leases, count.saturating_sub(HISTORY_LEASES), item)
     }
 
     /// Each member applies a revision in one step, and watchers get it in one response.
@@ -92,9 +134,12 @@ impl Target<'_> {
     fn check_growth(&self, writes: &[Write]) -> Result<(), Refusal> {
         let last_writes: BTreeMap<_, _> = writes.iter().map(|write| (&write.key, write)).collect();
         let mut growth_by_lease = BTreeMap::<i64, i64>::new();
+        let mut new_bytes = 0;
         for (key, write) in last_writes {
             if let Some(previous) = self.store.live_version(key) {
                 *growth_by_lease.entry(previous.expiry.lease()).or_default() -= 1;
+            } else if write.version > 0 {
+                new_bytes += dir_memory_bytes(key);
             }
             if write.version > 0 {
                 *growth_by_lease.entry(write.lease).or_default() += 1;
@@ -108,7 +153,22 @@ impl Target<'_> {
             }
         }
         let growth: i64 = growth_by_lease.values().sum();
-        self.check_new_keys(growth.try_into().unwrap_or(0))
+        self.check_new_keys(growth.try_into().unwrap_or(0))?;
+        self.check_memory(new_bytes)
+    }
+
+    /// Bounds the number and the names of all live keys and directories. Unlike the bytes that
+    /// count against the quota, their memory does not depend on how far this member has purged.
+    fn check_memory(&self, new_bytes: u64) -> Result<(), Refusal> {
+        let bytes = self.store.live_memory + new_bytes;
+        // Clients can fill their quota with directories (IMPORT-2). A copy for a new tenant has no
+        // quota, so the limit on keys decides then.
+        let quota_bytes = self.limits.get(Limit::QuotaBytes);
+        if new_bytes == 0 || bytes <= quota_bytes.saturating_mul(HEADROOM) {
+            return Ok(());
+        }
+        let item = || format!("the memory of the copy, at {BYTES_PER_KEY} bytes for a key,");
+        self.check_limit(Limit::Keys, bytes.div_ceil(BYTES_PER_KEY), item)
     }
 
     fn check_new_keys(&self, new_keys: u64) -> Result<(), Refusal> {
@@ -139,8 +199,7 @@ impl Target<'_> {
     /// of which expires in one command.
     fn check_v2_nodes<'a>(&self, nodes: impl Iterator<Item = &'a V2Node>) -> Result<(), Refusal> {
         let store = self.store;
-        let (mut new_paths, mut expiring_dirs) = (BTreeSet::new(), BTreeSet::new());
-        let (mut visited_paths, mut new_keys) = (BTreeSet::new(), 0);
+        let (mut paths, mut expiring_dirs, mut new_keys) = (BTreeSet::new(), BTreeSet::new(), 0);
         for node in nodes {
             let path = node.path.as_bytes();
             check_lengths(path, &node.value)?;
@@ -148,19 +207,22 @@ impl Target<'_> {
             if node.is_dir && node.ttl_s.is_some() {
                 expiring_dirs.insert(path);
             }
-            // A node also creates its missing ancestors. Those of a visited path were visited, too.
-            let lineage: Vec<_> = path::ancestors(path).chain([path]).collect();
-            let upwards = lineage.into_iter().rev();
-            for path in upwards.take_while(|path| visited_paths.insert(*path)) {
-                let dir = store.dirs.get(path).and_then(|chain| chain.live());
-                if dir.is_some_and(|dir| dir.deadline.is_some()) {
-                    expiring_dirs.insert(path);
-                } else if dir.is_none() && store.live_version(path).is_none() {
-                    new_paths.insert(path);
-                }
+            paths.insert(path);
+        }
+        let live_dir = |path: &[u8]| store.dirs.get(path).and_then(|chain| chain.live());
+        let is_new = |path: &[u8]| live_dir(path).is_none() && store.live_version(path).is_none();
+        // The size of a command bounds the nodes that it lists, which may be a whole tree. But each
+        // of them also creates its missing ancestors.
+        let missing = unlisted_ancestors(&paths).filter(|path| is_new(path));
+        let item = || "the number of missing parents of v2 nodes".into();
+        self.check_limit(Limit::KeysPerWrite, missing.count() as u64, item)?;
+        let mut new_paths = BTreeSet::new();
+        for path in unlisted_ancestors(&paths).chain(paths.iter().copied()) {
+            if live_dir(path).is_some_and(|dir| dir.deadline.is_some()) {
+                expiring_dirs.insert(path);
+            } else if is_new(path) {
+                new_paths.insert(path);
             }
-            let item = || "a batch of v2 nodes".into();
-            self.check_limit(Limit::KeysPerWrite, new_paths.len() as u64, item)?;
         }
         for dir in expiring_dirs {
             let prefix = [dir, b"/"].concat();
@@ -170,8 +232,20 @@ impl Target<'_> {
             let item = || format!("the v2 directory {}, which has a TTL,", quote(dir));
             self.check_limit(Limit::KeysPerWrite, count, item)?;
         }
-        self.check_new_keys(new_keys)
+        self.check_new_keys(new_keys)?;
+        self.check_memory(new_paths.iter().copied().map(dir_memory_bytes).sum())
     }
+}
+
+/// The ancestors of `paths` that are not among them, each once.
+fn unlisted_ancestors<'a>(paths: &BTreeSet<&'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
+    let previous_paths = [b"".as_slice()].into_iter().chain(paths.iter().copied());
+    let pairs = paths.iter().copied().zip(previous_paths);
+    // The paths below a directory are adjacent, so only the first of them yields it.
+    let ancestors = pairs.flat_map(|(current, previous)| {
+        path::ancestors(current).filter(move |dir| !previous.starts_with(&current[..=dir.len()]))
+    });
+    ancestors.filter(move |dir| !paths.contains(*dir))
 }
 
 fn check_revision(revision: u64) -> Result<(), Refusal> {
@@ -216,4 +290,32 @@ fn check_users(auth: &Auth) -> Result<(), Refusal> {
         return Err(Refusal::NoRoot);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// IMPORT-1
+    #[test]
+    fn the_memory_of_a_copy_is_limited_across_commands_even_without_a_quota() {
+        let nodes = [V2Node {
+            path: crate::tree::Path::parse("/a/b".into()).unwrap(),
+            is_dir: true,
+            value: Blob::new(bytes::Bytes::new()),
+            ttl_s: None,
+        }];
+        let new_bytes = dir_memory_bytes(b"/a") + dir_memory_bytes(b"/a/b");
+        for (quota_bytes, max_bytes) in [(0, 4_096_000_000), (8 << 30, 16 << 30)] {
+            let mut limits = Limits::default();
+            limits.set([(Limit::QuotaBytes, quota_bytes)]);
+            let mut store = Store::default();
+            for (bytes, fits) in [(max_bytes, true), (max_bytes + 1, false)] {
+                store.live_memory = bytes - new_bytes;
+                let (store, limits) = (&store, &limits);
+                let result = Target { store, limits }.check_v2_nodes(nodes.iter());
+                assert_eq!(result.is_ok(), fits);
+            }
+        }
+    }
 }
