@@ -12,6 +12,9 @@
 //! A peer receives the data of all stores, and no login protects its port. So no tenant is created
 //! while a member is known to accept peers from the network without a certificate or a join secret.
 
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
 use futures_util::future::join_all;
 use quorate_node::Node;
 use quorate_proto::inspect::Listener;
@@ -21,6 +24,25 @@ use quorate_store::{MemberInfo, Store};
 pub(crate) const UNPROTECTED: &str = "this cluster has tenants, and its authentication is disabled, so it serves no other \
      clients from the network: select a tenant, or enable authentication at a loopback URL or with \
      --root-password-file";
+
+/// How long a passed check also holds for further tenants. The status of a member takes time in
+/// proportion to the number of tenants, and up to a second if the member hangs.
+const CHECK_LIFETIME: Duration = Duration::from_secs(5);
+
+/// When [`check_create`] last asked the members, and passed.
+#[derive(Default)]
+pub(crate) struct LastCheck(Mutex<Option<Instant>>);
+
+impl LastCheck {
+    fn is_recent(&self) -> bool {
+        let time = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        time.is_some_and(|time| time.elapsed() < CHECK_LIFETIME)
+    }
+
+    fn renew(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+}
 
 /// Why the clients of tenants could reach the data of others.
 #[derive(Debug, thiserror::Error)]
@@ -43,14 +65,20 @@ pub(crate) enum Exposure {
 }
 
 /// Checks that a tenant may be created. The caller has applied all committed changes.
-pub(crate) async fn check_create(node: &Node) -> Result<(), Exposure> {
-    let state = |store: &Store| (store.auth().is_enabled(), store.tenant_count() == 0);
-    let (has_auth, is_first) = node.reader().view(state).await;
+pub(crate) async fn check_create(node: &Node, last_check: &LastCheck) -> Result<(), Exposure> {
+    let state = |store: &Store| {
+        let is_first = store.tenant_count() == 0;
+        (store.auth().is_enabled(), is_first, store.has_had_tenants())
+    };
+    let (has_auth, is_first, has_had_tenants) = node.reader().view(state).await;
+    if !is_first && last_check.is_recent() {
+        return Ok(());
+    }
     for (member, listeners) in open_listeners(node).await {
         let listeners = match listeners {
             Some(listeners) => listeners,
-            None if is_first => return Err(Exposure::Unknown(member)),
-            // A restore must work while a member is down.
+            None if !has_had_tenants => return Err(Exposure::Unknown(member)),
+            // A restore must work while a member is down, also that of the only tenant.
             None => continue,
         };
         for Listener {
@@ -65,6 +93,9 @@ pub(crate) async fn check_create(node: &Node) -> Result<(), Exposure> {
                 return Err(Exposure::Listener { member, url });
             }
         }
+    }
+    if !is_first {
+        last_check.renew();
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use super::event::EventCache;
 use super::hash::HashCache;
 use super::lease;
 use crate::decoder::Decoder;
+use crate::exposure::LastCheck;
 use crate::tenant::{Share, is_tenant};
 
 /// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a
@@ -40,6 +41,8 @@ pub(crate) struct Own {
     pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
     /// The last revision of the batch that the Mirror service proposed last.
     pub(crate) mirror_proposed: watch::Sender<Revision>,
+    /// Only the default store uses it.
+    pub(super) exposure_check: LastCheck,
 }
 
 impl Own {
@@ -54,6 +57,7 @@ impl Own {
             decoder: Decoder::default(),
             decoding: Arc::default(),
             mirror_proposed: watch::Sender::default(),
+            exposure_check: LastCheck::default(),
         }
     }
 }

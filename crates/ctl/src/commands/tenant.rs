@@ -7,6 +7,7 @@ mod settings;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
@@ -19,6 +20,9 @@ use quorate_store::tenant::Limit;
 use crate::context::Context;
 use crate::print::Row;
 use settings::Settings;
+
+/// The pause before `tenant apply` repeats a change that was refused for now.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Manage tenants: to its clients, each is a whole etcd.
 ///
@@ -168,12 +172,31 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
                 "changed"
             }
         };
-        let written = context
-            .write(request, &format!("Tenant {name} {done}"))
-            .await;
+        let text = format!("Tenant {name} {done}");
+        let written = write_with_retries(context, request, &text).await;
         written.map_err(|failure| failure.context(&format!("tenant {name}")))?;
     }
     Ok(())
+}
+
+/// Retries for the timeout of a request: the first tenant is refused while a member restarts.
+async fn write_with_retries(
+    context: &Context,
+    request: ChangeTenantRequest,
+    text: &str,
+) -> Result<(), Failure> {
+    let (start, timeout) = (Instant::now(), context.client.settings().request_timeout);
+    loop {
+        match context.client.write(request.clone()).await {
+            Ok(response) => return context.print.response(&response, |out| out.line(text)),
+            Err(error) => {
+                if !error.is_temporary() || error.may_be_executed() || start.elapsed() >= timeout {
+                    return Err(error.into());
+                }
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 async fn delete(context: &Context, name: String, force: bool) -> Result<(), Failure> {

@@ -55,7 +55,9 @@ fn the_first_tenant_is_refused_while_the_listeners_of_a_member_are_unknown() {
         }
         api.check_operator_is_protected().await.unwrap();
         cluster.members.remove(follower).stop().await;
-        assert_refused(api.check_operator_is_protected().await, "does not respond");
+        let result = api.check_operator_is_protected().await;
+        assert_eq!(result.as_ref().unwrap_err().code(), tonic::Code::Aborted);
+        assert_refused(result, "does not respond");
         for member in cluster.members {
             member.stop().await;
         }
