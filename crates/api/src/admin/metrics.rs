@@ -285,7 +285,7 @@ fn state(out: &mut Text, node: &Node, store: &Store, tenants: &Tenants) {
     // etcd's alerts divide the size by the quota, so both must cover the same stores.
     let all_quotas = config
         .quota_bytes
-        .and_then(|quota| quota.checked_add(tenants.quota_bytes));
+        .map(|quota| quota.saturating_add(tenants.quota_bytes));
     out.gauge("etcd_server_quota_backend_bytes", all_quotas.unwrap_or(0));
     out.gauge("quorate_default_store_bytes", live);
     out.gauge(

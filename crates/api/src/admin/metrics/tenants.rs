@@ -39,7 +39,7 @@ pub(super) struct Tenants {
     pub(super) bytes: u64,
     /// Keys, including deleted ones that are not compacted.
     pub(super) keys: usize,
-    /// The sum of their quotas; `u64::MAX` if a tenant has none.
+    /// The sum of their quotas. A tenant without one counts at its current size.
     pub(super) quota_bytes: u64,
 }
 
@@ -69,7 +69,10 @@ impl Tenants {
         self.rows.push((tenant.name.clone(), values(store, load)));
         self.bytes += store.live_bytes();
         self.keys += store.key_count();
-        let quota_bytes = tenant.limits.max(Limit::QuotaBytes);
+        let quota_bytes = match tenant.limits.get(Limit::QuotaBytes) {
+            0 => store.live_bytes(),
+            bytes => bytes,
+        };
         self.quota_bytes = self.quota_bytes.saturating_add(quota_bytes);
     }
 

@@ -109,7 +109,9 @@ fn the_metrics_of_etcd_cover_all_stores() {
             get("quorate_default_store_quota_bytes") + of_tenants
         );
         set(&member, Limit::QuotaBytes, 0).await;
-        assert_eq!(member.scrape().await.get(quota, &[]), Some(0.0));
+        let of_others = get(quota) - Limits::default().get(Limit::QuotaBytes);
+        let of_all = member.scrape().await.get(quota, &[]).unwrap() as u64;
+        assert_eq!((of_all - of_others) / 100_000, 1);
         drop(watches);
         member.stop().await;
     });
