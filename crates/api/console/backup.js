@@ -77,6 +77,8 @@ export function Backup() {
     }
   };
   const { done, all, saved, error } = state;
+  // Only a member with tenants reports its capacity. It refuses a snapshot that names no store.
+  const hasTenants = Boolean(self(known)?.status?.memory);
   return html`
     <${Heading} title="Backup" note="A snapshot is a point-in-time copy of one store, which etcd can read, too. Only the continuous backup includes all tenants.">
       ${done === undefined ? html`<button class="primary" onClick=${start}>Download a snapshot</button>`
@@ -94,7 +96,9 @@ export function Backup() {
       <p>Create a member with the data of the snapshot. For a cluster, do this once for each member.</p>
       <pre class="value">quorate util snapshot restore ${saved?.name ?? "FILE"} --data-dir DIR</pre>
       <h2>Back up regularly</h2>
-      <pre class="value">quoratectl snapshot save FILE</pre>
+      <pre class="value">quoratectl snapshot save ${hasTenants ? "--default-store FILE" : "FILE"}</pre>
+      ${hasTenants && html`<p>This snapshot has no tenants. The continuous backup has all of them. To save one tenant:</p>
+        <pre class="value">quoratectl --tenant NAME snapshot save FILE</pre>`}
       ${header.revision && html`<p class="quiet">The cluster is at revision ${header.revision}.</p>`}
     </section>`;
 }
