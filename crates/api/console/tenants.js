@@ -35,7 +35,8 @@ async function load(last, name, signal) {
   return { tenants, domain };
 }
 
-function status({ status: own, is_mirror: isMirror, is_full: isFull }) {
+function status({ status: own, job, is_mirror: isMirror, is_full: isFull }) {
+  if (job && own !== "MOVED") return `${own.toLowerCase()} (job ${hex(job).padStart(16, "0")})`;
   if (own !== "ACTIVE") return own.toLowerCase();
   if (isMirror) return "being copied";
   return isFull ? "full" : "active";

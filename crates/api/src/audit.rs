@@ -114,8 +114,8 @@ impl AuditEntry {
     pub(crate) fn set_requester(&mut self, requester: &Requester, is_authenticated: bool) {
         match requester {
             Requester::User { name, .. } => self.set_claimed_user(name),
-            Requester::Member if self.is_operator => {}
-            Requester::Anonymous | Requester::Guest | Requester::Member => {
+            Requester::Member | Requester::Job(_) if self.is_operator => {}
+            Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_) => {
                 self.set_claimed_user("anonymous");
             }
         }

@@ -279,8 +279,10 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.insert(name, value.clone());
         }
     }
-    for value in headers.get_all(crate::tenant::HEADER) {
-        metadata.append(crate::tenant::HEADER, value.clone());
+    for name in crate::tenant::HEADERS {
+        for value in headers.get_all(name) {
+            metadata.append(name, value.clone());
+        }
     }
     metadata
 }

@@ -166,8 +166,8 @@ async fn refuse_without_policy(
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Option<Response<Body>> {
-    if request.headers().contains_key(tenant::HEADER) {
-        let text = "the header quorate-tenant is only for the v3 API: \
+    if tenant::has_header(request.headers()) {
+        let text = "the headers quorate-tenant and quorate-job are only for the v3 API: \
                     use the tenant's host name or certificate\n";
         return Some(web::text_response(StatusCode::BAD_REQUEST, text));
     }
@@ -258,7 +258,8 @@ impl Handler for Router {
 
     fn takes_call(&self, request: &quorate_http2::Request) -> bool {
         let host = || request.get(b"host").is_none().then(|| request.authority());
-        self.selector.selected(host).is_some() && request.get(tenant::HEADER.as_bytes()).is_none()
+        let lacks = |name: &str| request.get(name.as_bytes()).is_none();
+        self.selector.selected(host).is_some() && tenant::HEADERS.into_iter().all(lacks)
     }
 
     fn call(

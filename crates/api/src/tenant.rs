@@ -20,6 +20,14 @@ use crate::domain::TenantDomain;
 /// The header with which the operator acts in a tenant.
 pub(crate) const HEADER: &str = "quorate-tenant";
 
+/// The headers that select a store for a call of the operator.
+pub(crate) const HEADERS: [&str; 2] = [HEADER, quorate_proto::JOB_HEADER];
+
+/// Whether a request has one of the [`HEADERS`].
+pub(crate) fn has_header(headers: &http::HeaderMap) -> bool {
+    HEADERS.into_iter().any(|name| headers.contains_key(name))
+}
+
 /// The error for everything that concerns the whole cluster.
 pub(crate) const OPERATOR_ONLY: Refusal = Refusal::OperatorOnly;
 

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Journal, LogError};
 use quorate_member::StateMachine;
-use quorate_store::tenant::{Status, Tenant};
+use quorate_store::tenant::Tenant;
 use quorate_store::{Revision, Store, StoreId, Values};
 
 use crate::BackupError::{Corrupt, NotCovered};
@@ -76,21 +76,14 @@ pub fn last_state<D: Disk>(
     (name, id): (&str, u64),
     new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
 ) -> Result<Option<LastState>, BackupError> {
-    // The last state of each store with this id. An empty and suspended one looks like a new copy,
-    // until an earlier entry shows that it was served.
-    let (mut states, mut may_be_outdated) = (BTreeMap::new(), false);
+    let mut may_be_outdated = false;
     for position in (0..backup.1.copies.len()).rev() {
-        let (mut later_states, mut last_store) = (std::mem::take(&mut states), None);
+        let mut state = None;
         let mut visit_entry = |state_machine: &StateMachine| {
-            let default = state_machine.store();
-            if let Some(store_id) = default.find_by_name(name)
-                && let Some(store) = default.get(store_id)
+            if let Some((_, store)) = own_store(state_machine.store(), name)
                 && let Some(tenant) = store.tenant().filter(|tenant| tenant.id == id)
-                && store.mirror().is_none_or(|mirror| mirror.is_frozen)
             {
-                let state = (tenant.clone(), store.revision(), store.mirror().is_some());
-                states.insert(store_id, state);
-                last_store = own_store(default, name).map(|_| store_id).or(last_store);
+                state = Some((tenant.clone(), store.revision(), store.mirror().is_some()));
             }
         };
         let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
@@ -107,8 +100,7 @@ pub fn last_state<D: Disk>(
             Err(NotCovered(_) | Corrupt(..)) => may_be_outdated = true,
             Err(error) => return Err(error),
         }
-        states.append(&mut later_states);
-        if let Some((tenant, revision, is_frozen)) = last_store.and_then(|id| states.remove(&id)) {
+        if let Some((tenant, revision, is_frozen)) = state {
             return Ok(Some(LastState {
                 tenant,
                 revision,
@@ -120,15 +112,15 @@ pub fn last_state<D: Disk>(
     Ok(None)
 }
 
-/// The store of a tenant, unless it is only the target of a migration or restore. One that is
-/// frozen for a return to etcd is complete, and shows that return.
+/// The store of a tenant, unless it is only the target of a migration from etcd. One that is frozen
+/// for a return to etcd is complete, and shows that return.
 fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)> {
     let id = default.find_by_name(name)?;
     let store = default.get(id)?;
-    // A copy is created suspended, and becomes a mirror with the next command.
-    let is_new_copy =
-        store.revision() == Revision::FIRST && store.tenant()?.status == Status::Suspended;
-    (store.mirror().is_none_or(|mirror| mirror.is_frozen) && !is_new_copy).then_some((id, store))
+    store
+        .mirror()
+        .is_none_or(|mirror| mirror.is_frozen)
+        .then_some((id, store))
 }
 
 /// Finds the last log entry after which a tenant exists, or the one that has written its revision.

@@ -153,6 +153,7 @@ impl ConnectionFlags {
             password: self.password,
             token: self.auth_jwt_token,
             tenant: self.tenant,
+            job: None,
             cacert: self.cacert,
             cert: self.cert,
             key: self.key,

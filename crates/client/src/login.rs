@@ -2,11 +2,11 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use quorate_proto::inspect::TenantsRequest;
 use quorate_proto::inspect::inspect_client::InspectClient;
+use quorate_proto::inspect::{JobsRequest, TenantsRequest};
+use quorate_proto::{JOB_HEADER, Reason};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -19,16 +19,21 @@ use crate::settings::Settings;
 /// A connection that adds the credentials to each request, for the clients of [`quorate_proto`].
 pub type Connection = InterceptedService<Channel, Credentials>;
 
-/// The token that the server returned for the password, and the tenant of an operator, if any.
+/// The token that the server returned for the password, and the tenant or job of an operator.
 #[derive(Clone)]
 pub struct Credentials {
     token: Option<MetadataValue<Ascii>>,
     tenant: Option<MetadataValue<Ascii>>,
+    job: Option<MetadataValue<Ascii>>,
 }
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in [("token", &self.token), ("quorate-tenant", &self.tenant)] {
+        for (name, value) in [
+            ("token", &self.token),
+            ("quorate-tenant", &self.tenant),
+            (JOB_HEADER, &self.job),
+        ] {
             if let Some(value) = value {
                 request.metadata_mut().insert(name, value.clone());
             }
@@ -65,13 +70,21 @@ pub(crate) async fn log_in(
     settings: &Settings,
     binding: &TenantBinding,
 ) -> Result<Credentials, Status> {
-    let (token, tenant) = (token(channel.clone(), settings).await?, None);
-    let mut credentials = Credentials { token, tenant };
+    let mut credentials = Credentials {
+        token: token(channel.clone(), settings).await?,
+        tenant: None,
+        job: None,
+    };
+    // An etcd or an older member would ignore the headers, and serve its only store.
+    let mut inspect = InspectClient::new(Connection::new(channel.clone(), credentials.clone()));
+    if let Some(id) = settings.job {
+        let tenant = String::new();
+        inspect.jobs(JobsRequest { id, tenant }).await?;
+        credentials.job = Some(format!("{id:x}").parse().expect("digits are ASCII"));
+    }
     let Some(name) = &settings.tenant else {
         return Ok(credentials);
     };
-    // An etcd or an older member would ignore the header, and serve its only store.
-    let mut inspect = InspectClient::new(Connection::new(channel.clone(), credentials.clone()));
     let response = inspect
         .tenants(TenantsRequest { name: name.clone() })
         .await?;

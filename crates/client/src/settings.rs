@@ -33,6 +33,8 @@ pub struct Settings {
     pub token: String,
     /// The tenant in which the operator of the cluster acts.
     pub tenant: Option<String>,
+    /// The job in whose store the operator acts instead: a restore, clone or move of a tenant.
+    pub job: Option<u64>,
     /// A file of trusted CA certificates, instead of those of the system.
     pub cacert: Option<PathBuf>,
     /// The file of the client certificate.
@@ -75,6 +77,7 @@ impl Default for Settings {
             password: String::new(),
             token: String::new(),
             tenant: None,
+            job: None,
             cacert: None,
             cert: None,
             key: None,

@@ -17,6 +17,7 @@ mod elect;
 mod endpoint;
 mod get;
 mod history;
+mod job;
 mod lease;
 mod lock;
 mod make_mirror;
@@ -87,6 +88,8 @@ pub(crate) enum Command {
     Cluster(cluster::Cluster),
     #[command(subcommand)]
     Tenant(tenant::Tenant),
+    #[command(subcommand)]
+    Job(job::Job),
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(du::Du),
@@ -152,6 +155,7 @@ impl Command {
             Self::Downgrade(downgrade) => downgrade.run(context).await,
             Self::Upgrade(upgrade) => upgrade.run(context).await,
             Self::Tenant(tenant) => tenant.run(context).await,
+            Self::Job(job) => job.run(context).await,
             Self::Cluster(cluster) => cluster.run(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,
             Self::Top(top) => top.run(context).await,

@@ -12,7 +12,7 @@ use quorate_store::{
 };
 
 use super::bolt::Database;
-use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
+use super::buckets::{self, LeaseRow, Owner, QuorateHead, V2Row};
 use super::error::{ImportError, invalid};
 use super::users;
 
@@ -30,6 +30,7 @@ pub(crate) struct Metadata {
     pub(crate) auth: Auth,
     /// `None` if Quorate did not write the database.
     pub(crate) quorate: Option<QuorateHead>,
+    pub(crate) owner: Option<Owner>,
     /// Index of the last log entry that is applied in the database.
     pub(crate) applied: u64,
     /// The size of the cluster.
@@ -101,6 +102,8 @@ impl Metadata {
         let invalid = |error| invalid("quorate", error);
         if key == buckets::QUORATE_HEAD {
             self.quorate = Some(QuorateHead::decode(value).map_err(invalid)?);
+        } else if key == buckets::QUORATE_OWNER {
+            self.owner = Some(Owner::decode(value).map_err(invalid)?);
         } else if let Some(version) = buckets::decode_v2_key(key) {
             let row = V2Row::decode(value).map_err(invalid)?;
             self.v2_rows.insert(version, row);

@@ -88,6 +88,7 @@ pub fn export<D: Disk>(
         error,
     })?;
     let tenants = store.stores(StoreId(1)).filter_map(|(_, it)| it.tenant());
+    let tenants = tenants.filter(|tenant| tenant.is_listed());
     Ok(Exported {
         tenants: tenants.map(|tenant| tenant.name.clone()).collect(),
         revision,

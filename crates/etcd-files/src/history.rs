@@ -10,6 +10,7 @@ use quorate_store::tree::View;
 use quorate_store::{Auth, Deadline, Head, Loader, Revision};
 
 use super::bolt::Database;
+use super::buckets::Owner;
 use super::database::{Metadata, Row, state_rows};
 use super::error::ImportError;
 
@@ -32,6 +33,17 @@ impl<'a> History<'a> {
     /// The revision of the last compaction; -1 if there was none.
     pub fn compacted(&self) -> i64 {
         self.metadata.compacted
+    }
+
+    /// The tenant, if this is the snapshot of one.
+    pub fn owner(&self) -> Option<&Owner> {
+        self.metadata.owner.as_ref()
+    }
+
+    /// The revision at which Quorate has saved it, or 0. An etcd may have added later ones.
+    pub fn saved_revision(&self) -> i64 {
+        let head = self.metadata.quorate;
+        head.map_or(0, |head| head.revision.to_wire())
     }
 
     /// The users and roles.

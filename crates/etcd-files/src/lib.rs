@@ -29,7 +29,7 @@ mod v2_store;
 mod wal;
 mod writer;
 
-pub use buckets::{key_value, revision_key};
+pub use buckets::{Owner, key_value, revision_key};
 pub use data_dir::{DataDir, DataDirError};
 #[cfg(fuzzing)]
 pub use database::fuzz;

@@ -5,7 +5,7 @@ use quorate_store::{ClusterTime, MemberInfo};
 use crate::clocks::Now;
 use crate::quarantine::Quarantine;
 use crate::storage::RaftStorage;
-use crate::timers::Timers;
+use crate::timers::{JobTimers, Timers};
 
 /// Settings with which a member is started.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +63,7 @@ pub struct Boot {
     pub format: u8,
     /// The leases and v2 TTLs that exist.
     pub(crate) timers: Timers,
+    pub(crate) job_timers: JobTimers,
     /// Why another member's state must replace this one, if so.
     pub quarantine: Option<Quarantine>,
 }

@@ -50,7 +50,7 @@ use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
 use crate::raw_raft::{Outgoing, RawRaft};
 use crate::state_machine::Notice;
-use crate::timers::Timers;
+use crate::timers::{JobTimers, Timers};
 
 /// How far a peer's cluster time may be ahead of this member's: 35 years. Later times are forged.
 const MAX_TIME_STEP_MS: u64 = 1 << 40;
@@ -90,6 +90,7 @@ pub struct Consensus {
     /// The read round that must be confirmed before this leader may act on its clock.
     unconfirmed: Option<u64>,
     timers: Timers,
+    job_timers: JobTimers,
     stall: Stall,
     lag: Lag,
     memory: PeerMemory,
@@ -163,6 +164,7 @@ impl Consensus {
             led_from: None,
             unconfirmed: None,
             timers: std::mem::take(&mut boot.timers),
+            job_timers: std::mem::take(&mut boot.job_timers),
             stall: Stall::default(),
             lag: Lag::default(),
             memory: PeerMemory::default(),
@@ -515,6 +517,7 @@ impl Consensus {
         if self.led_from.is_some_and(|first| first <= notice.index) {
             self.led_from = None;
             self.take_leases_over(time);
+            self.job_timers.take_over(time);
         }
         // RAFT-4: a membership change takes effect when it is applied, not when it is appended.
         if let Some(members) = &notice.members {

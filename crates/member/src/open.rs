@@ -22,7 +22,7 @@ use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, log_bytes};
 use crate::state_machine::{FIRST_FORMAT, Recipients, StateMachine};
 use crate::storage::RaftStorage;
-use crate::timers::Timers;
+use crate::timers::{JobTimers, Timers};
 
 /// Why a data directory cannot be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -336,6 +336,7 @@ impl Boot {
             time: state_machine.time(),
             format: state_machine.format(),
             timers: Timers::of(store, state_machine.time()),
+            job_timers: JobTimers::of(store),
             quarantine: None,
         }
     }

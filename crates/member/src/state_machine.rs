@@ -18,10 +18,11 @@ use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId, TENANT_FORMAT};
+use quorate_store::job::{Action, JobId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused, Purged,
-    Reply, Revision, Sliced, Store, StoreId, ValueAt, Values,
+    Reply, Revision, Sliced, Store, StoreId, ValueAt, Values, tenant,
 };
 
 use crate::Halt;
@@ -67,6 +68,7 @@ struct Started {
     /// The store's oldest revision before it.
     oldest: Revision,
     changes_tenants: bool,
+    changes_jobs: bool,
 }
 
 /// The requests whose replies keep their keys and values (APPLY-2).
@@ -153,6 +155,8 @@ pub struct Notice {
     pub stores: BTreeMap<StoreId, StoreNotice>,
     /// A tenant was created, changed or deleted.
     pub has_changed_tenants: bool,
+    /// The deadlines of all jobs, if they may have changed.
+    pub job_deadlines: Option<BTreeMap<JobId, ClusterTime>>,
     /// Number of changes added to the histories.
     pub changes: usize,
     /// A store was compacted or deleted, so there is something to purge.
@@ -451,6 +455,11 @@ impl StateMachine {
         }
         notice.has_compacted |= store.is_none_or(|store| store.oldest() > started.oldest);
         notice.has_changed_tenants |= started.changes_tenants;
+        if started.changes_jobs {
+            // A job may have deleted a store other than its own.
+            notice.has_compacted |= started.changes_tenants;
+            notice.job_deadlines = Some(self.store.job_deadlines());
+        }
         if Command::changes_members(&entry.data) {
             notice.members = Some(self.members());
         }
@@ -459,12 +468,19 @@ impl StateMachine {
 
     /// Collects everything that depends on a command, before the store consumes it.
     fn start(&self, command: &Command, notice: &mut Notice) -> Started {
-        let changed_store = match &command.operation {
-            Operation::Tenant(change) if command.store == StoreId::DEFAULT => {
-                self.store.find_by_id(change.id())
-            }
+        let change = match &command.operation {
+            Operation::Tenant(change) if command.store == StoreId::DEFAULT => Some(change),
             _ => None,
         };
+        let action = match change {
+            Some(tenant::Change::Job { action, .. }) => Some(action),
+            _ => None,
+        };
+        let [changed_store, replaced_store] =
+            change.map_or([None; 2], |change| self.store.stores_of_change(change));
+        if let Some(id) = replaced_store {
+            notice.stores.entry(id).or_default();
+        }
         let id = changed_store.unwrap_or(command.store);
         let store = self.store.get(id);
         let mut lease_events = Vec::new();
@@ -487,7 +503,8 @@ impl StateMachine {
             lease_events,
             was_time_running: store.is_some_and(Store::is_time_running),
             oldest: store.map_or(Revision::ZERO, Store::oldest),
-            changes_tenants: matches!(command.operation, Operation::Tenant(_)),
+            changes_tenants: change.is_some() && !matches!(action, Some(Action::Renew(_))),
+            changes_jobs: change.is_some(),
         }
     }
 

@@ -1,13 +1,19 @@
-//! The clocks of leases and v2 TTLs, for each store that has some.
+//! The clocks of leases and v2 TTLs, for each store that has some, and the deadlines of jobs.
 //!
 //! Lease ids are those of one store, so each store has clocks of its own. It also has its own
 //! rounds of expirations: a tenant with very many expired leases does not delay those of others.
 
 use std::collections::BTreeMap;
 
+use quorate_planted::planted;
+use quorate_store::job::JobId;
 use quorate_store::{ClusterTime, Store, StoreId};
 
 use crate::leases::LeaseClocks;
+
+/// Time that a new leader lets no job expire, in milliseconds. No worker could renew its job during
+/// the election.
+const JOB_GRACE_MS: u64 = 5_000;
 
 /// The timers of all stores. A store without leases and TTLs has no entry, and costs nothing.
 #[derive(Debug, Default)]
@@ -64,5 +70,84 @@ impl Timers {
 impl StoreTimers {
     pub(crate) fn is_idle(&self) -> bool {
         self.leases.is_idle() && self.next_deadline.is_none() && self.expiring == 0
+    }
+}
+
+/// Decides when the leader proposes the expiry of a job.
+#[derive(Debug, Default)]
+pub(crate) struct JobTimers {
+    pub(crate) deadlines: BTreeMap<JobId, ClusterTime>,
+    /// The deadlines whose expiry this leader has proposed. A renewal may be logged before it.
+    proposed: BTreeMap<JobId, ClusterTime>,
+    grace_end: ClusterTime,
+}
+
+impl JobTimers {
+    pub(crate) fn of(default: &Store) -> Self {
+        if planted!(ForgetsJobDeadlines) {
+            return Self::default();
+        }
+        Self {
+            deadlines: default.job_deadlines(),
+            ..Self::default()
+        }
+    }
+
+    /// This member has begun to lead. Its proposals of an earlier term may be lost.
+    pub(crate) fn take_over(&mut self, now: ClusterTime) {
+        self.proposed.clear();
+        self.grace_end = ClusterTime(now.0.saturating_add(JOB_GRACE_MS));
+    }
+
+    /// The jobs whose expiry is to be proposed now.
+    pub(crate) fn take_expired(&mut self, now: ClusterTime) -> Vec<JobId> {
+        self.proposed
+            .retain(|id, _| self.deadlines.contains_key(id));
+        let mut expired = Vec::new();
+        for (&id, &deadline) in &self.deadlines {
+            if deadline.max(self.grace_end) <= now
+                && self.proposed.insert(id, deadline) != Some(deadline)
+            {
+                expired.push(id);
+            }
+        }
+        expired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOB: JobId = JobId(7);
+
+    fn timers(deadline: u64) -> JobTimers {
+        JobTimers {
+            deadlines: [(JOB, ClusterTime(deadline))].into(),
+            ..JobTimers::default()
+        }
+    }
+
+    #[test]
+    fn expiry_is_proposed_once_for_each_deadline() {
+        let mut timers = timers(100);
+        assert_eq!(timers.take_expired(ClusterTime(99)), []);
+        assert_eq!(timers.take_expired(ClusterTime(100)), [JOB]);
+        assert_eq!(timers.take_expired(ClusterTime(150)), []);
+        timers.deadlines.insert(JOB, ClusterTime(200));
+        assert_eq!(timers.take_expired(ClusterTime(199)), []);
+        assert_eq!(timers.take_expired(ClusterTime(200)), [JOB]);
+    }
+
+    #[test]
+    fn new_leader_proposes_expiry_again_after_its_grace_period() {
+        let mut timers = timers(100);
+        assert_eq!(timers.take_expired(ClusterTime(100)), [JOB]);
+        timers.take_over(ClusterTime(1_000));
+        assert_eq!(timers.take_expired(ClusterTime(999 + JOB_GRACE_MS)), []);
+        assert_eq!(
+            timers.take_expired(ClusterTime(1_000 + JOB_GRACE_MS)),
+            [JOB]
+        );
     }
 }

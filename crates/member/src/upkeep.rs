@@ -25,12 +25,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::tenant::{Limit, Status};
+use quorate_store::tenant::{Limit, Phase, Tenant};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store, StoreId};
 
 use self::disk::DiskUpkeep;
 use self::memory::MemoryUpkeep;
 pub use self::memory::MemoryUse;
+use self::shortage::can_compact;
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use crate::clocks::{Monotonic, Now};
 use crate::member::Member;
@@ -88,8 +89,11 @@ impl StateLimits {
     #[inline]
     #[must_use]
     pub fn of(&self, store: &Store) -> Self {
+        // A job writes the v2 nodes of a complete copy once more, which must not count twice.
+        let is_complete_copy = |tenant: &Tenant| !tenant.is_listed() && !store.is_incomplete();
         store.tenant().map_or(*self, |tenant| Self {
-            quota_bytes: Some(tenant.limits.get(Limit::QuotaBytes)).filter(|bytes| *bytes > 0),
+            quota_bytes: Some(tenant.limits.get(Limit::QuotaBytes))
+                .filter(|bytes| *bytes > 0 && !is_complete_copy(tenant)),
             history_bytes: tenant.limits.max(Limit::HistoryBytes),
             compaction: self.compaction,
         })
@@ -263,9 +267,13 @@ impl Upkeep {
             ),
         };
         let mut commands = Vec::new();
-        let is_active =
-            |store: &Store| store.tenant().is_some_and(|it| it.status == Status::Active);
-        for (id, store) in due.into_iter().filter(|(_, store)| is_active(store)) {
+        // Also a suspended tenant: its alarm must end once the operator has freed space.
+        let is_serving = |store: &Store| {
+            store
+                .tenant()
+                .is_some_and(|tenant| tenant.phase == Phase::Serving)
+        };
+        for (id, store) in due.into_iter().filter(|(_, store)| is_serving(store)) {
             let (member, limits) = (self.default.own.member, self.default.limits.of(store));
             let upkeep = self.tenants.entry(id);
             let upkeep = upkeep.or_insert_with(|| StoreUpkeep::new(member, limits, now.monotonic));
@@ -365,9 +373,8 @@ impl StoreUpkeep {
         } else {
             None
         };
-        // A mirror repeats the compactions of its source.
         // The higher revision serves both purposes.
-        let due = scheduled.max(history).filter(|_| store.mirror().is_none());
+        let due = scheduled.max(history).filter(|_| can_compact(store));
         let compaction = due.map(|revision| Operation::Compact {
             revision: revision as i64,
         });

@@ -66,7 +66,8 @@ pub struct Migrate {
     /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may
     /// have switched.
     ///
-    /// Makes the new cluster refuse writes first, and fails if it cannot.
+    /// Makes the new cluster refuse writes first, and fails if it cannot. With --from-tenant: give
+    /// up the move, and delete the copy.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
     pub abort: bool,
     /// With --abort, do not contact the new cluster. First stop it for good, or delete the tenant.
@@ -141,11 +142,13 @@ impl Migrate {
     /// A command for the same clusters and keys with another action, for messages. It has no
     /// passwords, so it prompts for them.
     pub fn with_flags(&self, flags: &str) -> String {
-        let mut line = format!(
-            "quorate migrate --from {} --to {}",
-            self.source_urls(),
-            self.to
-        );
+        format!("`{}`", self.line(flags))
+    }
+
+    /// The same without backticks.
+    pub(crate) fn line(&self, flags: &str) -> String {
+        let [from, to] = [self.source_urls(), &self.to].map(without_logins);
+        let mut line = format!("quorate migrate --from {from} --to {to}");
         let with_v2 = self.with_v2 && !flags.contains("--back");
         for (flag, is_set) in [
             (" --with-v2", with_v2),
@@ -177,7 +180,7 @@ impl Migrate {
                 line += &format!(" --{flag}={}", shell::quote(&value));
             }
         }
-        format!("`{line} {flags}`")
+        format!("{line} {flags}").trim_end().to_owned()
     }
 
     /// What messages call the source.
@@ -195,13 +198,25 @@ impl Migrate {
     }
 }
 
+/// Removes `USER:PASSWORD@` from each URL of a list.
+fn without_logins(urls: &str) -> String {
+    let urls = urls.split(',').map(|url| match url.rsplit_once('@') {
+        Some((login, host)) => match login.split_once("://") {
+            Some((scheme, _)) => format!("{scheme}://{host}"),
+            None => host.to_owned(),
+        },
+        None => url.to_owned(),
+    });
+    urls.collect::<Vec<_>>().join(",")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_suggested_command_keeps_all_settings_but_no_password() {
-        let line = "migrate --from a --to b --cut-over --with-v2 --v2-hidden=/_a,/_b \
+        let line = "migrate --from root:secret@a --to b --cut-over --with-v2 --v2-hidden=/_a,/_b \
                     --without-auth --from-user=root:secret --to-cacert=ca.crt";
         let command = Migrate::parse_from(line.split(' '));
         assert_eq!(

@@ -49,6 +49,7 @@ pub(crate) async fn run(
         "reading a snapshot of {}",
         command.source_name()
     ));
+    source.env.set_progress("reading a snapshot", 0, 0);
     let snapshot = source.snapshot().await?;
     // Before the keys, so that they are never readable without a login.
     if !command.without_auth {
@@ -63,7 +64,7 @@ pub(crate) async fn run(
     target.copy_leases(source, false).await
 }
 
-/// Sends all versions after the target's revision. `goal` is only for the progress lines.
+/// Sends all versions after the target's revision. `goal` is only for reports of progress.
 pub(crate) async fn write(
     source: &impl LeaseTtls,
     target: &Target,
@@ -161,6 +162,8 @@ impl<S: LeaseTtls> Pipeline<'_, S> {
         {
             self.in_flight_bytes -= bytes;
             let revision = self.target.revision();
+            let env = &self.target.env;
+            env.set_progress("at revision", revision, self.goal);
             self.progress.show(revision, self.goal.max(revision));
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! What all steps share: the host, the limits, and the rules for retries and timeouts.
 
+use std::cell::Cell;
 use std::fmt::Display;
 use std::pin::pin;
 use std::rc::Rc;
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select;
+use quorate_proto::inspect::JobProgress;
 
 use crate::command::Migrate;
 use crate::host::Host;
@@ -23,6 +25,8 @@ pub(crate) struct Env {
     pub(crate) host: Rc<dyn Host>,
     pub(crate) limits: Limits,
     pub(crate) watchdog: Rc<Watchdog>,
+    /// The current activity, and its units that are done and in total.
+    progress: Rc<Cell<(&'static str, i64, i64)>>,
 }
 
 impl Env {
@@ -32,6 +36,25 @@ impl Env {
             host,
             limits,
             watchdog,
+            progress: Rc::default(),
+        }
+    }
+
+    pub(crate) fn new_job_id(&self) -> u64 {
+        self.host.random().max(1)
+    }
+
+    /// Sets what the next renewal of a job reports. `total` is 0 if it is unknown.
+    pub(crate) fn set_progress(&self, activity: &'static str, done: i64, total: i64) {
+        self.progress.set((activity, done, total));
+    }
+
+    pub(crate) fn progress(&self) -> JobProgress {
+        let (activity, done, total) = self.progress.get();
+        JobProgress {
+            activity: activity.to_owned(),
+            done: done.unsigned_abs(),
+            total: total.unsigned_abs(),
         }
     }
 
@@ -72,6 +95,14 @@ impl Env {
             self.watchdog.retry(reason);
             self.host.sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Like [`Self::retry`], within a larger step.
+    pub(crate) async fn retry_step<T>(
+        &self,
+        step: impl AsyncFn() -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        self.retry(step).await.map_err(Stop::Fail)
     }
 
     /// Like [`Self::retry`], for a step that cleans up. Returns `None` if it fails, or after

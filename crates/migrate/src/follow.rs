@@ -33,6 +33,7 @@ pub(crate) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
         if env.host.now() >= check_at {
             let latest = source.latest().await?.revision;
             synchronize(source, target, latest, false).await?;
+            env.set_progress("following, at revision", target.revision(), latest);
             progress.show(target.revision(), latest);
             check_at = env.host.now() + CHECK_INTERVAL;
         }

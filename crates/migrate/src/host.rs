@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, WatchResponse};
-use quorate_proto::inspect::Tenant;
 use quorate_proto::mirrorpb::{Lease, V2Write, Write};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Auth;
@@ -30,6 +29,9 @@ pub trait Host {
 
     /// Resolves after `duration`.
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()>;
+
+    /// A random number, which no other process draws.
+    fn random(&self) -> u64;
 
     /// Prints progress or a warning.
     fn note(&self, text: &str);
@@ -84,11 +86,11 @@ pub trait Cluster {
     /// If a certificate file can no longer be read.
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String>;
 
-    /// The same for the operator in this instance of a tenant, or in the default store.
+    /// The same for the operator in the store of this job, or in the default store.
     ///
     /// # Errors
     /// As [`Self::duplicate`].
-    fn for_tenant(&self, tenant: Option<&Tenant>) -> Result<Box<dyn Cluster>, String>;
+    fn select(&self, job: Option<u64>) -> Result<Box<dyn Cluster>, String>;
 
     /// The client URLs of the members.
     fn endpoints(&self) -> &[String];
@@ -108,6 +110,8 @@ pub trait Watch {
 
 /// A downloaded snapshot.
 pub struct Snapshot {
+    /// Its latest revision, only for reports of progress; 0 if unknown.
+    pub revision: i64,
     /// The revision of the last compaction; -1 if there was none.
     pub compacted: i64,
     /// The users and roles.
@@ -115,10 +119,13 @@ pub struct Snapshot {
     /// The leases, by id.
     pub leases: Vec<Lease>,
     /// Reads the v2 directories, and the keys with a v2 TTL. Only snapshots of Quorate have them.
-    pub read_v2: Box<dyn Fn() -> Result<Vec<V2Write>, Stop>>,
+    pub read_v2: Box<dyn Fn() -> V2Nodes>,
     /// Reads all versions that compaction has left, in the order in which they were written.
     pub read: Box<dyn Fn() -> LocalBoxStream<'static, Result<Chunk, Stop>>>,
 }
+
+/// The result of [`Snapshot::read_v2`].
+type V2Nodes = LocalBoxFuture<'static, Result<Vec<V2Write>, Stop>>;
 
 /// Consecutive versions of a [`Snapshot`]. A revision may continue in the next chunk.
 pub struct Chunk {

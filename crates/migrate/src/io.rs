@@ -19,11 +19,11 @@ use quorate_etcd_files::bolt::Database;
 use quorate_proto::inspect::{Tenant, TenantsRequest};
 
 use crate::command::Migrate;
-use crate::env::{Env, race};
-use crate::host::{Cluster, Host, Side};
+use crate::env::race;
+use crate::host::{Cluster, Host, Side, Snapshot};
 use crate::limits::Limits;
 use crate::migration::migrate;
-use crate::restore::Destination;
+use crate::restore::{Destination, RestoreError, restore};
 use crate::stop::Stop;
 
 /// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves.
@@ -43,38 +43,48 @@ pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), 
     })
 }
 
-/// Fills a tenant of the cluster of `client` from a snapshot, and returns the snapshot's revision.
-/// Cleans up if `shutdown` resolves.
+/// Runs [`restore()`] in the cluster of `client`.
 ///
 /// # Errors
-/// The text for the operator, which says what was changed.
-pub async fn restore(
+/// [`RestoreError`].
+pub async fn run_restore(
     client: &Client,
     data: Data,
     destination: &Destination,
     shutdown: impl Future<Output = ()>,
-) -> Result<i64, String> {
+) -> Result<i64, RestoreError> {
     let mut shutdown = pin!(shutdown);
-    let snapshot = match data {
-        Data::File(database) => snapshot::open(database),
-        Data::Tenant(tenant) => {
-            let source = client.for_tenant(Some(&tenant))?;
-            let interrupted = (&mut shutdown).map(|()| Err(Stop::fail("interrupted")));
-            race(source.snapshot(&|| {}), interrupted).await
-        }
-    };
-    let snapshot = snapshot.map_err(Stop::into_text)?;
-    let host = Process::new("note", [client.settings(); 2].map(Clone::clone));
-    let env = Env::new(host, Limits::divided_by(1).for_tenant());
-    crate::restore::run(&env, client, (&snapshot, destination), shutdown).await
+    let interrupted = (&mut shutdown).map(|()| Err(Stop::fail("the command was interrupted")));
+    let snapshot = race(data.open(client), interrupted).await;
+    let snapshot = snapshot.map_err(|stop| RestoreError::RolledBack(stop.into_text()))?;
+    let host = Process::new("note", [(); 2].map(|()| client.settings().clone()));
+    let limits = Limits::divided_by(1);
+    restore(host, limits, client, &snapshot, destination, shutdown).await
 }
 
-/// What [`restore`] copies.
+/// What [`run_restore`] copies.
 pub enum Data {
     /// A snapshot.
     File(Database<File>),
     /// The current state of this tenant.
     Tenant(Tenant),
+    /// The current state of the store that this job fills.
+    Job(u64),
+}
+
+impl Data {
+    async fn open(self, client: &Client) -> Result<Snapshot, Stop> {
+        let (tenant, job) = match self {
+            Self::File(database) => return snapshot::open(database),
+            Self::Tenant(tenant) => (Some(tenant), None),
+            Self::Job(id) => (None, Some(id)),
+        };
+        let mut settings = client.settings().clone();
+        (settings.tenant, settings.job) = (tenant.as_ref().map(|tenant| tenant.name.clone()), job);
+        let client = Client::new(settings).map_err(snapshot::request_error)?;
+        client.bind_tenant(tenant.map_or(0, |tenant| tenant.instance));
+        client.snapshot(&|| {}).await
+    }
 }
 
 struct Process {
@@ -118,6 +128,10 @@ impl Host for Process {
 
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn random(&self) -> u64 {
+        fastrand::u64(..)
     }
 
     fn note(&self, text: &str) {

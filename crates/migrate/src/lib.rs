@@ -16,7 +16,8 @@
 //! | `--back --cut-over`: freeze, compare | `back` | writable | read-only |
 //!
 //! The target may be a tenant, and the source a prefix. `moving` uses the same steps for a tenant
-//! of another cluster, and `restore` for a snapshot.
+//! of another cluster, and [`restore()`] for a snapshot. Both are workers of jobs, which the
+//! clusters fence and roll back themselves (docs/decisions/023-jobs.md).
 //!
 //! The program keeps no state. Each attempt reads the status of both clusters, and continues from
 //! there. So a retry after an error and a new process after a kill take the same path.
@@ -59,6 +60,7 @@ mod follow;
 mod host;
 #[cfg(feature = "io")]
 mod io;
+mod jobs;
 mod limits;
 mod migration;
 mod moving;
@@ -66,12 +68,10 @@ mod pair;
 mod progress;
 mod release;
 mod request;
-#[cfg_attr(not(feature = "io"), allow(dead_code, reason = "only `io` calls it"))]
 mod restore;
 mod source;
 mod stop;
 mod target;
-mod tenants;
 mod users;
 mod v2;
 mod watchdog;
@@ -80,9 +80,9 @@ mod window;
 pub use command::Migrate;
 pub use host::{Chunk, Cluster, Host, Side, Snapshot, Watch};
 #[cfg(feature = "io")]
-pub use io::{Data, restore, run};
+pub use io::{Data, run, run_restore};
 pub use limits::Limits;
 pub use migration::migrate;
 pub use request::{Request, Response};
-pub use restore::Destination;
+pub use restore::{Destination, RestoreError, restore};
 pub use stop::{RequestError, Stop};

@@ -14,13 +14,13 @@ use crate::command::Migrate;
 use crate::cut_over;
 use crate::env::Env;
 use crate::host::{Host, Side};
+use crate::jobs::Jobs;
 use crate::limits::Limits;
 use crate::pair::Pair;
 use crate::release::StoppedBy;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::tenants::Tenants;
 use crate::{alarm, back, copy, follow, moving, release, users, v2};
 
 /// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves. Dropping the
@@ -53,17 +53,8 @@ async fn execute(
     // The prompts for passwords do not count as a stall.
     env.watchdog.step();
     if let Some(name) = &command.from_tenant {
-        let (source, target) = (&source, &target);
-        return moving::run(
-            Pair {
-                source,
-                target,
-                command,
-            },
-            name,
-            shutdown,
-        )
-        .await;
+        let moved = moving::run((&source, &*target.client), command, name, shutdown);
+        return moved.await.map_err(Stop::into_text);
     }
     let version = env.retry(async || v2::is_etcd_2(&source, command).await);
     let version = env.supervise(command, &mut shutdown, version).await;
@@ -203,8 +194,8 @@ async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Res
 
 /// Checks that clients could write to the tenant. Of its limits, only the quota stops a copy.
 async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<(), Stop> {
-    let tenants = Tenants::of(&*target.client.0).map_err(Stop::Fail)?;
-    let tenant = tenants.find(name).await?.unwrap_or_default();
+    let jobs = Jobs::of(&*target.client, &target.env)?;
+    let tenant = jobs.tenant(name).await?.unwrap_or_default();
     if is_cut_over && tenant.status() == Status::Suspended {
         return Err(Stop::Fail(format!(
             "tenant {name} is suspended, so clients cannot switch to it: run `quoratectl tenant \

@@ -1,419 +1,478 @@
-//! Moves a tenant to another cluster.
+//! The worker of `quorate migrate --from-tenant`, which moves a tenant to another cluster.
 //!
-//! | phase | source | target |
+//! A command makes one attempt: a job with the same id in each cluster.
+//!
+//! | the worker | job of the source | job of the target |
 //! |---|---|---|
-//! | copy and follow | active | suspended |
-//! | catch up and compare | suspended | suspended |
-//! | check that nothing has changed since, and end the mirror | moved | suspended |
-//! | done | moved | active |
+//! | copies and follows | | copying |
+//! | catches up and compares | holding | copying |
+//! | prepares the target | holding | prepared |
+//! | commits the source, or cancels | delivering its verdict | prepared |
+//! | delivers the verdict | delivering | done, or aborted |
+//! | acknowledges the delivery | finished | done, or aborted |
 //!
-//! A failed cut-over makes the source active again. That needs no fence: it is refused once the
-//! source has moved, and until then the target is suspended. Late requests can make the source
-//! active after the comparison, or mark it as moved at any later time. So the move is completed
-//! only from what is read after that mark, which is final (TENANT-3).
+//! The last two steps need only the job's id. So a command runs them for its own attempt, however
+//! that has ended, and at its start for the attempts of killed commands.
 //!
-//! MOVE-1: the target serves only after the source has moved to it. The mark names one copy, so a
-//!     cut-over to any other cluster fails.
+//! MOVE-1: the target serves only after the source has committed the same job.
 //! MOVE-2: it then has all keys, leases, users and settings that the source has.
-//! MOVE-3: a tenant that has let its clients return to etcd does not move. The store refuses the
-//!     mark then, and refuses the return after the mark.
 //!
-//! Source: docs/decisions/020-tenants.md.
+//! Source: docs/decisions/023-jobs.md.
 
-use std::cell::Cell;
+mod transfer;
+
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use quorate_proto::Reason;
-use quorate_proto::etcdserverpb::AuthStatusRequest;
-use quorate_proto::inspect::Tenant;
+use quorate_planted::planted;
+use quorate_proto::inspect::change_job_request::Action;
+use quorate_proto::inspect::job::{Kind, Outcome, Step};
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::mirrorpb::{self, ResumeExpiryRequest, StatusResponse};
-use quorate_store::tenant::Refusal;
+use quorate_proto::inspect::{ChangeJobRequest, Job, Tenant};
+use quorate_store::job::{Refusal, TTL_MS};
 
+use crate::command::Migrate;
+use crate::env::Env;
+use crate::host::Cluster;
+use crate::jobs::{Jobs, request};
 use crate::pair::Pair;
 use crate::release::RELEASE_TIMEOUT;
-use crate::stop::{RequestError, Stop};
-use crate::tenants::Tenants;
-use crate::{compare, copy, follow, users};
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
+use transfer::Transfer;
 
-/// Time for the last events. A revision that only changes v2 directories has none.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that `--abort` waits for the target, which may be down.
+/// Time that `--abort` waits for the target, which may be down, before it ends a hold.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
+const LOST_COPY: &str =
+    "If no cluster has its copy, save its data with `quoratectl tenant clone` in the old one";
 
 struct Move<'a> {
-    pair: Pair<'a>,
+    env: &'a Env,
+    command: &'a Migrate,
     name: &'a str,
-    old: Tenants,
-    new: Tenants,
-    /// When this process has begun to suspend the active source.
-    suspended_at: Cell<Option<Duration>>,
-    /// Whether the source was suspended when it was last read.
-    is_suspended: Cell<bool>,
-    /// Whether authentication was enabled, and its revision, before the users were last copied.
-    copied_users: Cell<Option<(bool, u64)>>,
+    old: Jobs,
+    new: Jobs,
+    /// The job of this command in the target, and when it asked the source for the hold.
+    hold: RefCell<Option<(Job, Duration)>>,
+    /// From then on, what this command knows.
+    served_by: Cell<ServedBy>,
+}
+
+/// In the order in which a command can learn it.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum ServedBy {
+    Unknown,
+    Source,
+    Neither,
+    Target,
 }
 
 /// Executes the command for the tenant `name`.
 pub(crate) async fn run(
-    pair: Pair<'_>,
+    (source, target): (&Source, &dyn Cluster),
+    command: &Migrate,
     name: &str,
     shutdown: impl Future<Output = ()>,
-) -> Result<(), String> {
-    let (source, target, command) = pair.parts();
+) -> Result<(), Stop> {
+    let env = &source.env;
     let this = Move {
-        pair,
+        env,
+        command,
         name,
-        old: Tenants::of(&*source.client)?,
-        new: Tenants::of(&*target.client)?,
-        suspended_at: Cell::new(None),
-        is_suspended: Cell::new(false),
-        copied_users: Cell::new(None),
+        old: Jobs::of(&*source.client, env)?,
+        new: Jobs::of(target, env)?,
+        hold: RefCell::new(None),
+        served_by: Cell::new(ServedBy::Unknown),
     };
-    let (env, copy_again) = (&source.env, Cell::new(false));
     if command.abort {
         return this.abort().await;
     }
-    let step = async || {
-        let result = this.advance(copy_again.get()).await;
-        copy_again.set(matches!(result, Err(Stop::CopyAgain)));
-        result
-    };
-    let [repeat, abort] = ["--cut-over", "--abort"].map(|flags| command.with_flags(flags));
-    match env.supervise(command, shutdown, env.retry(step)).await {
-        Err(reason) if this.suspended_at.get().is_some() => {
-            this.old.disconnect();
-            let resumed = env.timeout(RELEASE_TIMEOUT, env.retry(async || this.resume().await));
-            let unknown = format!("Tenant {name} may be suspended: run {repeat} or {abort}");
-            let (Ok(state) | Err(state)) = resumed.await.unwrap_or(Err(unknown));
-            Err(format!("{reason}. {state}"))
-        }
-        // The operator may have suspended it for another reason.
-        Err(reason) if this.is_suspended.get() => Err(format!(
-            "{reason}. Tenant {name} is not served: run {repeat} or {abort}"
-        )),
-        result => result,
+    let attempt = async { this.attempt(source).await.map_err(Stop::into_text) };
+    match env.supervise(command, shutdown, attempt).await {
+        Ok(false) => return Ok(()),
+        Ok(true) => {}
+        Err(reason) => this.recover(&reason).await?,
     }
-}
-
-/// Turns this refusal of a change into a retry: a late request or another cut-over has changed the
-/// tenant since it was read.
-fn retry_on<T>(reason: Reason, result: Result<T, RequestError>) -> Result<(), Stop> {
-    match result {
-        Err(error) if error.reason == Some(reason) => {
-            Err(Stop::retry("another request has changed the tenant"))
-        }
-        result => Ok(result.map(drop)?),
+    if let Some((_, began)) = this.hold.take() {
+        let pause_ms = (env.host.now() - began).as_millis();
+        env.note(format_args!("the cut-over has taken {pause_ms} ms"));
     }
-}
-
-fn unless_moved(result: Result<(), RequestError>) -> Result<(), Stop> {
-    retry_on(Reason::TenantMoved, result)
-}
-
-/// Whether `copy` is `tenant` after a move, and so may have writes of its own.
-fn is_finished_copy(copy: &Tenant, tenant: &Tenant) -> bool {
-    // A new copy is suspended and empty until it becomes a mirror.
-    let is_new = copy.status() == Status::Suspended && copy.revision <= 1;
-    copy.id == tenant.id && copy.status() != Status::Moved && !copy.is_mirror && !is_new
+    env.report(format_args!(
+        "Tenant {name} has moved. Switch now: point its host name or proxy to the new cluster"
+    ))
 }
 
 impl Move<'_> {
-    async fn abort(&self) -> Result<(), String> {
-        let env = &self.pair.source.env;
-        let find = env.retry(async || self.new.find(self.name).await);
-        let copy = env.timeout(TARGET_TIMEOUT, find).await.unwrap_or_else(|| {
-            env.note(
-                "warning: --to does not respond. If --from was recovered or restored, make sure \
-                 that the tenant had not moved",
-            );
-            Ok(None)
-        })?;
-        let step = async || {
-            let tenant = self.source_tenant().await?;
-            (copy.iter()).try_for_each(|copy| self.check_mark_is_not_lost(&tenant, copy))?;
-            env.report(self.resume().await?)
+    /// Returns whether the target serves the tenant.
+    async fn attempt(&self, source: &Source) -> Result<bool, Stop> {
+        let (env, command) = (self.env, self.command);
+        if !command.cut_over {
+            env.retry_step(async || self.await_worker().await).await?;
+        }
+        let Some(tenant) = env.retry_step(async || self.movable_tenant().await).await? else {
+            return Ok(true);
         };
-        env.retry(step).await
-    }
-
-    /// A recovery or a restore of the old cluster can lose the mark of a finished move.
-    fn check_mark_is_not_lost(&self, tenant: &Tenant, copy: &Tenant) -> Result<(), Stop> {
-        let is_unmarked = tenant.status() != Status::Moved && copy.instance != tenant.instance;
-        if !is_unmarked || tenant.is_mirror || !is_finished_copy(copy, tenant) {
-            return Ok(());
+        // The source has committed, but a restore of the target has undone its preparation.
+        let is_committed = has_left(&tenant);
+        let id = if is_committed {
+            tenant.job
+        } else {
+            env.new_job_id()
+        };
+        let start = async || {
+            self.new
+                .start(id, Kind::MoveIn, &tenant, &self.line())
+                .await
+        };
+        let job = env.retry_step(start).await?;
+        let target = &Target::new(self.new.store(id)?, env);
+        let transfer = Transfer::new(Pair {
+            source,
+            target,
+            command,
+        });
+        let copy = async || {
+            self.current(&tenant).await?;
+            transfer.copy().await
+        };
+        self.new.renew_during(&job, env.retry_step(copy)).await?;
+        if !command.cut_over {
+            return Ok(false);
         }
-        // The source must not be resumed.
-        self.suspended_at.set(None);
-        self.is_suspended.set(false);
-        Err(Stop::Fail(format!(
-            "both clusters have a complete tenant {} with the same id, so one was recovered or \
-             restored, and has lost a move. Compare them, and delete the outdated one: keep the \
-             one that clients have used last",
-            self.name
-        )))
-    }
 
-    /// Lets the source serve again.
-    async fn resume(&self) -> Result<String, Stop> {
-        let (name, tenant) = (self.name, self.source_tenant().await?);
-        if tenant.status() == Status::Moved {
-            return Err(Stop::Fail(format!(
-                "The old cluster never serves tenant {name} again. Unless it has moved to a third \
-                 cluster, finish the move with {}",
-                self.pair.command.with_flags("--cut-over")
-            )));
+        let prepare = self.prepare(id, &tenant, &transfer);
+        let prepare = self.new.renew_during(&job, prepare);
+        if is_committed {
+            prepare.await?;
+        } else {
+            env.note("holding the tenant: if this command is killed, repeat it");
+            self.served_by.set(ServedBy::Unknown);
+            self.hold.replace(Some((job.clone(), env.host.now())));
+            let hold = env.retry_step(async || self.start_hold(&job).await).await;
+            // After a refusal, there is nothing to roll back.
+            let hold = hold.inspect_err(|_| drop(self.hold.take()))?;
+            let revision = self.old.renew_during(&hold, prepare).await?;
+            env.retry_step(async || self.commit(id, revision).await)
+                .await?;
         }
-        unless_moved(self.old.set_status(&tenant, Status::Active).await)?;
-        Ok(format!("The old cluster serves tenant {name}"))
+        // MOVE-1
+        env.retry_step(async || self.deliver(id, Outcome::Done).await)
+            .await?;
+        Ok(true)
     }
 
-    fn moved_elsewhere(&self) -> Stop {
-        // There is nothing left to resume.
-        self.suspended_at.set(None);
-        Stop::Fail(format!(
-            "tenant {} has moved to a third cluster: delete any unfinished copy at --to, and \
-             pass that cluster as --from. If the copy that it moved to was deleted, save its data \
-             with `quoratectl tenant clone`",
-            self.name
-        ))
+    /// Makes the copy equal to the held tenant, and freezes it. Returns the tenant's revision.
+    async fn prepare(
+        &self,
+        id: u64,
+        tenant: &Tenant,
+        transfer: &Transfer<'_>,
+    ) -> Result<i64, Stop> {
+        let (source_revision, revision) = transfer.complete().await?;
+        let prepare = async || {
+            let prepare = ChangeJobRequest {
+                revision,
+                // MOVE-2. The settings are final now.
+                tenant: Some(self.current(tenant).await?),
+                ..request(Action::Prepare, id)
+            };
+            if !planted!(CommitsUnprepared) {
+                self.new.change(prepare).await?;
+            }
+            transfer.verify().await
+        };
+        self.env.retry_step(prepare).await?;
+        Ok(source_revision)
     }
 
-    async fn source_tenant(&self) -> Result<Tenant, Stop> {
-        let name = self.name;
-        let missing = || Stop::Fail(format!("the cluster at --from has no tenant {name}"));
-        self.old.find(name).await?.ok_or_else(missing)
-    }
-
-    async fn target_tenant(&self) -> Result<Tenant, Stop> {
-        let copy = self.new.find(self.name).await?;
-        copy.ok_or_else(|| Stop::fail("the copy was deleted"))
-    }
-
-    /// A move lets all leases expire, also those that clients may still renew in etcd (MIRROR-3).
-    async fn check_switch_is_confirmed(&self) -> Result<(), Stop> {
-        let request = mirrorpb::StatusRequest { with_leases: true };
-        let status = self.pair.source.client.request(request, true).await?;
-        match (status.paused_leases.len(), status.paused_ttls) {
-            (0, 0) => Ok(()),
-            (leases, ttls) => Err(Stop::Fail(format!(
-                "tenant {} has {leases} leases and {ttls} v2 TTLs that clients may still renew in \
-                 etcd: first finish the migration from there with --confirm-switch",
-                self.name
-            ))),
-        }
-    }
-
-    /// Copies what is missing, and follows the source or cuts over.
-    async fn advance(&self, copy_again: bool) -> Result<(), Stop> {
-        let (source, target, command) = self.pair.parts();
-        let tenant = self.source_tenant().await?;
-        let has_moved = tenant.status() == Status::Moved;
-        self.is_suspended.set(tenant.status() == Status::Suspended);
-        let status = self.prepare_target(&tenant).await?;
-        if has_moved && !status.is_mirror {
-            return self.serve().await;
-        } else if has_moved && !command.cut_over {
-            return self.resume().await.map(drop);
-        } else if has_moved && status.is_v2 {
-            // It was compared before its v2 nodes were written, which have taken revisions.
-            return self.finish(&status).await;
-        } else if command.cut_over && !has_moved {
-            self.check_switch_is_confirmed().await?;
-        }
-        let latest = source.latest().await?;
-        if target.revision() > latest.revision {
-            let reason = "the copy is ahead of the tenant, which was restored: delete the copy";
+    /// Ends an attempt that has failed. Succeeds if the tenant has moved nevertheless.
+    async fn recover(&self, reason: &str) -> Result<(), Stop> {
+        let Some((job, _)) = self.hold.borrow().clone() else {
             return Err(Stop::fail(reason));
-        }
-        let compacted = source.compacted(latest.revision).await?;
-        let has_v2_nodes = self.has_v2_nodes().await?;
-        if !copy::is_complete(&status, compacted) || copy_again {
-            copy::run(self.pair, &latest, status.is_mirror).await?;
-        }
-        match (command.cut_over, has_v2_nodes) {
-            (true, _) => self.cut_over(&tenant, has_v2_nodes).await,
-            (false, false) => follow::run(source, target, None).await,
-            (false, true) => source.env.report(
-                "the tenant has directories or TTLs of the v2 API, which cannot be followed: \
-                 --cut-over copies the rest",
+        };
+        // The current members may be the ones that do not respond.
+        self.old.disconnect();
+        self.new.disconnect();
+        let settle = async || self.deliver(job.id, self.verdict(&job).await?).await;
+        let is_settled = self.env.retry_for(RELEASE_TIMEOUT, settle).await.is_some();
+        let (name, repeat) = (self.name, self.command.with_flags("--cut-over"));
+        let state = match self.served_by.get() {
+            ServedBy::Target if is_settled => return Ok(()),
+            ServedBy::Target => {
+                let note = format!("{reason}. To end the job in the old cluster, run {repeat}");
+                self.env.note(note);
+                return Ok(());
+            }
+            ServedBy::Source => format!(
+                "The old cluster keeps tenant {name}. Run {repeat} again, or discard the copy with \
+                 --abort"
             ),
-        }
+            ServedBy::Neither => format!(
+                "Tenant {name} has left the old cluster, and may not be served until you run \
+                 {repeat}"
+            ),
+            ServedBy::Unknown => format!(
+                "Unless the old cluster has committed the move, it serves tenant {name} again by \
+                 itself. When it responds, run {repeat}"
+            ),
+        };
+        Err(Stop::Fail(format!("{reason}. {state}")))
     }
 
-    /// Creates the target if necessary, and returns its status.
-    async fn prepare_target(&self, tenant: &Tenant) -> Result<StatusResponse, Stop> {
-        let (name, has_moved) = (self.name, tenant.status() == Status::Moved);
-        if tenant.is_mirror {
-            return Err(Stop::Fail(Refusal::IsMirror.to_string()));
-        }
-        let copy = match self.new.find(name).await? {
-            Some(copy) if (copy.instance, copy.status) == (tenant.instance, tenant.status) => {
-                let reason = "--from and --to reach the same cluster: check both URLs";
-                return Err(Stop::fail(reason));
+    /// `--abort`: lets the source serve, and discards the copy.
+    async fn abort(&self) -> Result<(), Stop> {
+        let (env, name) = (self.env, self.name);
+        let check = env.retry_step(async || self.restore_commit().await);
+        env.timeout(TARGET_TIMEOUT, check).await.transpose()?;
+        // This does not need the target.
+        let release = async || {
+            if let Some(id) = self.current_hold().await? {
+                self.old.end(Action::Cancel, id).await?;
             }
-            Some(copy) if has_moved && copy.instance != tenant.instance => {
-                let elsewhere = self.moved_elsewhere();
-                if !is_finished_copy(&copy, tenant) {
-                    return Err(elsewhere);
+            Ok(())
+        };
+        env.retry_step(release).await?;
+        let discard = async || {
+            self.settle().await?;
+            // Only the copy of that job can still become the tenant.
+            let committed = self
+                .old
+                .tenant(name)
+                .await?
+                .filter(has_left)
+                .map(|tenant| tenant.job);
+            for job in self.new.list(name, Kind::MoveIn).await? {
+                if job.outcome() == Outcome::Running && Some(job.id) != committed {
+                    self.new.end(Action::Cancel, job.id).await?;
                 }
-                return Err(Stop::Fail(format!(
-                    "tenant {name} has moved already. --to has it, but has restored it since, \
-                     or has it from a third cluster"
-                )));
             }
-            Some(copy) => {
-                self.check_mark_is_not_lost(tenant, &copy)?;
-                Some((copy.id, copy.status()))
-            }
-            None if has_moved => return Err(self.moved_elsewhere()),
-            None => retry_on(Reason::TenantExists, self.new.create(tenant).await).map(|()| None)?,
+            self.new.tenant(name).await
         };
-        let in_the_way = || {
-            Stop::Fail(format!(
-                "the cluster at --to has a tenant {name} that is not an unfinished copy of this \
-                 one: compare both with `quoratectl tenant show`, or choose another cluster"
-            ))
-        };
-        match copy {
-            Some(copy) if copy == (tenant.id, Status::Active) && has_moved => {}
-            Some((_, Status::Moved)) => {
-                let reason = format!("tenant {name} has moved away from --to: delete it there");
-                return Err(Stop::Fail(reason));
-            }
-            Some(copy) if copy != (tenant.id, Status::Suspended) => return Err(in_the_way()),
-            Some(_) | None => {}
+        let copy = env.retry_for(RELEASE_TIMEOUT, discard).await;
+        if copy.is_none() {
+            env.note("warning: the new cluster may still have a copy: repeat this command later");
         }
-        let status = self.pair.target.status().await?;
-        let is_usable = match status.is_mirror {
-            // The name was given to another tenant before this process first reached it.
-            _ if status.header.is_some_and(|it| it.cluster_id != tenant.id) => false,
-            true => status.source == tenant.id,
-            false => has_moved || self.pair.target.revision() == 1,
-        };
-        is_usable.then_some(status).ok_or_else(in_the_way)
+        match env.retry_step(async || self.old.tenant(name).await).await? {
+            None => Err(self.no_tenant()),
+            Some(tenant) if has_left(&tenant) => Err(Stop::Fail(format!(
+                "tenant {name} has moved, so the old cluster never serves it again. Unless the new \
+                 one does, run {}",
+                self.command.with_flags("--cut-over")
+            ))),
+            Some(tenant) => {
+                (copy.iter().flatten()).try_for_each(|copy| check_is_unique(&tenant, copy))?;
+                env.report(format_args!("The old cluster keeps tenant {name}"))
+            }
+        }
     }
 
-    async fn cut_over(&self, tenant: &Tenant, has_v2_nodes: bool) -> Result<(), Stop> {
-        let (source, target, _) = self.pair.parts();
-        let has_moved = tenant.status() == Status::Moved;
-        self.copy_users().await?;
-        // Also connects again, which must not prolong the pause.
-        let status = target.status().await?;
-        let copy = self.target_tenant().await?;
-        if !has_v2_nodes {
-            follow::approach(source, target).await?;
-        }
-        if tenant.status() == Status::Active {
-            source.env.note(
-                "suspending the tenant: if this command is killed, repeat it, or use --abort",
-            );
-            let now = source.env.host.now();
-            self.suspended_at.update(|first| first.or(Some(now)));
-            unless_moved(self.old.set_status(tenant, Status::Suspended).await)?;
-            source.env.watchdog.step();
-        }
-        let revision = self.catch_up().await?;
-        let compared = compare::run(source, target, revision).await;
-        compared.map_err(|stop| match stop {
-            Stop::Fail(text) => Stop::Fail(format!(
-                "{text}. If the tenant was restored meanwhile, delete its copy at --to, and repeat"
-            )),
-            stop => stop,
-        })?;
-        target.begin_attempt(&status, status.complete_at).await?;
-        if !has_moved {
-            unless_moved(self.old.mark_moved(tenant, copy.instance).await)?;
-            source.env.watchdog.step();
-            // MOVE-2
-            if source.latest().await?.revision != revision {
-                return Err(Stop::retry("the tenant has changed after the comparison"));
+    /// Waits while another command works on the move. A follower that a supervisor restarts must
+    /// not undo the cut-over that has replaced it.
+    async fn await_worker(&self) -> Result<(), Stop> {
+        let mut last_renewal = None;
+        loop {
+            let incoming = self.new.list(self.name, Kind::MoveIn).await?;
+            let is_active = |job: &&Job| matches!(job.step(), Step::Copying | Step::Prepared);
+            let Some(job) = incoming.iter().find(is_active) else {
+                return Ok(());
+            };
+            let renewal = (job.id, job.updated_at);
+            match last_renewal.replace(renewal) {
+                None => self.env.note(format_args!(
+                    "waiting until job {:016x} has no worker",
+                    job.id
+                )),
+                Some(last) if last == renewal && self.current_hold().await?.is_none() => {
+                    return Ok(());
+                }
+                Some(_) => {}
             }
-            target.copy_leases(source, true).await?;
+            self.env.host.sleep(Duration::from_millis(TTL_MS)).await;
         }
-        self.copy_users().await?;
-        self.finish(&target.status().await?).await
     }
 
-    /// Copies the last changes of the source, and returns its revision.
-    async fn catch_up(&self) -> Result<i64, Stop> {
-        let (source, target, _) = self.pair.parts();
-        let latest = source.latest().await?;
-        if target.revision() < latest.revision {
-            let events = follow::run(source, target, Some(latest.revision));
-            if self.has_v2_nodes().await?
-                || source
-                    .env
-                    .timeout(CATCH_UP_TIMEOUT, events)
-                    .await
-                    .transpose()?
-                    .is_none()
-            {
-                target.status().await?;
-                copy::run(self.pair, &latest, true).await?;
-            }
-        }
-        follow::synchronize(source, target, latest.revision, true).await?;
-        Ok(latest.revision)
+    /// The job that holds the source's tenant.
+    async fn current_hold(&self) -> Result<Option<u64>, Stop> {
+        let outgoing = self.old.list(self.name, Kind::MoveOut).await?;
+        let hold = outgoing.iter().find(|job| job.step() == Step::Holding);
+        Ok(hold.map(|job| job.id))
     }
 
-    /// Copies the users, unless they are unchanged since the last call.
-    async fn copy_users(&self) -> Result<(), Stop> {
-        let (source, target, _) = self.pair.parts();
-        let status = source.client.request(AuthStatusRequest {}, true).await?;
-        let version = Some((status.enabled, status.auth_revision));
-        if self.copied_users.get() != version {
-            // Also if there are none: the request of a killed command may still add some.
-            users::replace(&users::read(source).await?, target).await?;
-            self.copied_users.set(version);
+    /// Commits a hold whose copy serves: a restore or recovery of the source has lost the commit.
+    async fn restore_commit(&self) -> Result<(), Stop> {
+        let Some(id) = self.current_hold().await? else {
+            return Ok(());
+        };
+        let incoming = self.new.list(self.name, Kind::MoveIn).await?;
+        let is_done = |job: &Job| job.id == id && job.outcome() == Outcome::Done;
+        let copy = self.new.tenant(self.name).await?;
+        if incoming.iter().any(is_done) || copy.is_some_and(|copy| copy.instance == id) {
+            let tenant = self.old.tenant(self.name).await?.unwrap_or_default();
+            self.commit(id, tenant.revision).await?;
         }
         Ok(())
     }
 
-    async fn has_v2_nodes(&self) -> Result<bool, Stop> {
-        let request = mirrorpb::StatusRequest::default();
-        let status = self.pair.source.client.request(request, true).await?;
-        Ok(status.has_v2_nodes)
+    async fn commit(&self, id: u64, revision: i64) -> Result<Job, Stop> {
+        let commit = request(Action::Commit, id);
+        self.old
+            .change(ChangeJobRequest { revision, ..commit })
+            .await
     }
 
-    /// Ends the mirror with this status. The source has moved, and both are equal (MOVE-1).
-    async fn finish(&self, status: &StatusResponse) -> Result<(), Stop> {
-        let (source, target, _) = self.pair.parts();
-        if status.is_mirror {
-            // MOVE-2. After the mark, the source has its final settings, and the target's instance.
-            let tenant = self.source_tenant().await?;
-            if self.has_v2_nodes().await? {
-                self.new.lift_quota(&tenant).await?;
-                target.copy_v2_nodes(&source.snapshot().await?).await?;
+    /// Ends the earlier attempts between both clusters. Returns whether one was committed.
+    async fn settle(&self) -> Result<bool, Stop> {
+        self.restore_commit().await?;
+        let incoming = self.new.list(self.name, Kind::MoveIn).await?;
+        let mut outgoing = self.old.list(self.name, Kind::MoveOut).await?;
+        outgoing.retain(|job| job.step() != Step::Finished);
+        let mut has_moved = false;
+        for job in &incoming {
+            if job.step() == Step::Prepared || outgoing.iter().any(|other| other.id == job.id) {
+                if planted!(AbortsWithoutVerdict) {
+                    self.new.end(Action::Abort, job.id).await?;
+                }
+                let verdict = self.verdict(job).await?;
+                // Otherwise the copy must be completed first.
+                if (verdict, job.step()) != (Outcome::Done, Step::Copying) {
+                    self.deliver(job.id, verdict).await?;
+                    has_moved |= verdict == Outcome::Done;
+                }
             }
-            self.new.copy_settings(&tenant).await?;
-            target.end_attempt(status).await?;
         }
-        self.serve().await
+        // The target may have forgotten its job. Verdicts for other targets must stay.
+        outgoing.retain(|job| incoming.iter().all(|other| other.id != job.id));
+        if !outgoing.is_empty()
+            && let Some(copy) = self.new.tenant(self.name).await?
+            && outgoing.iter().any(|job| job.id == copy.instance)
+        {
+            let acknowledgement = request(Action::Acknowledge, copy.instance);
+            self.old.change(acknowledgement).await?;
+            has_moved = true;
+        }
+        Ok(has_moved)
     }
 
-    /// Activates the target if this process has ended its mirror. Otherwise it may have served
-    /// already, and have been suspended on purpose.
-    async fn serve(&self) -> Result<(), Stop> {
-        let (env, name, target) = (&self.pair.source.env, self.name, self.pair.target);
-        let copy = self.target_tenant().await?;
-        // No client can renew a lease at the source any more, so the copies need no pause.
-        target.send(ResumeExpiryRequest {}, true).await?;
-        if copy.status() != Status::Active {
-            if !target.has_sent_end() {
-                return Err(Stop::Fail(format!(
-                    "tenant {name} has moved, and is suspended at --to. To serve it there, run \
-                     `quoratectl tenant set {name} --suspended=false`"
-                )));
-            }
-            self.new.set_status(&copy, Status::Active).await?;
+    /// Cancels the source's side of a job of the target, unless it has ended. Returns its outcome.
+    async fn verdict(&self, job: &Job) -> Result<Outcome, Stop> {
+        let cancel = async || self.old.end(Action::Cancel, job.id).await;
+        if let Some(outgoing) = cancel().await? {
+            return Ok(outgoing.outcome());
         }
-        if let Some(began) = self.suspended_at.get() {
-            let pause_ms = (env.host.now() - began).as_millis();
-            env.note(format_args!("no cluster has served it for {pause_ms} ms"));
+        let tenant = self.old.tenant(self.name).await?.unwrap_or_default();
+        if has_left(&tenant) && tenant.job == job.id {
+            return Ok(Outcome::Done);
         }
-        env.report(format_args!(
-            "Tenant {name} has moved. Switch now: point its host name or proxy to the new cluster"
-        ))
+        // The start is still in flight, or the source has lost the job. Only a recorded verdict
+        // rules out a later commit.
+        let advice = format!(
+            "The old cluster has no verdict for job {:016x}: check --from, and see `quoratectl job \
+             list` in the new one",
+            job.id
+        );
+        let started = self.start_hold(job).await;
+        started.map_err(|stop| stop.with_advice(&advice))?;
+        let outgoing = cancel().await?.ok_or(Stop::Retry(advice))?;
+        Ok(outgoing.outcome())
     }
+
+    async fn deliver(&self, id: u64, verdict: Outcome) -> Result<(), Stop> {
+        if verdict == Outcome::Done || planted!(ServesWithoutVerdict) {
+            self.served_by.update(|known| known.max(ServedBy::Neither));
+            let served = self.new.change(request(Action::Serve, id)).await;
+            served.map_err(|stop| stop.with_advice(LOST_COPY))?;
+            self.served_by.set(ServedBy::Target);
+        } else {
+            self.served_by.set(ServedBy::Source);
+            self.new.end(Action::Abort, id).await?;
+        }
+        self.old.end(Action::Acknowledge, id).await.map(drop)
+    }
+
+    /// Starts the source's side of a job of the target.
+    async fn start_hold(&self, job: &Job) -> Result<Job, Stop> {
+        let tenant = Tenant {
+            id: job.tenant_id,
+            name: job.tenant.clone(),
+            instance: job.instance,
+            ..Tenant::default()
+        };
+        self.old
+            .start(job.id, Kind::MoveOut, &tenant, &self.line())
+            .await
+    }
+
+    /// Ends earlier attempts. Returns the source's tenant; `None` if it has moved to the target.
+    async fn movable_tenant(&self) -> Result<Option<Tenant>, Stop> {
+        let (name, has_moved) = (self.name, self.settle().await?);
+        let copy = self.new.tenant(name).await?;
+        let Some(tenant) = self.old.tenant(name).await? else {
+            let has_arrived = has_moved && copy.is_some_and(|copy| !has_left(&copy));
+            return has_arrived.then_some(None).ok_or_else(|| self.no_tenant());
+        };
+        (copy.iter()).try_for_each(|copy| check_is_unique(&tenant, copy))?;
+        let incoming = self.new.list(name, Kind::MoveIn).await?;
+        let job = incoming.iter().find(|job| job.id == tenant.job);
+        Err(Stop::Fail(match copy {
+            Some(copy) if has_left(&copy) => {
+                format!("tenant {name} has moved away from --to: delete it there")
+            }
+            Some(copy) if has_left(&tenant) && copy.instance == tenant.job => return Ok(None),
+            _ if has_left(&tenant) && job.is_some_and(|job| job.step() == Step::Copying) => {
+                if self.command.cut_over {
+                    return Ok(Some(tenant));
+                }
+                format!("tenant {name} has left the old cluster: finish the move with --cut-over")
+            }
+            _ if has_left(&tenant) => format!(
+                "tenant {name} has moved already: to a third cluster, or --to has restored or \
+                 deleted it since. {LOST_COPY}"
+            ),
+            _ if tenant.is_mirror => Refusal::IsMirror.to_string(),
+            _ => return Ok(Some(tenant)),
+        }))
+    }
+
+    /// Reads the source's tenant again. Fails if it no longer has the store that is being copied.
+    async fn current(&self, tenant: &Tenant) -> Result<Tenant, Stop> {
+        let current = self.old.tenant(self.name).await?;
+        let current = current.ok_or_else(|| self.no_tenant())?;
+        if current.instance != tenant.instance {
+            let refusal = Refusal::OtherInstance(current.name);
+            return Err(Stop::Fail(refusal.to_string()));
+        }
+        Ok(current)
+    }
+
+    fn no_tenant(&self) -> Stop {
+        Stop::Fail(format!("the cluster at --from has no tenant {}", self.name))
+    }
+
+    /// The command that `quoratectl job list` shows.
+    fn line(&self) -> String {
+        let flags = if self.command.cut_over {
+            "--cut-over"
+        } else {
+            ""
+        };
+        self.command.line(flags)
+    }
+}
+
+fn has_left(tenant: &Tenant) -> bool {
+    tenant.status() == Status::Moved
+}
+
+/// Fails if both clusters serve the same tenant.
+fn check_is_unique(tenant: &Tenant, other: &Tenant) -> Result<(), Stop> {
+    if tenant.id != other.id || has_left(tenant) || has_left(other) {
+        return Ok(());
+    }
+    Err(Stop::Fail(format!(
+        "--from and --to both have tenant {} with the same id. Unless they reach the same cluster, \
+         one was recovered or restored, and has lost a move. Compare both tenants, and delete the \
+         outdated one: keep the one that clients have used last",
+        tenant.name
+    )))
 }

@@ -17,7 +17,8 @@ macro_rules! with_requests {
             Write(mirror::WriteRequest), WriteV2(mirror::WriteV2Request),
             SetLeases(mirror::SetLeasesRequest), SetUsers(mirror::SetUsersRequest),
             ResumeExpiry(mirror::ResumeExpiryRequest), AuthStatus(etcd::AuthStatusRequest),
-            Tenants(inspect::TenantsRequest), ChangeTenant(inspect::ChangeTenantRequest),
+            Tenants(inspect::TenantsRequest), Jobs(inspect::JobsRequest),
+            ChangeJob(inspect::ChangeJobRequest),
         }
     };
 }

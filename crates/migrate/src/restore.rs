@@ -1,32 +1,31 @@
-//! Fills a tenant from a snapshot: `quoratectl tenant restore` and `clone`.
+//! The worker of `quoratectl tenant restore` and `clone`.
 //!
-//! The snapshot is copied into a new tenant, which is suspended until both were compared. If the
-//! restored tenant exists, that new one is temporary, and a last command swaps in its store.
+//! It starts a job, copies a snapshot into the job's store, compares both, and commits. If it dies,
+//! the cluster rolls the job back at its deadline.
 //!
-//! Each run has a temporary tenant of its own, and first deletes those of earlier runs for the same
-//! tenant. So a killed run leaves nothing for long, and of two runs at once, the earlier one fails.
+//! RESTORE-1: the result is the job's outcome in the cluster, also after a lost response: the
+//!     tenant has the complete snapshot, or is unchanged. Otherwise the error says it is unknown.
 //!
-//! RESTORE-1: clients see either the previous state of a tenant or the complete restored one.
-//! RESTORE-2: a run fills, activates and deletes only the instance of a tenant that it has created.
-//!
-//! Source: docs/decisions/020-tenants.md.
+//! Source: docs/decisions/023-jobs.md.
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_proto::inspect::Tenant;
-use quorate_proto::inspect::tenant::Status;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::inspect::change_job_request::Action;
+use quorate_proto::inspect::job::{Kind, Outcome};
+use quorate_proto::inspect::{ChangeJobRequest, Tenant};
 use quorate_store::Revision;
-use quorate_store::tenant::Limit;
 
-use crate::client::Client;
 use crate::env::{Env, race};
-use crate::host::{Cluster, Snapshot};
+use crate::host::{Cluster, Host, Snapshot};
+use crate::jobs::{Jobs, request};
+use crate::limits::Limits;
 use crate::release::RELEASE_TIMEOUT;
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::tenants::Tenants;
 use crate::{compare, copy, users};
 
 /// Time without progress after which a restore fails.
@@ -36,212 +35,129 @@ const SOURCE: u64 = u64::from_be_bytes(*b"snapshot");
 
 /// The tenant that gets the data of a snapshot.
 #[derive(Clone, Debug)]
-pub enum Destination {
-    /// This one exists, and loses its data.
-    Existing {
-        /// The tenant.
-        tenant: Tenant,
-        /// A random id for the temporary tenant.
-        temporary_id: u64,
-    },
-    /// This one is created.
-    New {
-        /// Its identity and settings.
-        tenant: Tenant,
-        /// If not 0, it skips this many revisions, and all earlier ones are compacted.
-        bump_revision: i64,
+pub struct Destination {
+    /// [`Kind::Restore`] or [`Kind::Clone`].
+    pub kind: Kind,
+    /// Its id, name and instance. If the instance is 0, it is created with these settings.
+    pub tenant: Tenant,
+    /// If not 0, it skips this many revisions, and all earlier ones are compacted.
+    pub bump_revision: u64,
+    /// Whether a snapshot without keys is an error.
+    pub requires_keys: bool,
+    /// What `quoratectl job list` shows as the worker. It must not contain credentials.
+    pub command: String,
+}
+
+/// Why a restore or clone has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// See [`Destination::requires_keys`].
+    #[error("that state has no keys. Nothing was changed")]
+    NoKeys,
+    /// The job was not committed, and never will be.
+    #[error("{0}. Nothing was changed")]
+    RolledBack(String),
+    /// The commit was sent, and its outcome could not be read.
+    #[error("{reason}. It may have succeeded nevertheless: see `quoratectl job wait {job:016x}`")]
+    Unknown {
+        /// The id of the job.
+        job: u64,
+        /// The first error.
+        reason: String,
     },
 }
 
-/// Restores a snapshot, and returns the revision that was copied. Cleans up after an error, and if
-/// `shutdown` resolves.
-pub(crate) async fn run(
-    env: &Env,
+/// Fills a tenant of `cluster` from a snapshot, and returns the snapshot's revision. Dropping the
+/// future is like killing the process.
+///
+/// # Errors
+/// [`RestoreError`], also if `shutdown` resolves.
+pub async fn restore(
+    host: Rc<dyn Host>,
+    limits: Limits,
     cluster: &dyn Cluster,
-    (snapshot, destination): (&Snapshot, &Destination),
+    snapshot: &Snapshot,
+    destination: &Destination,
     shutdown: impl Future<Output = ()>,
-) -> Result<i64, String> {
-    let tenants = Tenants::of(cluster)?;
-    let (tenant, filled, bump_revision) = match destination {
-        Destination::Existing {
-            tenant,
-            temporary_id,
-        } => {
-            let cleanup = env.retry(async || delete_leftovers(env, &tenants, tenant).await);
-            let cleanup = env.timeout(STALL_TIMEOUT, cleanup).await;
-            cleanup.ok_or("the cluster does not respond: nothing was changed")??;
-            (tenant, temporary(tenant, *temporary_id), 0)
-        }
-        Destination::New {
-            tenant,
-            bump_revision,
-        } => (tenant, tenant.clone(), *bump_revision),
-    };
-    let instance = tenants.create(&filled).await.map_err(|error| error.text)?;
-    let filled = Tenant { instance, ..filled };
-    let mut target = Target::new(Client(cluster.for_tenant(Some(&filled))?), env);
-    // Waiting does not help against the quota of a tenant that nobody else uses.
-    target.waits_for_space = false;
-    env.watchdog.step();
-    let (is_temporary, may_serve) = (filled.id != tenant.id, Cell::new(false));
+) -> Result<i64, RestoreError> {
+    let env = &Env::new(host, limits.for_tenant());
+    let jobs = Jobs::of(cluster, env).map_err(|stop| RestoreError::RolledBack(stop.into_text()))?;
+    // The snapshot's revision, once the commit was sent.
+    let (id, committed) = (env.new_job_id(), Cell::new(None));
     let work = async {
-        let lift_quota = async || env.retry(async || tenants.lift_quota(&filled).await).await;
-        // Nobody can raise the quota of a tenant that was deleted or has moved.
-        if !is_temporary {
-            lift_quota().await?;
+        let (tenant, command) = (&destination.tenant, &destination.command);
+        let start = async || jobs.start(id, destination.kind, tenant, command).await;
+        let job = env.retry_step(start).await?;
+        let mut target = Target::new(jobs.store(id)?, env);
+        target.waits_for_space = false;
+        let revision = jobs.renew_during(&job, fill(&target, snapshot)).await?;
+        if destination.requires_keys && !env.retry_step(async || has_keys(&target).await).await? {
+            return Ok(None);
         }
-        let copy = async || copy_and_compare(&target, snapshot).await;
-        let revision = retry(&target, copy).await?;
-        lift_quota().await?;
-        complete(&target, snapshot, bump_revision).await?;
-        // Before the end, after which the operator can resume the copy of a killed command.
-        env.retry(async || tenants.copy_settings(&filled).await)
+        let commit = ChangeJobRequest {
+            revision: target.revision(),
+            bump_revision: destination.bump_revision,
+            ..request(Action::Commit, id)
+        };
+        committed.set(Some(revision));
+        env.retry_step(async || jobs.change(commit.clone()).await)
             .await?;
-        retry(&target, async || end_mirror(&target).await).await?;
-        // A new tenant has no data to lose, and no limit that could be raised first.
-        if is_temporary {
-            let check = async || check_replacement(&tenants, tenant, &filled).await;
-            env.retry(check).await?;
-        }
-        may_serve.set(!is_temporary);
-        let activate = async || Ok(tenants.set_status(&filled, Status::Active).await?);
-        env.retry(activate).await?;
-        if is_temporary {
-            // RESTORE-1. It is not repeated, because its source is gone if it has succeeded.
-            may_serve.set(true);
-            tenants
-                .replace(tenant, &filled)
-                .await
-                .map_err(Stop::into_text)?;
-        }
-        Ok(revision)
+        Ok(Some(revision))
     };
     let interrupted = shutdown.map(|()| "the command was interrupted".to_owned());
     let stopped = race(interrupted, env.watchdog.stalled("the copy", STALL_TIMEOUT));
-    let reason = match race(work, stopped.map(Err)).await {
-        Ok(revision) => return Ok(revision),
-        Err(reason) => reason,
+    let error = match race(work, stopped.map(|reason| Err(Stop::Fail(reason)))).await {
+        Ok(Some(revision)) => return Ok(revision),
+        Ok(None) => None,
+        Err(stop) => Some(stop.into_text()),
     };
-    // A client may already have written to a new tenant.
-    let delete = env.retry(async || tenants.delete(&filled).await);
-    let deleted = match is_temporary || !may_serve.get() {
-        true => env.timeout(RELEASE_TIMEOUT, delete).await,
-        false => None,
-    };
-    let name = &tenant.name;
-    Err(match deleted {
-        Some(Ok(())) => format!("{reason}. Nothing was changed"),
-        _ if may_serve.get() => format!(
-            "{reason}. It may have succeeded nevertheless: see `quoratectl tenant show {name}`"
-        ),
-        _ if is_temporary => format!(
-            "{reason}. This command has not changed tenant {name}. Did a second restore begin?"
-        ),
-        Some(Err(refusal)) if refusal == reason => reason,
-        Some(Err(refusal)) => format!("{reason}. Nothing was deleted: {refusal}"),
-        None => format!("{reason}. If tenant {name} is suspended, it is incomplete: delete it"),
-    })
-}
-
-/// The temporary tenant with this id for a restore of `tenant`. Its name has at most 63 bytes.
-fn temporary(tenant: &Tenant, id: u64) -> Tenant {
-    Tenant {
-        id,
-        name: format!("restoring-{:.36}-{id:016x}", tenant.name),
-        is_open: false,
-        ..tenant.clone()
+    // The current member may be the one that does not respond.
+    jobs.disconnect();
+    let cancel = env.retry_step(async || jobs.end(Action::Cancel, id).await);
+    let job = env.timeout(RELEASE_TIMEOUT, cancel).await;
+    let outcome = job.and_then(|job| Some(job.ok()??.outcome()));
+    // RESTORE-1
+    match (error, committed.get(), outcome) {
+        (None, ..) => Err(RestoreError::NoKeys),
+        (Some(_), Some(revision), Some(Outcome::Done)) => Ok(revision),
+        (Some(reason), Some(_), None) => Err(RestoreError::Unknown { job: id, reason }),
+        (Some(reason), ..) => Err(RestoreError::RolledBack(reason)),
     }
 }
 
-async fn delete_leftovers(env: &Env, tenants: &Tenants, tenant: &Tenant) -> Result<(), Stop> {
-    for other in tenants.list().await? {
-        if other.name == temporary(tenant, other.id).name {
-            env.note(format_args!(
-                "deleting {} of an earlier restore",
-                other.name
-            ));
-            // Its own run may have deleted it meanwhile.
-            let deleted = tenants.delete(&other).await;
-            deleted.map_err(|stop| Stop::Retry(stop.into_text()))?;
-        }
-    }
-    Ok(())
-}
-
-/// Adds the v2 nodes to the copy of the snapshot's keys, and skips revisions.
-async fn complete(target: &Target, snapshot: &Snapshot, bump_revision: i64) -> Result<(), String> {
-    retry(target, async || target.copy_v2_nodes(snapshot).await).await?;
-    if bump_revision > 0 {
-        let bumped = target.revision().saturating_add(bump_revision);
-        target.compacted.set(bumped);
-        retry(target, async || {
-            target.write(snapshot, Vec::new(), bumped).await
-        })
-        .await?;
-    }
-    Ok(())
-}
-
-/// The attempt is 0, so leases and TTLs run as soon as the tenant is active.
-async fn end_mirror(target: &Target) -> Result<(), Stop> {
-    match target.status().await? {
-        status if status.is_mirror => target.end_attempt(&status).await,
-        _ => Ok(()),
-    }
-}
-
-/// Repeats a step from the target's current revision.
-async fn retry<T>(target: &Target, step: impl AsyncFn() -> Result<T, Stop>) -> Result<T, String> {
-    let step = async || {
-        target.status().await?;
-        step().await
-    };
-    target.env.retry(step).await
+/// Copies the snapshot, and returns its revision.
+async fn fill(target: &Target, snapshot: &Snapshot) -> Result<i64, Stop> {
+    let copy = async || copy_and_compare(target, snapshot).await;
+    let revision = target.retry_step(copy).await?;
+    let copy = async || target.copy_v2_nodes(snapshot).await;
+    target.retry_step(copy).await?;
+    Ok(revision)
 }
 
 async fn copy_and_compare(target: &Target, snapshot: &Snapshot) -> Result<i64, Stop> {
-    // The last revision is not known yet. Reads are refused even if the operator resumes it.
+    // The last revision is not known yet.
     target
         .begin(SOURCE, Revision::MAX_ASSIGNED.to_wire())
         .await?;
     users::copy(&snapshot.auth, target).await?;
     target.compacted.set(snapshot.compacted);
-    copy::write(snapshot, target, snapshot, 0, true).await?;
+    copy::write(snapshot, target, snapshot, snapshot.revision, true).await?;
     target.set_leases(snapshot.leases.clone()).await?;
     let (env, revision) = (&target.env, target.revision());
     target.begin(SOURCE, revision).await?;
+    env.set_progress("comparing", 0, 0);
     let copy = target.client.snapshot(&|| env.watchdog.step()).await?;
-    match compare::are_equal(env, snapshot, &copy, revision).await? {
-        true => Ok(revision),
-        false => Err(Stop::fail("the copy differs from the snapshot")),
+    if !compare::are_equal(env, snapshot, &copy, revision).await? {
+        return Err(Stop::fail("the copy differs from the snapshot"));
     }
+    Ok(revision)
 }
 
-/// Checks that `filled` may replace `tenant`. The commands of a mirror are limited only by the
-/// quota.
-async fn check_replacement(
-    tenants: &Tenants,
-    tenant: &Tenant,
-    filled: &Tenant,
-) -> Result<(), Stop> {
-    let current = tenants.find(&filled.name).await?;
-    let current = current.filter(|it| it.id == filled.id && it.status() == Status::Suspended);
-    let current = current.ok_or_else(|| Stop::fail("the copy was deleted or changed"))?;
-    if current.keys == 0 && tenant.keys > 0 {
-        return Err(Stop::Fail(format!(
-            "that state has no keys, and tenant {} has {}. Was the snapshot saved without \
-             --tenant? To restore it anyway, delete those keys first",
-            tenant.name, tenant.keys
-        )));
-    }
-    for (limit, count) in [(Limit::Keys, current.keys), (Limit::Leases, current.leases)] {
-        let name = limit.name();
-        let mut values = current.limits.iter().filter(|it| it.name == name);
-        if values.any(|it| (1..count).contains(&it.value)) {
-            return Err(Stop::Fail(format!(
-                "the data exceeds a limit of the tenant: raise --{name} to {count} or more"
-            )));
-        }
-    }
-    Ok(())
+async fn has_keys(target: &Target) -> Result<bool, Stop> {
+    let request = RangeRequest {
+        range_end: "\0".into(),
+        count_only: true,
+        ..RangeRequest::of("\0")
+    };
+    Ok(target.client.request(request, true).await?.count > 0)
 }

@@ -1,14 +1,14 @@
 //! The new cluster: repeats writes at their revisions.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use quorate_proto::Reason;
 use quorate_proto::inspect::NamesRequest;
 use quorate_proto::mirrorpb::{
-    BeginRequest, EndRequest, Lease, SetLeasesRequest, StatusRequest, StatusResponse, V2Write,
-    Write, WriteRequest, WriteV2Request,
+    BeginRequest, EndRequest, Lease, SetLeasesRequest, SetUsersRequest, StatusRequest,
+    StatusResponse, V2Write, Write, WriteRequest, WriteV2Request,
 };
 
 use crate::client::Client;
@@ -33,6 +33,9 @@ pub(crate) struct Target {
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
     has_moved: Cell<bool>,
+    /// The users that were sent last, and whether an earlier request had other ones.
+    pub(crate) last_users: RefCell<Option<SetUsersRequest>>,
+    pub(crate) have_users_changed: Cell<bool>,
     /// Whether a write is retried while the quota or the disk is full.
     pub(crate) waits_for_space: bool,
     pub(crate) window: Cell<Window>,
@@ -48,10 +51,24 @@ impl Target {
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
             has_moved: Cell::new(false),
+            last_users: RefCell::new(None),
+            have_users_changed: Cell::new(false),
             waits_for_space: true,
             window: Cell::new(Window::new(env.limits.in_flight_bytes)),
             env: env.clone(),
         }
+    }
+
+    /// Repeats a step, each time from the target's current revision.
+    pub(crate) async fn retry_step<T>(
+        &self,
+        step: impl AsyncFn() -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        let step = async || {
+            self.status().await?;
+            step().await
+        };
+        self.env.retry_step(step).await
     }
 
     /// Whether this process has sent a request that may have let clients write.
@@ -180,7 +197,8 @@ impl Target {
     /// revision, and all earlier ones are compacted. Keys with a TTL count twice against the quota
     /// until their first copy is purged.
     pub(crate) async fn copy_v2_nodes(&self, snapshot: &Snapshot) -> Result<(), Stop> {
-        let mut nodes = (snapshot.read_v2)()?.into_iter().peekable();
+        self.env.set_progress("v2 directories and TTLs", 0, 0);
+        let mut nodes = (snapshot.read_v2)().await?.into_iter().peekable();
         while nodes.peek().is_some() {
             let (after, mut writes, mut bytes) = (self.revision(), Vec::new(), 0);
             while let Some(write) = nodes.next_if(|_| bytes < self.env.limits.batch_bytes) {

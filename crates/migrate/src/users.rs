@@ -33,7 +33,7 @@ pub(crate) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
     replace(auth, target).await
 }
 
-pub(crate) async fn replace(auth: &Auth, target: &Target) -> Result<(), Stop> {
+pub(crate) fn request(auth: &Auth) -> SetUsersRequest {
     let users = auth.users().iter().map(|(name, user)| User {
         name: name.clone(),
         password: user.password.clone().unwrap_or_default(),
@@ -44,11 +44,19 @@ pub(crate) async fn replace(auth: &Auth, target: &Target) -> Result<(), Stop> {
         name: name.clone(),
         permissions: role.iter().map(convert::permission).collect(),
     });
-    let request = SetUsersRequest {
+    SetUsersRequest {
         is_enabled: auth.is_enabled(),
         users: users.collect(),
         roles: roles.collect(),
-    };
+    }
+}
+
+pub(crate) async fn replace(auth: &Auth, target: &Target) -> Result<(), Stop> {
+    let request = request(auth);
+    let previous = target.last_users.replace(Some(request.clone()));
+    if previous.is_some_and(|previous| previous != request) {
+        target.have_users_changed.set(true);
+    }
     let (users, roles) = (request.users.len(), request.roles.len());
     target.send(request, true).await?;
     // The next connection logs in.

@@ -55,8 +55,9 @@ pub(crate) enum Tokens {
     None,
     Simple(SimpleTokens),
     Jwt(Arc<Jwt>),
-    /// The default store has identified every caller as its root, who may have a name.
-    Operator(OnceLock<Arc<str>>),
+    /// The default store has identified every caller as its root, who may have a name, and acts as
+    /// this requester.
+    Operator(OnceLock<Arc<str>>, Requester),
 }
 
 /// The credentials of a call.
@@ -149,7 +150,7 @@ impl Identities {
     /// The same settings for the users of a tenant. No token is valid for both.
     pub(crate) fn for_tenant(&self, tenant: u64, instance: u64) -> Self {
         let tokens = match &self.tokens {
-            Tokens::None | Tokens::Operator(_) => Tokens::None,
+            Tokens::None | Tokens::Operator(..) => Tokens::None,
             Tokens::Simple(tokens) => Tokens::Simple(tokens.for_tenant()),
             Tokens::Jwt(jwt) => Tokens::Jwt(jwt.clone()),
         };
@@ -164,11 +165,11 @@ impl Identities {
         }
     }
 
-    /// Identifies every caller as [`Requester::Member`], who may do everything.
-    pub(crate) fn for_operator(&self) -> Self {
+    /// Identifies every caller as the operator, who acts as `requester`.
+    pub(crate) fn for_operator(&self, requester: Requester) -> Self {
         Self {
             enabled: AtomicBool::new(true),
-            tokens: Tokens::Operator(OnceLock::new()),
+            tokens: Tokens::Operator(OnceLock::new(), requester),
             ..self.for_tenant(self.tenant, self.instance)
         }
     }
@@ -207,14 +208,14 @@ impl Identities {
     /// `Some` if the caller is the operator in a tenant: with its user, if it has one.
     pub fn operator(&self) -> Option<Option<&Arc<str>>> {
         match &self.tokens {
-            Tokens::Operator(user) => Some(user.get()),
+            Tokens::Operator(user, _) => Some(user.get()),
             Tokens::None | Tokens::Simple(_) | Tokens::Jwt(_) => None,
         }
     }
 
     /// Sets the user of the operator, for logs.
     pub fn name_operator(&self, name: &Arc<str>) {
-        if let Tokens::Operator(user) = &self.tokens {
+        if let Tokens::Operator(user, _) = &self.tokens {
             user.get_or_init(|| name.clone());
         }
     }
@@ -239,8 +240,8 @@ impl Identities {
     /// Returns `None` for an invalid or expired token, and if this member has not applied the login
     /// yet. Also for an untrusted caller that the store does not serve.
     pub fn of(&self, caller: &Caller, auth: &Auth) -> Option<Requester> {
-        if matches!(self.tokens, Tokens::Operator(_)) {
-            return Some(Requester::Member);
+        if let Tokens::Operator(_, requester) = &self.tokens {
+            return Some(requester.clone());
         } else if !auth.is_enabled() {
             return (!caller.is_untrusted || self.is_open()).then_some(Requester::Anonymous);
         }
@@ -258,7 +259,7 @@ impl Identities {
             });
         };
         let found = match &self.tokens {
-            Tokens::None | Tokens::Operator(_) => None,
+            Tokens::None | Tokens::Operator(..) => None,
             Tokens::Simple(tokens) => tokens
                 .user(token)
                 .filter(|(name, revision)| auth.is_logged_in(name, *revision)),

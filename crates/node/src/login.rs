@@ -141,7 +141,7 @@ impl Logins {
             _ => return Err(failed),
         };
         let token = match &self.identities.tokens {
-            Tokens::None | Tokens::Operator(_) => return Err(failed),
+            Tokens::None | Tokens::Operator(..) => return Err(failed),
             Tokens::Jwt(jwt) => {
                 let tenant = (self.identities.tenant, self.identities.instance);
                 return jwt.make(&name, revision, tenant).ok_or(failed);

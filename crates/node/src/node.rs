@@ -6,6 +6,7 @@ use quorate_backup::Backlog;
 use quorate_member::Member;
 use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
+use quorate_store::Requester;
 use quorate_stream::Hubs;
 
 use crate::activity::Activity;
@@ -40,6 +41,8 @@ pub enum Access {
     /// A caller whom the default store has identified as its root. It has all rights, and can also
     /// read a tenant that is not active.
     Operator,
+    /// The same as the worker of this job, which fences its writes.
+    Job(quorate_store::job::JobId),
 }
 
 /// A running member, for the requests to one store. Clones are cheap.
@@ -234,10 +237,11 @@ impl Node {
         scope.tenant_id()?;
         let identities = match access {
             Access::Client => scope.identities.clone(),
-            Access::Operator => Arc::new(scope.identities.for_operator()),
+            Access::Operator => Arc::new(scope.identities.for_operator(Requester::Member)),
+            Access::Job(job) => Arc::new(scope.identities.for_operator(Requester::Job(job))),
         };
         let proposer =
-            (self.0.proposer).for_scope(scope, identities.clone(), access == Access::Operator);
+            (self.0.proposer).for_scope(scope, identities.clone(), access != Access::Client);
         let reader = proposer.reader.clone();
         Some(Self(Arc::new(Parts {
             leases: Arc::new(Leases {

@@ -266,9 +266,9 @@ impl Proposer {
     ) -> Result<Result<(u64, u64), Outcome>, Unavailable> {
         match store.check_tenant(requester, operation) {
             Ok(()) => {}
-            Err(tenant::Refusal::Closed) => return Err(Unavailable::TenantClosed),
+            Err(Refusal::Tenant(tenant::Refusal::Closed)) => return Err(Unavailable::TenantClosed),
             Err(refusal) => {
-                let (revision, result) = (store.revision(), Err(refusal.into()));
+                let (revision, result) = (store.revision(), Err(refusal));
                 return Ok(Err(Outcome { revision, result }));
             }
         }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use quorate_store::tenant::{Limit, Refusal, Status, Tenant};
+use quorate_store::tenant::{Limit, Refusal, Tenant};
 use quorate_store::{AlarmKind, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};
 use tokio::sync::watch::Sender;
@@ -35,8 +35,7 @@ const MAX_SORTED_ROWS: u32 = 4 << 20;
 /// One store, as requests see it.
 pub struct Scope {
     store: StoreId,
-    /// 0 for the default store.
-    tenant_id: u64,
+    owner: Owner,
     /// `None` for the default store, and once the store is deleted.
     tenant: Mutex<Option<Arc<Tenant>>>,
     /// How often the tenant's connections were closed; `u64::MAX` once the store is deleted.
@@ -58,6 +57,26 @@ pub struct Scope {
     pub(crate) refusals: Arc<Refusals>,
 }
 
+/// The tenant or job that a store belongs to; zeros for the default store. When a job hands the
+/// store to its tenant or to another job, it gets a new scope, which ends the calls of the worker.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+struct Owner {
+    id: u64,
+    instance: u64,
+    is_listed: bool,
+}
+
+impl Owner {
+    #[inline]
+    fn of(store: &Store) -> Self {
+        store.tenant().map_or_else(Self::default, |tenant| Self {
+            id: tenant.id,
+            instance: tenant.instance,
+            is_listed: tenant.is_listed(),
+        })
+    }
+}
+
 /// Whether a store has a NOSPACE alarm.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
 pub(crate) struct NoSpace {
@@ -71,7 +90,7 @@ impl Scope {
         let refusals = Arc::new(Refusals::default());
         let scope = Self {
             store: id,
-            tenant_id: store.tenant().map_or(0, |tenant| tenant.id),
+            owner: Owner::of(store),
             tenant: Mutex::default(),
             closings: Sender::new(0),
             is_active: AtomicBool::new(true),
@@ -100,7 +119,7 @@ impl Scope {
 
     /// The id of the tenant; `None` for the default store.
     pub fn tenant_id(&self) -> Option<u64> {
-        Some(self.tenant_id).filter(|id| *id != 0)
+        Some(self.owner.id).filter(|id| *id != 0)
     }
 
     /// The tenant's current settings; `None` for the default store, and for a deleted one.
@@ -113,7 +132,7 @@ impl Scope {
         self.is_active.load(Ordering::Acquire)
     }
 
-    /// Whether the store no longer exists, or belongs to another tenant now.
+    /// Whether the store no longer exists, or a job has handed it over.
     pub fn is_deleted(&self) -> bool {
         *self.closings.borrow() == u64::MAX
     }
@@ -196,8 +215,9 @@ impl Scope {
     /// This scope's store within the `default` one, unless it is deleted.
     #[inline]
     pub(crate) fn find<'a>(&self, default: &'a Store) -> Option<&'a Store> {
-        let is_own = |store: &&Store| store.tenant().map_or(0, |it| it.id) == self.tenant_id;
-        default.get(self.store).filter(is_own)
+        default
+            .get(self.store)
+            .filter(|store| Owner::of(store) == self.owner)
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -250,7 +270,7 @@ impl Scope {
             self.meter.with(|usage| usage.set_limits(tenant.limits));
             self.anonymous_meters.lock().set_limits(tenant.limits);
         }
-        let is_active = tenant.as_ref().is_none_or(|it| it.status == Status::Active);
+        let is_active = tenant.as_ref().is_none_or(|tenant| tenant.is_served());
         if self.is_active.swap(is_active, Ordering::AcqRel) && !is_active {
             self.closings.send_modify(|count| *count += 1);
         }

@@ -15,6 +15,7 @@ use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
 use quorate_proto::time::rfc3339;
+use quorate_store::tenant::Phase;
 use quorate_store::{Cursor, Head, Revision, Store, TenantHeads};
 
 use crate::bootstrap;
@@ -292,18 +293,36 @@ fn restore_tenants(
         without_auth: false,
         ..options
     };
-    for (id, tenant, head) in &tenants.heads {
+    for (id, tenant, head) in &mut tenants.heads {
+        // The lost cluster may have committed the move, so the expiry must not let it serve.
+        tenant.is_suspended |= matches!(tenant.phase, Phase::Held(_));
         let mut head = Head {
             alarms: Vec::new(),
             ..head.clone()
         };
-        // A mirror must keep the revision of its source, and goes on refusing clients.
-        if default.get(*id).is_some_and(|it| it.mirror().is_some()) {
-            notes.push(format!(
-                "tenant {} was being copied at that moment: finish that, or delete it",
-                tenant.name
-            ));
-        } else {
+        let is_mirror = default
+            .get(*id)
+            .is_some_and(|store| store.mirror().is_some());
+        let warning = match tenant.phase {
+            Phase::Filling(job) => Some(format!(
+                "had the unfinished job {job}: see `quoratectl job list`"
+            )),
+            Phase::Prepared(job) => Some(format!(
+                "was moving here in job {job}. If it was served after that moment, its later \
+                 writes are lost. See `quoratectl job list`"
+            )),
+            Phase::Held(job) => Some(format!(
+                "was moving away in job {job}, and is suspended now. If that move has succeeded, \
+                 delete the tenant here. Otherwise, resume it"
+            )),
+            Phase::Serving if is_mirror => Some(
+                "was being copied from etcd at that moment: finish that, or delete it".to_owned(),
+            ),
+            Phase::Serving | Phase::Moved(_) => None,
+        };
+        notes.extend(warning.map(|warning| format!("tenant {} {warning}", tenant.name)));
+        // A copy must keep the revision of its source, and goes on refusing clients.
+        if tenant.is_listed() && !is_mirror {
             // The revision of one tenant must not fail the restore of all others.
             let room = (Revision::MAX_ASSIGNED.get()).saturating_sub(head.revision.get());
             if options.bump_revision > room {
@@ -320,10 +339,12 @@ fn restore_tenants(
         }
         tenants.replaced.insert(*id, head);
     }
-    if !tenants.heads.is_empty() {
+    let heads = tenants.heads.iter();
+    let count = heads.filter(|(_, tenant, _)| tenant.is_listed()).count();
+    if count > 0 {
         notes.push(format!(
-            "restored {} tenants. Delete any that have moved to another cluster since that moment",
-            tenants.heads.len()
+            "restored {count} tenants. Delete any that have moved to another cluster since that \
+             moment"
         ));
     }
     Ok(())

@@ -5,10 +5,10 @@
 
 mod alarms;
 mod deletion;
-mod job;
 mod members;
 mod mirror;
 mod reply;
+mod slices;
 mod tenant;
 mod txn;
 mod wait;
@@ -18,20 +18,20 @@ use alloc::boxed::Box;
 use quorate_planted::planted;
 
 use self::deletion::Deletion;
-use self::job::Job;
-pub use self::job::{Paused, Sliced};
 pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
+use self::slices::Remainder;
+pub use self::slices::{Paused, Sliced};
 use crate::command::{Command, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Requester,
-    Revision, Store, StoreId, V2Event, ValueError, Values, tree,
+    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, MemberChange, Refusal,
+    Requester, Revision, Store, StoreId, V2Event, ValueError, Values, tree,
 };
 
 /// What follows the checks of a command.
 enum Step {
     Done(Reply),
-    Run(Job),
+    Run(Remainder),
 }
 
 impl Store {
@@ -81,11 +81,11 @@ impl Store {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
             _ => match self.check_committed(&command) {
                 Ok(()) => self.perform(command.operation, &mut batch, values)?,
-                Err(refusal) => Err(refusal.into()),
+                Err(refusal) => Err(refusal),
             },
         };
         let result = match step {
-            Ok(Step::Run(job)) => return self.run(job, batch, totals, values, budget),
+            Ok(Step::Run(remainder)) => return self.run(remainder, batch, totals, values, budget),
             Ok(Step::Done(reply)) => Ok(reply),
             Err(refusal) => Err(refusal),
         };
@@ -153,7 +153,7 @@ impl Store {
         if let Err(refusal) = self.check_mirror(&operation) {
             return Ok(Err(refusal.into()));
         }
-        let run = |job: Result<Job, Refusal>| Ok(job.map(Step::Run));
+        let run = |remainder: Result<Remainder, Refusal>| Ok(remainder.map(Step::Run));
         let reply = match operation {
             Operation::Put(put) => match self.check_put(&put) {
                 Ok(()) => Ok(self.put(put, batch, values)?),
@@ -161,14 +161,14 @@ impl Store {
             },
             Operation::DeleteRange(delete) => {
                 let deletion = Deletion::new(delete, V2Event::visible(Action::Delete));
-                return run(Ok(Job::Delete(deletion)));
+                return run(Ok(Remainder::Delete(deletion)));
             }
-            Operation::Txn(txn) => return run(self.begin_txn(*txn, values)?.map(Job::Txn)),
+            Operation::Txn(txn) => return run(self.begin_txn(*txn, values)?.map(Remainder::Txn)),
             Operation::Compact { revision } => self.compact(revision),
             Operation::LeaseGrant { id, ttl_s } => self.grant(id, ttl_s),
             Operation::LeaseRevoke { id } => {
                 let lease = self.leases.get(&id).ok_or(Refusal::LeaseNotFound { id });
-                return run(lease.map(|_| Job::Revoke(id)));
+                return run(lease.map(|_| Remainder::Revoke(id)));
             }
             Operation::LeaseRenew { id } => self.renew_lease(id),
             Operation::LeaseRenewBatch { ids } => Ok(self.renew_leases(&ids)),
@@ -183,7 +183,7 @@ impl Store {
             Operation::Tree(request) => {
                 if let Some((path, keys)) = tree::recursive_deletion(self, &request) {
                     let deletion = Deletion::new(keys, V2Event::covered(Action::Delete));
-                    return run(Ok(Job::DeleteTree(path, deletion)));
+                    return run(Ok(Remainder::DeleteTree(path, deletion)));
                 }
                 tree::apply(self, request, batch, values)?
                     .map(|reply| Reply::Tree(Box::new(reply)))
@@ -195,7 +195,12 @@ impl Store {
             }
             Operation::Tick => Ok(Reply::Done),
             Operation::Member { id, change } => {
-                self.change_member(id, change).map(|()| Reply::Done)
+                let is_recovery = matches!(change, MemberChange::Alone);
+                let changed = self.change_member(id, change);
+                if is_recovery && changed.is_ok() {
+                    self.tenants.suspend_held();
+                }
+                changed.map(|()| Reply::Done)
             }
             Operation::Auth(change) => {
                 let done = self.auth.change(change);
@@ -213,8 +218,8 @@ impl Store {
                 done.map(|()| Reply::Done).map_err(Refusal::Mirror)
             }
             Operation::Tenant(change) => {
-                let done = self.tenants.change(change);
-                done.map(|()| Reply::Done).map_err(Refusal::Tenant)
+                let done = self.tenants.change(change, (batch.time, batch.wall));
+                done.map(|()| Reply::Done)
             }
         };
         Ok(reply.map(Step::Done))

@@ -46,6 +46,8 @@ pub enum Requester {
     Anonymous,
     /// A member itself: it may do everything.
     Member,
+    /// The operator, as the worker of this job. It may only fill the job's store.
+    Job(crate::job::JobId),
     /// A v2 client without a user name; see [`Auth::v2_anonymous`].
     Guest,
     /// A user.

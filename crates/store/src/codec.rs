@@ -26,6 +26,7 @@ pub(crate) mod row {
     pub(crate) const SIZE: u8 = 13;
     pub(crate) const LAST_STORE: u8 = 14;
     pub(crate) const TENANT: u8 = 15;
+    pub(crate) const JOB: u8 = 16;
 }
 
 /// Why bytes cannot be decoded.

@@ -64,7 +64,7 @@
 //!   only by a command.
 //! - Users and roles ([`auth`]), members and alarms are replicated like keys, but have no history.
 //! - A [`mirror`] repeats the writes of another cluster during a migration.
-//! - Each [`tenant`] has a store of its own within this one.
+//! - Each [`tenant`] has a store of its own within this one. A [`job`] restores or moves it.
 //!
 //! [`Store::walk`] encodes the state as rows, for a checkpoint or another member, while commands
 //! are still applied. A [`Loader`] builds a store from such rows. Members compare
@@ -197,7 +197,7 @@ pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
 pub use selection::{ReplayStep, Selection};
 pub use store::{KeyValue, Purged, Store};
-pub use tenant::StoreId;
+pub use tenant::{StoreId, job};
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,

@@ -11,12 +11,13 @@ use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, ROLE,
-    SIZE, TENANT, USER,
+    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, JOB, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED,
+    ROLE, SIZE, TENANT, USER,
 };
 use crate::codec::{DecodeError, Read};
 use crate::digest;
 use crate::history::PIECE;
+use crate::job::Job;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, dir_memory_bytes};
@@ -128,7 +129,7 @@ impl Loader {
         let mut read = Read::new(row);
         match (read.u8()?, &mut self.tenant) {
             (TENANT, _) => self.begin_tenant(read),
-            (MEMBER | REMOVED | SIZE | LAST_STORE, Some(_)) => {
+            (MEMBER | REMOVED | SIZE | LAST_STORE | JOB, Some(_)) => {
                 Err(DecodeError::Bad("row of a tenant"))
             }
             (kind, Some((_, tenant))) => tenant.own_row(kind, read),
@@ -182,6 +183,7 @@ impl Loader {
             SIZE => self.store.size = Some(crate::ClusterSize::decode(&mut read)?),
             // A count that a cluster cannot have reached might overflow.
             LAST_STORE => self.store.tenants.last = StoreId(read.revision()?.get()),
+            JOB => self.store.tenants.jobs.load(Job::decode(&mut read)?)?,
             MIRROR => self.store.mirror = Some(Mirror::decode(&mut read)?),
             AUTH | ROLE | USER => self.store.auth.take_row(kind, &mut read)?,
             CLOCK_TIMES => return self.clock_times(read),
@@ -212,6 +214,7 @@ impl Loader {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
         self.end_tenant()?;
+        self.store.tenants.check_jobs()?;
         // No further row will complete the last key and the last directory.
         let (key, dir) = (self.key.take(), self.dir.take());
         self.take_key(key)?;

@@ -134,6 +134,9 @@ pub enum Refusal {
     /// Refused because of a tenant's status or limits, or a change of the tenants is invalid.
     #[error(transparent)]
     Tenant(#[from] crate::tenant::Refusal),
+    /// Refused because of a job.
+    #[error(transparent)]
+    Job(#[from] crate::job::Refusal),
     /// Refused by the v2 tree.
     #[error(transparent)]
     Tree(#[from] TreeRefusal),

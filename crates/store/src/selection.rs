@@ -4,9 +4,9 @@
 //! leases or history, and gets no commands. The stub of the default store also has its users and
 //! alarms, and applies their changes, because they decide commands of tenants (TENANT-1).
 //!
-//! Some changes of the tenants read the data of a store, so they may have another outcome on a
-//! stub. That tenant is then *uncertain*: it may exist here and not in the cluster, or the reverse.
-//! A later creation with its name or id may differ, too, and from then on so may the ids of all new
+//! Some actions of jobs read the data of a store, so they may have another outcome on a stub. That
+//! tenant is then *uncertain*: its stores and jobs may differ from those in the cluster. A later
+//! creation or job with its name or id may differ, too, and from then on so may the ids of all new
 //! stores. This is harmless until the selected tenant needs one of these results. Then the
 //! selection grows by the stores in question, and the replay begins again.
 //!
@@ -16,7 +16,8 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::tenant::{Change, MAX_TENANTS, Status, Tenant};
+use crate::job::{Action, JobId, Kind, MAX_JOBS, Plan, Step};
+use crate::tenant::{Change, MAX_TENANTS, Tenant};
 use crate::{Command, Operation, Store, StoreId, mirror};
 
 /// The stores that a [`Loader`](crate::Loader) and a replay keep.
@@ -37,6 +38,10 @@ struct Drift {
     uncertain_ids: BTreeSet<u64>,
     uncertain_names: BTreeSet<String>,
     has_uncertain_store_ids: bool,
+    /// All jobs that the cluster may know.
+    job_ids: BTreeSet<JobId>,
+    /// An upper bound on the number of its unfinished jobs.
+    max_unfinished_jobs: usize,
 }
 
 /// What a replay does with a command.
@@ -52,7 +57,8 @@ pub enum ReplayStep {
 }
 
 impl Selection {
-    /// Selects all stores of the tenants with this name, or the default store.
+    /// Selects all stores of the tenants with this name, also those that jobs are filling, or the
+    /// default store.
     pub fn new(tenant: Option<&str>) -> Self {
         Self {
             name: tenant.map(String::from),
@@ -84,7 +90,15 @@ impl Selection {
             }
             _ if store.is_some_and(|store| self.includes(store.tenant())) => ReplayStep::Apply,
             operation if command.store == StoreId::DEFAULT => self.default_step(operation),
-            _ => ReplayStep::Skip,
+            operation => {
+                // The state of a mirror decides the start of a job.
+                if let (Operation::Mirror(_), Some(tenant)) =
+                    (operation, store.and_then(Store::tenant))
+                {
+                    self.drift.add(tenant);
+                }
+                ReplayStep::Skip
+            }
         };
         match step {
             ReplayStep::Apply => {}
@@ -125,44 +139,92 @@ impl Selection {
     }
 
     fn tenant_step(&mut self, default: &Store, change: &Change) -> ReplayStep {
-        let find = |id| default.get(default.find_by_id(id)?)?.tenant();
-        let is_stub = |tenant| !self.includes(Some(tenant));
-        let changes_stub = find(change.id()).is_some_and(is_stub);
-        self.drift.has_stale_stubs |= changes_stub;
-        let read_ids = match change {
-            Change::Create(tenant) => return self.creation_step(default, tenant),
-            Change::Set { id, status, .. } if *status == Some(Status::Active) => [*id].to_vec(),
-            Change::Set { .. } | Change::Delete { .. } => Vec::new(),
-            Change::Move { id, .. } => [*id].to_vec(),
-            Change::Replace { id, source } => [*id, *source].to_vec(),
-        };
-        let (selected, mut skipped): (Vec<u64>, Vec<u64>) = (read_ids.into_iter())
-            .partition(|id| find(*id).is_some_and(|tenant| self.includes(Some(tenant))));
-        skipped.retain(|id| find(*id).is_some() || self.drift.uncertain_ids.contains(id));
-        if !selected.is_empty() && !skipped.is_empty() {
-            self.dependencies.extend(skipped);
-            return ReplayStep::Reload;
+        match change {
+            Change::Create(tenant) => {
+                let is_uncertain = self.drift.affects(default, tenant);
+                self.creation_step(tenant, is_uncertain)
+            }
+            Change::Set { id, .. } | Change::Delete { id } => {
+                let store = default.find_by_id(*id).and_then(|id| default.get(id));
+                let changes_stub = store.is_some_and(|store| !self.includes(store.tenant()));
+                self.drift.has_stale_stubs |= changes_stub;
+                ReplayStep::Apply
+            }
+            Change::Job { id, action } => self.job_step(default, *id, action),
         }
-        for tenant in skipped.into_iter().filter_map(find) {
-            self.drift.add(tenant);
+    }
+
+    fn job_step(&mut self, default: &Store, id: JobId, action: &Action) -> ReplayStep {
+        if self.drift.job_ids.is_empty() {
+            for job in default.jobs() {
+                self.drift.job_ids.insert(job.id);
+                self.drift.max_unfinished_jobs +=
+                    usize::from(!matches!(job.step, Step::Finished(_)));
+            }
+        }
+        let reads_data = match action {
+            Action::Start(plan) => return self.start_step(default, id, plan),
+            Action::Prepare { .. } | Action::Commit { .. } => true,
+            // The verdict of a move is never refused because of the data.
+            Action::Serve
+            | Action::Abort
+            | Action::Renew(_)
+            | Action::Cancel
+            | Action::Expire
+            | Action::Acknowledge => false,
+        };
+        // A job reads only stores with the name and id of its tenant, so all or none are stubs.
+        if let Some(job) = default.job(id)
+            && !self.includes(Some(&job.plan.tenant))
+        {
+            self.drift.has_stale_stubs = true;
+            if reads_data {
+                self.drift.add(&job.plan.tenant);
+            }
         }
         ReplayStep::Apply
     }
 
-    fn creation_step(&mut self, default: &Store, tenant: &Tenant) -> ReplayStep {
-        let (is_selected, drift) = (self.includes(Some(tenant)), &mut self.drift);
-        let uncertain_count = drift.uncertain_ids.len();
-        let is_uncertain = drift.uncertain_ids.contains(&tenant.id)
-            || drift.uncertain_names.contains(&tenant.name)
-            || uncertain_count > 0 && default.tenant_count() + uncertain_count >= MAX_TENANTS;
-        drift.has_uncertain_store_ids |= is_uncertain;
+    fn start_step(&mut self, default: &Store, id: JobId, plan: &Plan) -> ReplayStep {
+        let (is_selected, drift) = (self.includes(Some(&plan.tenant)), &mut self.drift);
+        drift.has_stale_stubs |= !is_selected;
+        // The repeated start of a running job has no effect.
+        if let Some(job) = default.job(id)
+            && job.is_running()
+            && !drift.affects(default, &job.plan.tenant)
+        {
+            return ReplayStep::Apply;
+        }
+        // Uncertain jobs count against the maximum, and decide which finished ones are forgotten.
+        let is_known = !drift.job_ids.insert(id);
+        let depends_on_jobs = is_known || drift.max_unfinished_jobs >= MAX_JOBS;
+        drift.max_unfinished_jobs += 1;
+        let is_uncertain = drift.affects(default, &plan.tenant)
+            || depends_on_jobs && !drift.uncertain_ids.is_empty();
+        if plan.kind == Kind::MoveOut {
+            // It creates no store.
+            self.resolve(&plan.tenant, is_uncertain)
+        } else {
+            self.creation_step(&plan.tenant, is_uncertain)
+        }
+    }
+
+    /// Decides about a change that may create a store for `tenant`.
+    fn creation_step(&mut self, tenant: &Tenant, is_uncertain: bool) -> ReplayStep {
+        self.drift.has_uncertain_store_ids |= is_uncertain;
         // With a wrong id, the new store would get the commands of a neighbour.
-        if is_selected && drift.has_uncertain_store_ids {
-            self.dependencies.append(&mut drift.uncertain_ids);
+        let needs_id = self.includes(Some(tenant)) && self.drift.has_uncertain_store_ids;
+        self.resolve(tenant, is_uncertain || needs_id)
+    }
+
+    /// Lets a change with an uncertain outcome affect only a stub.
+    fn resolve(&mut self, tenant: &Tenant, is_uncertain: bool) -> ReplayStep {
+        if is_uncertain && self.includes(Some(tenant)) {
+            self.dependencies.append(&mut self.drift.uncertain_ids);
             return ReplayStep::Reload;
         }
         if is_uncertain {
-            drift.add(tenant);
+            self.drift.add(tenant);
         }
         ReplayStep::Apply
     }
@@ -173,5 +235,14 @@ impl Drift {
         self.has_stale_stubs = true;
         self.uncertain_ids.insert(tenant.id);
         self.uncertain_names.insert(tenant.name.clone());
+    }
+
+    /// Whether the cluster may differ in the name or id of `tenant`, or in having room for it.
+    fn affects(&self, default: &Store, tenant: &Tenant) -> bool {
+        // A tenant has a second store while it is restored.
+        let uncertain_stores = 2 * self.uncertain_ids.len();
+        self.uncertain_ids.contains(&tenant.id)
+            || self.uncertain_names.contains(&tenant.name)
+            || uncertain_stores > 0 && default.tenant_count() + uncertain_stores >= MAX_TENANTS
     }
 }

@@ -5,6 +5,7 @@
 //! consistent.
 
 mod history_digest;
+mod jobs;
 mod leases;
 mod locations;
 mod mirror;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 
 use quorate_planted::planted;
 
+use self::jobs::Jobs;
 pub use self::tenants::Purged;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
@@ -101,7 +103,7 @@ pub struct Store {
     segment_bytes: BTreeMap<u32, u64>,
     /// The versions that have a [`Value::Unsynced`], unless they were purged since.
     unsynced: Vec<(Key, Revision)>,
-    /// A command is partly applied (JOB-1).
+    /// A command is partly applied (SLICE-1).
     pub(crate) is_paused: bool,
     /// The wall clock of the newest change, if a loader has discarded the history.
     pub(crate) discarded_wall: Option<UnixMs>,
@@ -112,8 +114,10 @@ pub struct Store {
 pub(crate) struct Tenants {
     /// With the part that each has in `digest`.
     stores: BTreeMap<StoreId, (Store, u64)>,
+    /// These two lack the stores that jobs are filling.
     by_id: BTreeMap<u64, StoreId>,
     by_name: BTreeMap<String, StoreId>,
+    pub(crate) jobs: Jobs,
     /// The newest store, also if it no longer exists (TENANT-2).
     pub(crate) last: StoreId,
     digest: u64,
@@ -425,7 +429,7 @@ impl Store {
         }
     }
 
-    /// The last revision whose versions may be read (JOB-1). A command sees its own writes.
+    /// The last revision whose versions may be read (SLICE-1). A command sees its own writes.
     pub(crate) fn horizon(&self) -> Revision {
         match self.is_paused {
             true => self.revision,

@@ -18,14 +18,19 @@
 //!
 //! Source: docs/decisions/020-tenants.md.
 
+mod identity;
 pub mod import;
+pub mod job;
 mod limits;
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::{DecodeError, Read, Write};
+use identity::{decode_limits, encode_limits};
+use job::{Action, JobId, Kind};
 
+pub use identity::{Phase, StoreId, Tenant};
 pub use limits::{Limit, Limits};
 
 /// Maximum number of tenants in a cluster.
@@ -47,45 +52,6 @@ pub const MAX_KEY_BYTES: usize = crate::path::MAX_BYTES;
 /// Maximum length of a name, in bytes: that of a DNS label.
 const MAX_NAME_BYTES: usize = 63;
 
-/// Identifies a store within its cluster. Stores are numbered in the order of their creation.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct StoreId(pub u64);
-
-impl StoreId {
-    /// The store of clients that select no tenant.
-    pub const DEFAULT: Self = Self(0);
-}
-
-/// The identity and the settings of a tenant.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Tenant {
-    /// Not zero, and unique in the cluster.
-    pub id: u64,
-    /// A DNS label in lower case, unique in the cluster.
-    pub name: String,
-    /// A random number that tells the copies of a tenant apart: those in several clusters, and
-    /// those before and after a restore. After a move, it is that of the only copy that may serve.
-    pub instance: u64,
-    /// Whether its host name gives access although it has no users.
-    pub is_open: bool,
-    /// Whether it is served.
-    pub status: Status,
-    /// What it may use.
-    pub limits: Limits,
-}
-
-/// Whether a tenant is served.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Status {
-    /// It is.
-    Active = 0,
-    /// Its clients are refused, and its leases do not expire. Only the operator can change its
-    /// store, by copying another one into it.
-    Suspended = 1,
-    /// Its store never changes again: another cluster serves it (TENANT-3).
-    Moved = 2,
-}
-
 /// A change of the tenants. It is a command of the default store, and needs its root.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Change {
@@ -97,30 +63,22 @@ pub enum Change {
         id: u64,
         /// As [`Tenant::is_open`].
         is_open: Option<bool>,
-        /// As [`Tenant::status`].
-        status: Option<Status>,
+        /// As [`Tenant::is_suspended`].
+        is_suspended: Option<bool>,
         /// New values of limits.
         limits: Vec<(Limit, u64)>,
-    },
-    /// Gives a tenant the status [`Status::Moved`].
-    Move {
-        /// The tenant.
-        id: u64,
-        /// The [`Tenant::instance`] of its copy in the other cluster.
-        instance: u64,
     },
     /// Removes a tenant with all its data.
     Delete {
         /// The tenant.
         id: u64,
     },
-    /// Gives a tenant the store of another one, which ceases to exist. The store continues at a
-    /// revision above those of both, and all earlier revisions are compacted.
-    Replace {
-        /// The tenant that keeps its id, name and settings, and loses its data.
-        id: u64,
-        /// The tenant that has the new data, and the new [`Tenant::instance`].
-        source: u64,
+    /// Starts, advances or ends a job.
+    Job {
+        /// The job.
+        id: JobId,
+        /// What happens to it.
+        action: Action,
     },
 }
 
@@ -136,6 +94,15 @@ pub enum Refusal {
     /// A tenant has this id already.
     #[error("a tenant with the id {0:x} exists already")]
     IdExists(u64),
+    /// No tenant has this name.
+    #[error("tenant {0:.63} not found: list the tenants with `quoratectl tenant list`")]
+    NameNotFound(String),
+    /// A request names a limit that does not exist.
+    #[error("there is no limit {:.63}: use one of {}", .0, Limit::ALL.map(Limit::name).join(", "))]
+    UnknownLimit(String),
+    /// A request has a value that this field does not allow.
+    #[error("the request has an invalid {0}")]
+    Malformed(&'static str),
     /// The name is not a DNS label, or the id is zero.
     #[error(
         "a tenant's name has 1 to {MAX_NAME_BYTES} lower-case letters, digits and hyphens, and \
@@ -148,29 +115,16 @@ pub enum Refusal {
     /// TENANT-3.
     #[error("tenant {0} has moved to another cluster: it can only be deleted here")]
     Moved(String),
-    /// The source of a [`Change::Replace`] is the tenant itself, or one of both is a mirror or not
-    /// active.
-    #[error("a restore needs two different tenants, and neither may be suspended or being copied")]
-    UnusableSource,
-    /// The copy of a tenant that is being moved here cannot become active.
-    #[error(
-        "this is an unfinished copy of a tenant of another cluster: finish the move with `quorate \
-         migrate --cut-over`. If that cluster is lost, use `quoratectl tenant clone`"
-    )]
-    UnfinishedMove,
-    /// A mirror cannot move, because its source may accept writes.
-    #[error(
-        "the tenant cannot move while it is being copied to this cluster, or after `quorate \
-         migrate` has returned its clients to etcd: finish that migration first, or move from etcd"
-    )]
-    IsMirror,
+    /// The operator tries to grant or revoke a lease of a suspended tenant.
+    #[error("the leases of a suspended tenant cannot change: resume the tenant first")]
+    LeasesStopped,
     /// The command would return or examine more than [`MAX_READ_BYTES`].
     #[error("the write returns or examines more than 32 MiB of values: split it")]
     ReadsTooMuch,
     /// The command would create a key of over [`MAX_KEY_BYTES`].
     #[error("a key of a tenant may have {MAX_KEY_BYTES} bytes: use a shorter one")]
     KeyTooLong,
-    /// The store of the command no longer exists, or its tenant is not active.
+    /// The store of the command no longer exists, or its tenant is not served.
     #[error("the tenant was deleted, restored, suspended or moved: connect again")]
     Closed,
     /// The command concerns the whole cluster, or is reserved to its operator.
@@ -194,24 +148,6 @@ pub enum Refusal {
 }
 
 impl Tenant {
-    /// An active tenant that is not open, with the default limits.
-    pub fn new(id: u64, name: impl Into<String>) -> Self {
-        Self {
-            id,
-            name: name.into(),
-            instance: 0,
-            is_open: false,
-            status: Status::Active,
-            limits: Limits::default(),
-        }
-    }
-
-    /// Whether a command that began with this [`Self::instance`] may continue; 0 means any. A move
-    /// continues to read its source, whose instance is then that of the target.
-    pub fn has_instance(&self, instance: u64) -> bool {
-        [0, self.instance].contains(&instance) || self.status == Status::Moved
-    }
-
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
         let is_label = (1..=MAX_NAME_BYTES).contains(&self.name.len())
@@ -222,46 +158,32 @@ impl Tenant {
             .ok_or(Refusal::Invalid)
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.id);
-        out.bytes(self.name.as_bytes());
-        out.u64(self.instance);
-        out.bool(self.is_open);
-        out.u8(self.status as u8);
-        encode_limits(
-            &Limit::ALL.map(|limit| (limit, self.limits.get(limit))),
-            out,
-        );
-    }
-
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let mut tenant = Self::new(read.u64()?, read.string()?);
-        tenant.instance = read.u64()?;
-        (tenant.is_open, tenant.status) = (read.bool()?, Status::decode(read)?);
-        tenant.limits.set(decode_limits(read)?);
-        Ok(tenant)
-    }
-}
-
-impl Status {
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let all = [Self::Active, Self::Suspended, Self::Moved];
-        let status = all.get(usize::from(read.u8()?));
-        status
-            .copied()
-            .ok_or(DecodeError::Bad("status of a tenant"))
+    /// The same for a tenant that a command brings. Only a job gives it another phase.
+    pub(crate) fn check_new(&self) -> Result<(), Refusal> {
+        if self.phase != Phase::Serving {
+            return Err(Refusal::Malformed("phase"));
+        }
+        self.check()
     }
 }
 
 impl Change {
-    /// The id of the tenant that it changes.
-    pub fn id(&self) -> u64 {
+    /// `Some(true)` if it may stop the time of a tenant's leases, `Some(false)` if it may let that
+    /// run again.
+    pub(crate) fn stops_time(&self) -> Option<bool> {
         match self {
-            Self::Create(Tenant { id, .. })
-            | Self::Set { id, .. }
-            | Self::Move { id, .. }
-            | Self::Delete { id }
-            | Self::Replace { id, .. } => *id,
+            Self::Create(_) | Self::Delete { .. } => None,
+            Self::Set { is_suspended, .. } => *is_suspended,
+            Self::Job { action, .. } => match action {
+                Action::Start(plan) => (plan.kind == Kind::MoveOut).then_some(true),
+                Action::Cancel | Action::Expire => Some(false),
+                Action::Renew(_)
+                | Action::Prepare { .. }
+                | Action::Commit { .. }
+                | Action::Serve
+                | Action::Abort
+                | Action::Acknowledge => None,
+            },
         }
     }
 
@@ -274,30 +196,25 @@ impl Change {
             Self::Set {
                 id,
                 is_open,
-                status,
+                is_suspended,
                 limits,
             } => {
                 out.u8(2);
                 out.u64(*id);
-                out.bool(is_open.is_some());
-                is_open.iter().for_each(|is_open| out.bool(*is_open));
-                out.bool(status.is_some());
-                status.iter().for_each(|status| out.u8(*status as u8));
+                for setting in [is_open, is_suspended] {
+                    out.bool(setting.is_some());
+                    setting.iter().for_each(|value| out.bool(*value));
+                }
                 encode_limits(limits, out);
             }
             Self::Delete { id } => {
                 out.u8(3);
                 out.u64(*id);
             }
-            Self::Replace { id, source } => {
+            Self::Job { id, action } => {
                 out.u8(4);
-                out.u64(*id);
-                out.u64(*source);
-            }
-            Self::Move { id, instance } => {
-                out.u8(5);
-                out.u64(*id);
-                out.u64(*instance);
+                out.u64(id.0);
+                action.encode(out);
             }
         }
     }
@@ -308,34 +225,15 @@ impl Change {
             2 => Self::Set {
                 id: read.u64()?,
                 is_open: read.bool()?.then(|| read.bool()).transpose()?,
-                status: read.bool()?.then(|| Status::decode(read)).transpose()?,
+                is_suspended: read.bool()?.then(|| read.bool()).transpose()?,
                 limits: decode_limits(read)?,
             },
             3 => Self::Delete { id: read.u64()? },
-            4 => Self::Replace {
-                id: read.u64()?,
-                source: read.u64()?,
-            },
-            5 => Self::Move {
-                id: read.u64()?,
-                instance: read.u64()?,
+            4 => Self::Job {
+                id: JobId(read.u64()?),
+                action: Action::decode(read)?,
             },
             _ => return Err(DecodeError::Bad("change of a tenant")),
         })
     }
-}
-
-fn encode_limits(limits: &[(Limit, u64)], out: &mut Vec<u8>) {
-    out.count(limits.len());
-    for (limit, value) in limits {
-        out.u8(*limit as u8);
-        out.u64(*value);
-    }
-}
-
-fn decode_limits(read: &mut Read) -> Result<Vec<(Limit, u64)>, DecodeError> {
-    read.list(|read| {
-        let limit = Limit::ALL.get(usize::from(read.u8()?));
-        Ok((*limit.ok_or(DecodeError::Bad("limit"))?, read.u64()?))
-    })
 }

@@ -14,8 +14,10 @@ use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::codec::Write;
 use crate::codec::row::{
-    ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, SIZE, TENANT,
+    ALARM, CLOCK_TIMES, DIR, HEAD, JOB, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, SIZE,
+    TENANT,
 };
+use crate::job::Job;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::tenant::Tenant;
@@ -41,7 +43,9 @@ pub struct Cursor {
 pub struct TenantHeads {
     /// The newest store, also if it no longer exists.
     last: StoreId,
-    /// The tenants, by their stores.
+    /// In the order of [`Store::jobs`].
+    jobs: Vec<Job>,
+    /// The tenants by their stores, also those for which jobs are filling one.
     pub heads: Vec<(StoreId, Tenant, Head)>,
     /// For a restore: heads that are emitted instead. Those above still select the versions.
     pub replaced: BTreeMap<StoreId, Head>,
@@ -104,6 +108,7 @@ impl Store {
         let heads = stores.filter_map(|(id, it)| Some((id, it.tenant.clone()?, it.head())));
         TenantHeads {
             last: self.tenants.last,
+            jobs: self.jobs().cloned().collect(),
             heads: heads.collect(),
             replaced: BTreeMap::new(),
         }
@@ -154,6 +159,9 @@ impl Store {
                 // TENANT-4
                 if id == StoreId::DEFAULT && tenants.last > id {
                     head_row(out, LAST_STORE, |row| row.u64(tenants.last.0));
+                    for job in &tenants.jobs {
+                        head_row(out, JOB, |row| job.encode(row));
+                    }
                 }
                 let has_more = cursor.begun_tenants < tenants.heads.len();
                 cursor.begun_tenants += usize::from(has_more);

@@ -1,7 +1,9 @@
 //! The reference store: the current state and the complete history.
 
 mod apply;
+mod jobs;
 mod members;
+mod mirror;
 mod past;
 mod records;
 mod shape;
@@ -13,6 +15,7 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_store::command::{Op, Operation, Range, Txn};
+use quorate_store::job::{Job, JobId};
 use quorate_store::tenant::Tenant;
 use quorate_store::tree::Event;
 use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester, StoreId};
@@ -20,7 +23,7 @@ use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester, StoreId};
 use past::Log;
 use users::Users;
 
-pub use records::{Dir, Due, File, Lease, Name, Times, is_below, key_value};
+pub use records::{Dir, Due, File, Lease, Mirror, Name, Times, is_below, key_value};
 pub use shape::check_shape;
 
 /// The reference store.
@@ -56,6 +59,10 @@ pub struct Model {
     pub tenants: BTreeMap<StoreId, Model>,
     /// The newest store, also if it no longer exists.
     pub last_store: StoreId,
+    /// All jobs that were ever started.
+    pub jobs: BTreeMap<JobId, Job>,
+    /// Its state as a copy, while a job fills it.
+    pub mirror: Option<Mirror>,
     users: Users,
 }
 
@@ -85,6 +92,8 @@ impl Model {
             tenant: None,
             tenants: BTreeMap::new(),
             last_store: StoreId::DEFAULT,
+            jobs: BTreeMap::new(),
+            mirror: None,
             users: Users::default(),
         }
     }

@@ -179,6 +179,40 @@ bugs! {
     /// A tenant that raises its CORRUPT alarm gets writes logged although a disk is full.
     TenantAlarmHidesFullDisk,
 
+    // Jobs.
+    /// A store accepts the copy of a job that another one has taken over.
+    AcceptsFencedCopy,
+    /// A prepared store accepts a late write of its job.
+    ChangesPreparedCopy,
+    /// A held store accepts writes.
+    WritesWhileHeld,
+    /// A job commits a store that is incomplete, or has another revision.
+    CommitsIncompleteCopy,
+    /// The source of a move commits after its hold has ended.
+    CommitsWithoutHold,
+    /// A prepared copy can be cancelled.
+    CancelsPreparedCopy,
+    /// A new move takes over a prepared copy.
+    TakesOverPreparedCopy,
+    /// A late request prepares a copy again after its abort.
+    PreparesAbortedCopy,
+    /// The target of a move has a deadline.
+    ExpiresFollower,
+    /// A job expires although a renewal was logged first.
+    ExpiresRenewedJob,
+    /// A rollback leaves its tenant held.
+    RollbackKeepsHold,
+    /// The source of a move does not keep the verdict of a rollback for its delivery.
+    ForgetsVerdict,
+    /// A member that starts does not know the deadlines of the jobs in its checkpoint.
+    ForgetsJobDeadlines,
+    /// A worker commits the source of a move before the target is prepared.
+    CommitsUnprepared,
+    /// A worker lets a prepared copy serve, whatever the verdict is.
+    ServesWithoutVerdict,
+    /// A worker aborts a prepared copy, whatever the verdict is.
+    AbortsWithoutVerdict,
+
     // Locks.
     /// A lock holder writes without comparing the lock's key.
     WritesWithoutCompare,

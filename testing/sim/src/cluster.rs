@@ -11,6 +11,7 @@ mod clients;
 mod connections;
 mod failover;
 mod faults;
+mod jobs;
 mod keep_alives;
 mod lease_calls;
 mod leases;
@@ -43,6 +44,7 @@ pub use failover::{
     flapping_links, hung_follower, lost_leader, read_in_minority, removal_at_hung_leader,
 };
 pub use faults::{concurrent_changes, last_of_two, third_of_three};
+pub use jobs::{JOB_CASES, JOB_STEPS, JobStats, jobs};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;
 pub use leases::abandoned_lease;
@@ -117,11 +119,19 @@ pub struct TenantStats {
     pub exceeded: u64,
     /// Commands of a user who lacks the permission in that tenant.
     pub denied: u64,
-    /// Tenants that got the store of another one.
+    /// Commits of restores.
     pub replaced: u64,
+    /// Commands for a job that has expired, including its expiry.
+    pub expired_jobs: u64,
+    /// Stores that a job was filling when a member received them in a state transfer.
+    pub loaded_filling: u64,
+    /// The same for prepared stores.
+    pub loaded_prepared: u64,
+    /// The same for held stores.
+    pub loaded_held: u64,
     /// Changes of a tenant that had moved, which were refused.
     pub refused_after_move: u64,
-    /// Stores that were deleted or replaced while a member was sending its state.
+    /// Stores that were deleted while a member was sending its state.
     pub deleted_in_transfer: u64,
     /// Reads of a tenant while one of the commands was paused.
     pub paused_reads: u64,
@@ -497,6 +507,7 @@ impl Cluster {
             MemberEvent::Installed(index) => {
                 self.note(format_args!("{id} installed {index}"));
                 self.stats.installed += 1;
+                self.count_loaded_phases(id);
                 self.requests.give_up(start);
             }
             MemberEvent::Proposes(StoreId::DEFAULT, operation) => {

@@ -23,6 +23,16 @@ pub(crate) fn check_state(model: &Model, store: &Store, values: &dyn Values, rng
     assert_eq!(store.tenant(), model.tenant.as_ref(), "the tenant");
     assert_eq!(store.revision().get(), model.revision, "the revision");
     assert_eq!(store.compacted(), model.compacted, "the last compaction");
+    assert_eq!(store.is_incomplete(), model.is_incomplete(), "the copy");
+    let jobs = store.jobs().map(|job| (&job.id, job));
+    assert!(
+        jobs.collect::<BTreeMap<_, _>>().into_iter().eq(&model.jobs),
+        "the jobs"
+    );
+    // Nobody can read it yet.
+    if store.is_incomplete() {
+        return;
+    }
     let oldest = model.oldest().max(1);
     let span = model.revision - oldest + 1;
     let past = [0; 3].map(|_| oldest + rng.below(span));

@@ -225,7 +225,7 @@ impl Ledger {
             let digest = self.digest_at(applied);
             assert!(
                 digest.is_none_or(|it| it == default.digest()),
-                "JOB-1: the digest"
+                "SLICE-1: the digest"
             );
         }
         let is_current = applied == self.last_index() && !is_paused(default);
@@ -239,7 +239,10 @@ impl Ledger {
         };
         if is_current {
             check_state(model, store, &member.values, rng);
-        } else if store.revision().get() > 0 && !default.members().is_empty() {
+        } else if store.revision().get() > 0
+            && !store.is_incomplete()
+            && !default.members().is_empty()
+        {
             let oldest = store.oldest().get().max(1);
             let span = store.revision().get() - oldest + 1;
             let past = oldest + rng.below(span);

@@ -34,7 +34,10 @@ mod world;
 
 pub use admission::{AdmissionStats, join, peer_admission, write_admission};
 pub use backup::{BackupStats, backup, backup_on_raft, backup_with_tenants};
-pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
+pub use cluster::{
+    ClusterPlan, ClusterStats, JOB_CASES, JOB_STEPS, JobStats, KeepAliveStats, cluster, jobs,
+    keep_alive_streams,
+};
 pub use plan::Plan;
 pub use runs::{
     Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm, tenants,

@@ -81,7 +81,7 @@ thread_local! {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     std::panic::set_hook(Box::new(|info| PANIC.set(info.to_string())));
-    if (arguments.bugs || arguments.bug.is_some()) && !cfg!(feature = "planted") {
+    if (arguments.bugs || arguments.bug.is_some()) && !has_bugs() {
         eprintln!("sim: there are no bugs in this program; build it with --features planted");
         return ExitCode::from(2);
     }
@@ -143,6 +143,14 @@ fn main() -> ExitCode {
     );
     println!("then add it to testing/sim/seeds.txt");
     ExitCode::FAILURE
+}
+
+/// Whether this program contains the planted bugs. The builds of `cargo test` do, too.
+fn has_bugs() -> bool {
+    plant(Some(Bug::LyingDisk));
+    let is_planted = quorate_planted::planted!(LyingDisk);
+    plant(None);
+    is_planted
 }
 
 fn run(

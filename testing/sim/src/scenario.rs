@@ -7,7 +7,7 @@ use quorate_planted::Bug;
 
 use crate::admission::{join, peer_admission, write_admission};
 use crate::backup::{backup, backup_on_raft, backup_with_tenants};
-use crate::cluster::keep_alive_streams;
+use crate::cluster::{jobs, keep_alive_streams};
 use crate::migration;
 use crate::runs::{self, KINDS};
 use crate::tally::{Fault, Tally};
@@ -32,8 +32,8 @@ pub enum Scenario {
     KeepAlives,
     /// `quorate migrate` between the reference model and a store, with kills and late requests.
     Migration,
-    /// The same for a tenant that moves between two stores.
-    Move,
+    /// Restores, clones and moves of a tenant in real clusters, interrupted at each step.
+    Jobs,
     /// Continuous backups to a faulty object store.
     Backup,
 }
@@ -60,7 +60,7 @@ impl Scenario {
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
-            Self::Move => migration::run_move(seed, trace).0,
+            Self::Jobs => jobs(seed, trace).tally,
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
         };
@@ -176,6 +176,17 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::WalksNeighbour => (Tenants, 1),
         Bug::ResumesBeforeSuspended => (Tenants, 151),
         Bug::TenantAlarmHidesFullDisk => (Tenants, 284),
+
+        // Jobs.
+        Bug::WritesWhileHeld | Bug::RollbackKeepsHold | Bug::ForgetsVerdict => (Jobs, 21),
+        Bug::ExpiresFollower | Bug::CommitsUnprepared | Bug::ServesWithoutVerdict => (Jobs, 21),
+        Bug::AbortsWithoutVerdict => (Jobs, 26),
+        Bug::CommitsWithoutHold => (Jobs, 84),
+        Bug::CancelsPreparedCopy => (Jobs, 142),
+        Bug::ForgetsJobDeadlines => (Jobs, 238),
+        Bug::AcceptsFencedCopy | Bug::ChangesPreparedCopy => (Tenants, 8),
+        Bug::CommitsIncompleteCopy | Bug::ExpiresRenewedJob => (Tenants, 8),
+        Bug::TakesOverPreparedCopy | Bug::PreparesAbortedCopy => (Tenants, 8),
 
         // Members.
         Bug::LyingDisk => (Members, 0),

@@ -5,6 +5,7 @@
 //! partly applied one.
 
 mod extremes;
+mod jobs;
 mod tenants;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, tree};
 
 use crate::plan::Plan;
 use crate::rng::Rng;
+pub(crate) use jobs::job_command;
 use quorate_model::Model;
 pub(crate) use tenants::{tenant_change, tenant_settings};
 

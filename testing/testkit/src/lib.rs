@@ -21,6 +21,7 @@
 pub mod certificates;
 pub mod chaos;
 pub mod damage;
+mod gate;
 pub mod golden;
 pub mod grpc;
 pub mod http;
@@ -42,6 +43,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use gate::Gate;
 pub use member::{Member, cluster, etcd_cluster, single, start_all, three, wait_for_rest};
 pub use port::{Port, url};
 pub use process::{Output, Process, ProcessGroup, program, program_path, run, server, tail};

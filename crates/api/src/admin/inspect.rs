@@ -67,6 +67,10 @@ impl Api {
             InspectMethod::Resize => framed(&self.resize(requester, decode(message)?).await?),
             InspectMethod::Backups => framed(&self.backups(decode(message)?).await?),
             InspectMethod::Tenants => framed(&self.tenants(decode(message)?).await?),
+            InspectMethod::Jobs => framed(&self.jobs(decode(message)?).await?),
+            InspectMethod::ChangeJob => {
+                framed(&self.change_job(requester, decode(message)?).await?)
+            }
             InspectMethod::ChangeTenant => {
                 framed(&self.change_tenant(requester, decode(message)?).await?)
             }

@@ -8,7 +8,8 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 use quorate_node::auth::Caller;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
-use quorate_proto::inspect::UndoRequest;
+use quorate_proto::inspect::change_job_request::Action;
+use quorate_proto::inspect::{ChangeJobRequest, UndoRequest};
 use quorate_proto::method::{AuthMethod, InspectMethod, KvMethod, Method, UnaryMethod};
 use quorate_store::Store;
 use tonic::{Code, Status};
@@ -30,6 +31,7 @@ const LOGGED: &[&str] = &[
     "isLearner",
     "is_enabled",
     "key",
+    "kind",
     "lease",
     "limits",
     "memberID",
@@ -89,7 +91,12 @@ impl Api {
         };
         let mut entry = self.begin_audit(entry, caller).await;
         describe_request(&mut entry, Method::Unary(method), message.clone());
+        let is_renewal = is_renewal(method, &message);
         let response = self.dispatch(method, caller, message).await;
+        if is_renewal && response.is_ok() {
+            entry.discard();
+            return response;
+        }
         let is_txn = method == UnaryMethod::Kv(KvMethod::Txn);
         entry.finish(match &response {
             Ok(response) if is_txn && has_failed(response) => Outcome::ComparisonFailed,
@@ -173,6 +180,12 @@ fn has_failed(response: &UnaryResponse) -> bool {
 fn is_preview(method: UnaryMethod, message: &Bytes) -> bool {
     method == UnaryMethod::Inspect(InspectMethod::Undo)
         && UndoRequest::decode(message.clone()).is_ok_and(|undo| undo.shown_revision <= 0)
+}
+
+/// Whether a call renews a job, which its worker does every few seconds.
+fn is_renewal(method: UnaryMethod, message: &Bytes) -> bool {
+    method == UnaryMethod::Inspect(InspectMethod::ChangeJob)
+        && ChangeJobRequest::decode(message.clone()).is_ok_and(|job| job.action() == Action::Renew)
 }
 
 fn describe_request(entry: &mut AuditEntry, method: Method, message: Bytes) {

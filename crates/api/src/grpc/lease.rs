@@ -125,7 +125,7 @@ impl Api {
             (response.ttl, response.granted_ttl) = (encode::count(left_ms / 1_000), ttl_s);
             let attached = |store: &Store| {
                 let lease = store.leases().get(&id).filter(|_| keys);
-                // JOB-1: a paused command may have detached some of them.
+                // SLICE-1: a paused command may have detached some of them.
                 let is_complete = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
                 let max_bytes = self.node.reader().max_response_bytes();

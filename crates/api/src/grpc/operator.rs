@@ -1,5 +1,7 @@
 //! Serves the calls of the operator in a tenant: those with the header `quorate-tenant: NAME`.
-//! With `NAME/INSTANCE`, in hexadecimal, a call reaches no later tenant of that name.
+//! With `NAME/INSTANCE`, in hexadecimal, a call reaches no later store of that name: copies that
+//! are not jobs need that, such as a migration from etcd and `make-mirror`.
+//! With `quorate-job: ID` instead, in hexadecimal, a call reaches the store of a running job.
 //!
 //! OPERATOR-1: only root of the default store reaches a tenant this way. Nobody else learns from
 //!     the response whether the tenant exists.
@@ -18,8 +20,10 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Frame;
 use quorate_net::tls::ClientCertificate;
 use quorate_node::{Access, Unavailable};
+use quorate_proto::convert;
 use quorate_proto::method::Method;
 use quorate_store::auth::{ROOT, Refusal};
+use quorate_store::job::{self, JobId};
 use quorate_store::{Requester, Store};
 use tonic::Status;
 
@@ -50,7 +54,7 @@ impl Api {
         })
     }
 
-    /// Serves a call that has the header.
+    /// Serves a call that has one of the headers.
     pub(super) async fn serve_operator(
         &self,
         method: Method,
@@ -94,9 +98,13 @@ impl Api {
         if !acts_in_tenant(method)? {
             return Ok(None);
         }
-        let mut names = headers.get_all(tenant::HEADER).iter();
-        let (Some(name), None) = (names.next(), names.next()) else {
-            let reason = "the call has the header quorate-tenant more than once: send one";
+        let mut selectors = Vec::new();
+        for name in tenant::HEADERS {
+            selectors.extend(headers.get_all(name).iter().map(|value| (name, value)));
+        }
+        let [(selector, name)] = selectors[..] else {
+            let reason =
+                "the call selects a store more than once: send one quorate-tenant or quorate-job";
             return Err(Status::invalid_argument(reason));
         };
         let name = String::from_utf8_lossy(name.as_bytes());
@@ -111,12 +119,12 @@ impl Api {
             Err(status) => {
                 let entry = AuditEntry::new(self.source, method.name()).with_audit_log(&self.node);
                 let mut entry = self.begin_audit(entry, &caller).await;
-                entry.describe(format_args!("{}={name:?}", tenant::HEADER));
+                entry.describe(format_args!("{selector}={name:?}"));
                 entry.finish(Outcome::Refused(status.message()));
                 return Err(status);
             }
         };
-        let api = self.operator_api(&name).await?;
+        let api = self.operator_api(selector, &name).await?;
         // Finding it may have applied entries that have enabled authentication.
         self.permit_root(&operator).await?;
         if let Requester::User { name, .. } = &operator {
@@ -125,15 +133,34 @@ impl Api {
         Ok(Some((api, operator)))
     }
 
-    async fn operator_api(&self, header: &str) -> Result<Self, Status> {
-        let (name, instance) = header.split_once('/').unwrap_or((header, "0"));
-        let instance = u64::from_str_radix(instance, 16).map_err(|_| {
-            Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
-        })?;
+    /// `name` is the value of the header `selector`.
+    async fn operator_api(&self, selector: &str, name: &str) -> Result<Self, Status> {
         // Always: through another member, the name may have been given to a new store just now.
         self.linearize().await?;
-        let (store, _) = self.find_tenant(name, instance).await?;
-        let node = self.node.for_tenant(store, Access::Operator);
+        let (store, access) = if selector == tenant::HEADER {
+            let (name, instance) = name.split_once('/').unwrap_or((name, "0"));
+            let instance = u64::from_str_radix(instance, 16).map_err(|_| {
+                Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
+            })?;
+            let store = self.view(|default| {
+                let store = convert::tenant::find(default, name)?;
+                let tenant = default.get(store).and_then(Store::tenant);
+                if instance != 0 && tenant.is_some_and(|tenant| tenant.instance != instance) {
+                    return Err(job::Refusal::OtherInstance(name.to_owned()).into());
+                }
+                Ok(store)
+            });
+            (store.await, Access::Operator)
+        } else {
+            let job = u64::from_str_radix(name, 16).map(JobId).map_err(|_| {
+                Status::invalid_argument("the header quorate-job is not an id in hexadecimal")
+            })?;
+            let store = self.view(|default| default.job_store(job));
+            (store.await.map_err(Into::into), Access::Job(job))
+        };
+        let node = self
+            .node
+            .for_tenant(store.map_err(status::refused)?, access);
         let node = node.ok_or_else(|| status::unavailable(Unavailable::TenantClosed))?;
         Ok(self.for_tenant(node, Selection::Operator, false))
     }
@@ -147,7 +174,10 @@ impl Api {
                 let user = auth.users().get(&**name);
                 auth.is_logged_in(name, *revision) && user.is_some_and(|it| it.roles.contains(ROOT))
             }
-            (Requester::Anonymous | Requester::Guest | Requester::Member, _) => false,
+            (
+                Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_),
+                _,
+            ) => false,
         };
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;

@@ -78,7 +78,7 @@ impl Tenancy {
             | U::Maintenance(M::MoveLeader | M::Downgrade)
             | U::Inspect(I::Members | I::Resize | I::Activity | I::Backups | I::BackupPeriods)
             | U::Inspect(I::Clients | I::CloseClient | I::Watches) => Self::Cluster,
-            U::Inspect(I::Tenants | I::ChangeTenant) => Self::Tenants,
+            U::Inspect(I::Tenants | I::ChangeTenant | I::Jobs | I::ChangeJob) => Self::Tenants,
         }
     }
 }
@@ -334,6 +334,8 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Backups => other(Root, &["inspect/backups"]).needs_apply(false),
         InspectMethod::Tenants => read(Root, &["inspect/tenants"]),
         InspectMethod::ChangeTenant => privileged(&["inspect/tenant/change"]),
+        InspectMethod::Jobs => read(Root, &["inspect/jobs"]),
+        InspectMethod::ChangeJob => privileged(&["inspect/job/change"]),
     }
 }
 

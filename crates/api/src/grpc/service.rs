@@ -92,7 +92,7 @@ impl Api {
 
     /// Serves a call of `method`. Ignores the request's path.
     pub(crate) async fn serve(&self, method: Method, request: Request<Body>) -> Response<Body> {
-        match request.headers().contains_key(tenant::HEADER) {
+        match tenant::has_header(request.headers()) {
             // Boxed to keep the future of the frequent calls small.
             true => Box::pin(self.serve_operator(method, request)).await,
             false => self.serve_own(method, request).await,

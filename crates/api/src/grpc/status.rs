@@ -9,7 +9,7 @@
 use std::fmt::Display;
 
 use quorate_member::NotDone;
-use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror, tenant};
+use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, job, mirror, tenant};
 use tonic::{Code, Status};
 
 use quorate_net::body::BodyError;
@@ -74,6 +74,7 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
         R::Auth(refusal) => return auth(refusal),
         R::Mirror(refusal) => return mirror(&refusal),
         R::Tenant(refusal) => return tenant(&refusal),
+        R::Job(refusal) => return job(&refusal),
         // Only members register themselves, never through this API.
         R::MemberOtherDirectory | R::MemberOutdated | R::ClusterFull(_) | R::NameRemoved => {
             return Status::internal(refusal.to_string());
@@ -154,12 +155,12 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
 pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
     use tenant::Refusal as R;
     let code = match refusal {
-        R::NotFound(_) => Code::NotFound,
+        R::NotFound(_) | R::NameNotFound(_) => Code::NotFound,
         R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
-        R::Invalid | R::KeyTooLong | R::Import(_) => Code::InvalidArgument,
-        R::Moved(_) | R::UnusableSource | R::UnfinishedMove | R::IsMirror => {
-            Code::FailedPrecondition
+        R::Invalid | R::Malformed(_) | R::UnknownLimit(_) | R::KeyTooLong | R::Import(_) => {
+            Code::InvalidArgument
         }
+        R::Moved(_) | R::LeasesStopped => Code::FailedPrecondition,
         R::Closed => return unavailable(Unavailable::TenantClosed),
         R::OperatorOnly => Code::PermissionDenied,
         R::ReadsTooMuch | R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {
@@ -169,6 +170,29 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
     with_reason(
         Status::new(code, refusal.to_string()),
         Reason::of_tenant(refusal),
+    )
+}
+
+/// Status of a request that was refused because of a job.
+fn job(refusal: &job::Refusal) -> Status {
+    use job::Refusal as R;
+    let code = match refusal {
+        R::NotFound(_) => Code::NotFound,
+        R::Invalid(_) => Code::InvalidArgument,
+        R::Ended(..)
+        | R::WrongStep(..)
+        | R::Fenced(_)
+        | R::Busy(..)
+        | R::OtherInstance(_)
+        | R::IsMirror
+        | R::Unverified(_)
+        | R::Empty(_)
+        | R::Exceeds(..)
+        | R::TooMany => Code::FailedPrecondition,
+    };
+    with_reason(
+        Status::new(code, refusal.to_string()),
+        Reason::of_job(refusal),
     )
 }
 

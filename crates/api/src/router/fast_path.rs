@@ -168,7 +168,7 @@ impl<'a> Head<'a> {
                 body_bytes = Some(length(value)?);
             } else if is("content-length")
                 || is("host")
-                || is(crate::tenant::HEADER)
+                || crate::tenant::HEADERS.into_iter().any(is)
                 || is("transfer-encoding")
                 || is("expect")
                 || is("upgrade")

@@ -91,7 +91,7 @@ async fn identify(
 ) -> Result<Requester, IdentifyError> {
     let requester = claimed(node, credentials, is_local).await?;
     let is_identified = match requester {
-        Requester::User { .. } | Requester::Member => true,
+        Requester::User { .. } | Requester::Member | Requester::Job(_) => true,
         Requester::Guest => node.scope().tenant_id().is_some(),
         Requester::Anonymous => false,
     };

@@ -6,6 +6,7 @@ mod cluster;
 mod exposure;
 mod hosts;
 mod isolation;
+mod jobs;
 mod limits;
 mod operator;
 mod overview;

@@ -2,6 +2,7 @@
 
 use quorate_log::Disk;
 use quorate_store::auth::User;
+use quorate_store::job::{Action, JobId, Kind, Plan};
 use quorate_store::tenant::{Change, Tenant};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Auth, Store, mirror};
 
@@ -60,6 +61,59 @@ impl Source {
             ignore_lease: false,
         };
         self.request(store, &Operation::Put(put));
+    }
+
+    /// Starts a job for a tenant that has its first instance.
+    fn start(&mut self, job: u64, kind: Kind, (id, name): (u64, &str)) {
+        let (tenant, command) = (Tenant::new(id, name), String::new());
+        let plan = Plan {
+            kind,
+            tenant,
+            command,
+        };
+        let (id, action) = (JobId(job), Action::Start(Box::new(plan)));
+        self.change(Change::Job { id, action });
+    }
+
+    /// Copies one key into the store of a job, at revision 2.
+    fn fill(&mut self, job: u64) {
+        let store = self.state_machine.store().job_store(JobId(job)).unwrap();
+        let after = quorate_store::Revision::FIRST;
+        let revision = after.next();
+        let write = mirror::Write {
+            revision,
+            sub: 0,
+            key: "restored".into(),
+            create: revision,
+            version: 1,
+            lease: 0,
+            value: Blob::new(format!("the long value of store {}", store.0).into()),
+        };
+        let batch = mirror::Batch {
+            after,
+            revision,
+            compacted: -1,
+            leases: Vec::new(),
+            writes: vec![write],
+        };
+        for operation in [
+            begin_mirror(),
+            Operation::Mirror(mirror::Change::Write(batch)),
+        ] {
+            self.apply_in(store, &Requester::Job(JobId(job)), &operation, 1);
+        }
+    }
+
+    /// Commits a job whose store has revision 2.
+    fn commit(&mut self, job: u64) {
+        let action = Action::Commit {
+            revision: quorate_store::Revision::new(2),
+            bump_revision: 0,
+        };
+        self.change(Change::Job {
+            id: JobId(job),
+            action,
+        });
     }
 
     fn no_space(&mut self, raise: bool) {
@@ -169,17 +223,23 @@ fn the_alarms_and_users_of_a_skipped_default_store_decide_commands() {
 
 #[test]
 fn a_restored_tenant_is_read_from_its_new_store_beside_a_restored_neighbour() {
-    let mut source = Source::with_tenants(&["for-a", "a", "b", "for-b"]);
-    source.change(Change::Replace { id: 3, source: 4 });
-    source.put(1, "logged");
+    let mut source = Source::with_tenants(&["a", "b", "moved"]);
+    source.start(10, Kind::Restore, (2, "b"));
+    source.fill(10);
+    source.commit(10);
+    source.start(11, Kind::MoveOut, (3, "moved"));
+    source.commit(11);
+    source.change(Change::Delete { id: 3 });
     source.upload();
+    source.start(12, Kind::Restore, (1, "a"));
     source.put(4, "logged");
-    source.change(Change::Replace { id: 2, source: 1 });
-    source.put(1, "last");
+    source.fill(12);
+    source.commit(12);
+    source.put(5, "last");
     source.upload();
     let reading = source.read(Some("a")).unwrap();
-    assert_eq!(reading.restored.store, StoreId(1));
-    assert!(!reading.has_written("of store 3") && !reading.has_written("of store 4"));
+    assert_eq!(reading.restored.store, StoreId(5));
+    assert!((2..5).all(|store| !reading.has_written(&format!("of store {store}"))));
 }
 
 /// SELECTION-1
@@ -188,9 +248,8 @@ fn a_refusal_that_depends_on_a_skipped_store_does_not_shift_the_ids_of_later_sto
     let mut source = Source::with_tenants(&["b", "c"]);
     source.change(Change::Create(Tenant::new(3, "copy")));
     source.apply_in(StoreId(3), &Requester::Member, &begin_mirror(), 1);
-    // Both are refused, but would succeed if the copy were not a mirror.
-    source.change(Change::Replace { id: 1, source: 3 });
-    source.change(Change::Create(Tenant::new(9, "copy")));
+    // It is refused, but would create a store if the tenant were not a mirror.
+    source.start(10, Kind::Restore, (3, "copy"));
     for (id, name) in [(4, "a"), (5, "d")] {
         source.change(Change::Create(Tenant::new(id, name)));
         source.put(id, "logged");
@@ -199,6 +258,25 @@ fn a_refusal_that_depends_on_a_skipped_store_does_not_shift_the_ids_of_later_sto
     let reading = source.read(Some("a")).unwrap();
     assert_eq!(reading.restored.store, StoreId(4));
     assert!(!reading.has_written("of store 2") && !reading.has_written("of store 5"));
+}
+
+/// SELECTION-1
+#[test]
+fn a_commit_that_a_stub_refuses_does_not_shift_the_ids_of_later_stores() {
+    let mut source = Source::with_tenants(&["b", "c"]);
+    source.start(10, Kind::Restore, (1, "b"));
+    source.fill(10);
+    source.commit(10);
+    // Both would be refused if the job were still running.
+    source.change(Change::Delete { id: 1 });
+    for (store, name) in [(4, "b"), (5, "a")] {
+        source.change(Change::Create(Tenant::new(store, name)));
+        source.put(store, "logged");
+    }
+    source.upload();
+    let reading = source.read(Some("a")).unwrap();
+    assert_eq!(reading.restored.store, StoreId(5));
+    assert!(!reading.has_written("of store 2"));
 }
 
 #[test]

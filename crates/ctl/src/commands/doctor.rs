@@ -1,6 +1,7 @@
 //! Collects the state of all members; [`checks`] finds what is wrong.
 
 pub(super) mod checks;
+mod jobs;
 mod migration;
 mod tenants;
 
@@ -39,7 +40,8 @@ impl Doctor {
         let (cluster, skipped) = collect(client).await?;
         let mut findings = cluster.check();
         findings.extend(migration::check(client).await);
-        findings.extend(tenants::check(client).await);
+        let (tenants, jobs) = tokio::join!(tenants::check(client), jobs::check(client));
+        findings.extend(tenants.into_iter().chain(jobs));
         findings.extend(own_certificates(client));
         findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
         let mut notes = checks::notes(&cluster);

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
+use quorate_client::Reason;
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{self, ChangeTenantRequest, TenantsRequest};
+use quorate_proto::inspect::{self, ChangeTenantRequest, ChangeTenantResponse, TenantsRequest};
 use quorate_proto::size::size;
 use quorate_store::tenant::Limit;
 
@@ -172,9 +173,17 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
                 "changed"
             }
         };
+        let response = match write_with_retries(context, request).await {
+            Ok(response) => response,
+            // It is moving in or out, or is being restored. The others must not wait for that.
+            Err(error) if error.reason() == Some(Reason::TenantBusy) => {
+                note!("Tenant {name} skipped: {}", Failure::from(error).text);
+                continue;
+            }
+            Err(error) => return Err(Failure::from(error).context(&format!("tenant {name}"))),
+        };
         let text = format!("Tenant {name} {done}");
-        let written = write_with_retries(context, request, &text).await;
-        written.map_err(|failure| failure.context(&format!("tenant {name}")))?;
+        context.print.response(&response, |out| out.line(text))?;
     }
     Ok(())
 }
@@ -183,15 +192,14 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
 async fn write_with_retries(
     context: &Context,
     request: ChangeTenantRequest,
-    text: &str,
-) -> Result<(), Failure> {
+) -> Result<ChangeTenantResponse, quorate_client::Error> {
     let (start, timeout) = (Instant::now(), context.client.settings().request_timeout);
     loop {
         match context.client.write(request.clone()).await {
-            Ok(response) => return context.print.response(&response, |out| out.line(text)),
+            Ok(response) => return Ok(response),
             Err(error) => {
                 if !error.is_temporary() || error.may_be_executed() || start.elapsed() >= timeout {
-                    return Err(error.into());
+                    return Err(error);
                 }
             }
         }
@@ -228,7 +236,8 @@ async fn delete(context: &Context, name: String, force: bool) -> Result<(), Fail
 fn status(tenant: &inspect::Tenant) -> &'static str {
     match tenant.status() {
         Status::Moved => "moved",
-        Status::Suspended => "suspended",
+        Status::Suspended if tenant.is_suspended => "suspended",
+        Status::Suspended => "held",
         _ if tenant.is_mirror => "being copied",
         _ if tenant.is_full => "full",
         Status::Active | Status::Unchanged => "active",
@@ -258,7 +267,8 @@ fn row(tenant: &inspect::Tenant) -> Row {
 fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
     let mut text = String::new();
     let host = (!domain.is_empty()).then(|| ("HOST", format!("{}.{domain}", tenant.name)));
-    for (heading, cell) in row(tenant).into_iter().take(5).chain(host) {
+    let job = (tenant.job != 0).then(|| ("JOB", format!("{:016x}", tenant.job)));
+    for (heading, cell) in row(tenant).into_iter().take(5).chain(host).chain(job) {
         text += &format!("{:<10}{cell}\n", heading.to_lowercase());
     }
     let load = tenant.load.unwrap_or_default();

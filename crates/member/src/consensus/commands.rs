@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::tenant::Status;
 use quorate_store::{ClusterTime, Command, StoreId};
 
 use super::membership::Decision;
@@ -128,10 +127,10 @@ impl Consensus {
                 }
                 // The index that this command will have.
                 let index = self.raft.last_index() + batch.len() as u64 + 1;
-                match proposal.tenant_status() {
-                    Some(Status::Suspended) => self.suspension_index = index,
-                    Some(Status::Active) if self.is_suspending() => break,
-                    Some(Status::Active | Status::Moved) | None => {}
+                match proposal.stops_time() {
+                    Some(true) => self.suspension_index = index,
+                    Some(false) if self.is_suspending() => break,
+                    Some(false) | None => {}
                 }
                 match changes.map(|change| self.decide_change(now, &change, index, is_own)) {
                     Some(Decision::Wait) => break,
@@ -169,7 +168,7 @@ impl Consensus {
         self.refuse(proposal.id(), reason, out);
     }
 
-    /// Whether the lease clocks of a suspended tenant may still run here. The revocations and
+    /// Whether the lease clocks of a suspended or held tenant may still run. The revocations and
     /// expiration times that they cause must precede the resumption in the log, so that the store
     /// refuses them: afterwards they would end leases that have their full TTL again (promise P5).
     fn is_suspending(&self) -> bool {

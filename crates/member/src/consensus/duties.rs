@@ -39,6 +39,7 @@ impl Consensus {
             return Ok(());
         }
         self.expire_leases_and_keys(now);
+        self.expire_jobs(now);
         self.promote(now);
         self.shrink(now);
         self.remove_gone_replica(now);

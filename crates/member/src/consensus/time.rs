@@ -1,10 +1,12 @@
-//! How the leader expires leases and v2 TTLs on time, and logs the times that the next leader
-//! needs.
+//! How the leader expires leases, v2 TTLs and jobs on time, and logs the times that the next
+//! leader needs.
 
 use std::collections::VecDeque;
 
 use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal, RequestId};
+use quorate_store::job::Action;
+use quorate_store::tenant::Change;
 use quorate_store::{ClusterTime, Requester, StoreId};
 
 use super::Consensus;
@@ -136,10 +138,24 @@ impl Consensus {
         }
     }
 
+    pub(super) fn expire_jobs(&mut self, now: Now) {
+        // The grace period begins when the first entry of this term is applied.
+        if self.led_from.is_some() {
+            return;
+        }
+        for id in self.job_timers.take_expired(self.time(now)) {
+            let action = Action::Expire;
+            self.propose_own(now, &Operation::Tenant(Change::Job { id, action }));
+        }
+    }
+
     /// Updates the leases and v2 TTLs from applied entries. If more has expired than the last round
     /// could remove, starts the next round without waiting for a tick (promise P5).
     pub(super) fn follow_expirations(&mut self, now: Now, notice: &Notice) {
         let (member, time) = (self.member, self.time(now));
+        if let Some(deadlines) = &notice.job_deadlines {
+            self.job_timers.deadlines.clone_from(deadlines);
+        }
         for (&store, changed) in &notice.stores {
             let is_timed = !changed.leases.is_empty() || changed.next_deadline.is_some();
             if !is_timed && self.timers.leases(store).is_none() {

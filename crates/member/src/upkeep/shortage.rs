@@ -1,6 +1,6 @@
 //! The inputs and outputs of the decisions about a disk or memory that is too small.
 
-use quorate_store::tenant::Status;
+use quorate_store::tenant::Tenant;
 use quorate_store::{Operation, Revision, Store, StoreId};
 
 /// Time for an early compaction to be applied, in milliseconds. One that is proposed twice is
@@ -56,7 +56,7 @@ impl EarlyCompaction {
 /// A mirror repeats the compactions of its source, and a tenant that is not served stays unchanged.
 pub(super) fn can_compact(store: &Store) -> bool {
     let tenant = store.tenant();
-    store.mirror().is_none() && tenant.is_none_or(|tenant| tenant.status == Status::Active)
+    store.mirror().is_none() && tenant.is_none_or(Tenant::is_served)
 }
 
 pub(super) fn previous(revision: Revision) -> Revision {

@@ -59,7 +59,7 @@ fn delete_all(prev_kv: bool) -> Vec<Committed> {
     vec![entry(KEYS + 1, &delete)]
 }
 
-/// JOB-1, JOB-2.
+/// SLICE-1, SLICE-2.
 #[test]
 fn a_deletion_is_invisible_until_its_last_slice_and_has_the_same_result() {
     let results = [1, 7, usize::MAX].map(|max_keys| {

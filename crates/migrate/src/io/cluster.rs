@@ -8,7 +8,6 @@ use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchResponse,
 };
-use quorate_proto::inspect::Tenant;
 
 use super::snapshot::{download, error_text, request_error};
 use crate::host::{Cluster, Snapshot, Watch};
@@ -76,12 +75,10 @@ impl Cluster for Client {
         Ok(Box::new(client.map_err(error_text)?))
     }
 
-    fn for_tenant(&self, tenant: Option<&Tenant>) -> Result<Box<dyn Cluster>, String> {
+    fn select(&self, job: Option<u64>) -> Result<Box<dyn Cluster>, String> {
         let mut settings = self.settings().clone();
-        settings.tenant = tenant.map(|it| it.name.clone());
-        let client = Client::new(settings).map_err(error_text)?;
-        client.bind_tenant(tenant.map_or(0, |it| it.instance));
-        Ok(Box::new(client))
+        (settings.tenant, settings.job) = (None, job);
+        Ok(Box::new(Client::new(settings).map_err(error_text)?))
     }
 
     fn endpoints(&self) -> &[String] {

@@ -21,11 +21,11 @@ impl Migrate {
     /// How to connect to the new cluster.
     pub(super) fn target(&self) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        let tenant = self.target_tenant().cloned();
-        let has_same_users = !self.without_auth && self.prefix.is_none() && tenant.is_none();
+        let is_tenant = self.target_tenant().is_some();
+        let has_same_users = !self.without_auth && self.prefix.is_none() && !is_tenant;
         let copied = self.from_user.as_ref().filter(|_| has_same_users);
         Settings {
-            tenant,
+            tenant: self.to_tenant.clone(),
             ..self.settings(&self.to, self.to_user.as_ref().or(copied), files)
         }
     }

@@ -10,7 +10,7 @@ use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{Download, History, ImportError};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::mirrorpb::Write;
+use quorate_proto::mirrorpb::{V2Write, Write};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -61,15 +61,23 @@ pub(super) fn open(database: Database<File>) -> Result<Snapshot, Stop> {
     let history = History::new(&database).map_err(unreadable)?;
     let (compacted, auth) = (history.compacted(), history.auth().clone());
     let (leases, for_v2) = (history.leases(), database.clone());
+    let revision = history.saved_revision();
     drop(history);
-    let read_v2 = move || History::new(&for_v2).and_then(History::v2_nodes);
     Ok(Snapshot {
+        revision,
         compacted,
         auth,
         leases,
-        read_v2: Box::new(move || read_v2().map_err(unreadable)),
+        read_v2: Box::new(move || Box::pin(read_v2(for_v2.clone()))),
         read: Box::new(move || read(database.clone())),
     })
+}
+
+/// This reads all versions, and must not delay the renewals of a job.
+async fn read_v2(database: Arc<Database<File>>) -> Result<Vec<V2Write>, Stop> {
+    let nodes = spawn_blocking(move || History::new(&database).and_then(History::v2_nodes)).await;
+    let nodes = nodes.map_err(|error| Stop::Fail(error.to_string()))?;
+    nodes.map_err(unreadable)
 }
 
 fn read(database: Arc<Database<File>>) -> LocalBoxStream<'static, Result<Chunk, Stop>> {

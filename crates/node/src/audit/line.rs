@@ -36,7 +36,9 @@ impl Client {
             api,
             user: match requester {
                 Requester::User { name, .. } => Some(name.clone()),
-                Requester::Anonymous | Requester::Guest | Requester::Member => None,
+                Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_) => {
+                    None
+                }
             },
             connection: CONNECTION.try_with(Arc::clone).ok(),
             operated_tenant: None,

@@ -11,7 +11,7 @@ use quorate_member::{Purged, StateMachine};
 use quorate_net::{long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
 use quorate_store::command::Txn;
-use quorate_store::tenant::Status;
+use quorate_store::tenant::Tenant;
 use quorate_store::{Revision, Store, StoreId, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -60,7 +60,7 @@ impl Reader {
     #[inline]
     pub(crate) fn store_in<'a>(&self, state_machine: &'a StateMachine) -> Option<&'a Store> {
         let store = self.scope.find(state_machine.store())?;
-        let is_active = store.tenant().is_none_or(|it| it.status == Status::Active);
+        let is_active = store.tenant().is_none_or(Tenant::is_served);
         (is_active || self.is_operator).then_some(store)
     }
 

@@ -118,8 +118,10 @@ impl Reader {
                 }
                 if let Some(operation) = as_write {
                     let checked = store.check_tenant(requester, operation);
-                    let checked = checked.inspect_err(|refusal| self.scope.count_refusal(refusal));
-                    checked.map_err(quorate_store::Refusal::Tenant)?;
+                    if let Err(quorate_store::Refusal::Tenant(refusal)) = &checked {
+                        self.scope.count_refusal(refusal);
+                    }
+                    checked?;
                 }
                 if store.txn_response_bytes(txn, max_bytes) > max_bytes {
                     return Ok(Err(Unavailable::ResponseTooLong(max_bytes)));

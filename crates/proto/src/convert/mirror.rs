@@ -7,7 +7,7 @@ use quorate_store::command::Blob;
 use quorate_store::mirror::{
     Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
 };
-use quorate_store::tenant::{Status, import};
+use quorate_store::tenant::{Phase, import};
 use quorate_store::tree::Path;
 use quorate_store::{Auth, LeaseTime, Revision, Store};
 
@@ -37,7 +37,9 @@ pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> Statu
         has_users: mirror.is_some_and(|mirror| mirror.has_users),
         is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
         has_v2_nodes: store.has_v2_nodes(),
-        has_moved: store.tenant().is_some_and(|it| it.status == Status::Moved),
+        has_moved: store
+            .tenant()
+            .is_some_and(|tenant| matches!(tenant.phase, Phase::Moved(_))),
         compacted: store.compacted(),
         leases: Vec::from_iter(leases().map(|lease| Lease {
             id: lease.id,

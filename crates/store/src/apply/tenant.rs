@@ -7,9 +7,11 @@ mod users;
 
 use alloc::collections::BTreeMap;
 
+use quorate_planted::planted;
+
 use crate::command::{Op, Operation, Put, Txn};
-use crate::tenant::{Limit, MAX_ALARMS, MAX_KEY_BYTES, MAX_READ_BYTES, Refusal, Status};
-use crate::{Command, KeyEnd, KeyRange, Requester, Store, auth, tree};
+use crate::tenant::{Limit, MAX_ALARMS, MAX_KEY_BYTES, MAX_READ_BYTES, Phase, Refusal, Tenant};
+use crate::{Command, KeyEnd, KeyRange, Requester, Store, auth, job, mirror, tree};
 
 /// What a command may need at most. Both branches of a txn count.
 #[derive(Default)]
@@ -26,34 +28,81 @@ struct Demand {
     attached_keys: BTreeMap<i64, u64>,
 }
 
+/// Checks whether the phase and the suspension of `tenant` allow a command (PHASE-2).
+fn check_phase(
+    tenant: &Tenant,
+    requester: &Requester,
+    operation: &Operation,
+) -> Result<(), crate::Refusal> {
+    if let Requester::Job(job) = *requester {
+        // Only the job's commit ends its mirror.
+        let is_copy = matches!(operation, Operation::Mirror(change) if !matches!(
+            change,
+            mirror::Change::End { .. } | mirror::Change::Freeze | mirror::Change::ResumeExpiry
+        ));
+        let is_filling = match tenant.phase {
+            Phase::Filling(owner) => owner == job || planted!(AcceptsFencedCopy),
+            Phase::Prepared(_) => planted!(ChangesPreparedCopy),
+            Phase::Serving | Phase::Held(_) | Phase::Moved(_) => false,
+        };
+        if !is_copy || !is_filling {
+            return Err(job::Refusal::Fenced(job).into());
+        }
+        return Ok(());
+    }
+    if tenant.is_served() || planted!(WritesWhileHeld) && matches!(tenant.phase, Phase::Held(_)) {
+        return Ok(());
+    } else if tenant.phase != Phase::Serving || *requester != Requester::Member {
+        return Err(Refusal::Closed.into());
+    }
+    // The operator repairs a suspended tenant. The leader's timers have the same requester, and
+    // may not have stopped yet.
+    match operation {
+        Operation::LeaseGrant { .. } | Operation::LeaseRevoke { .. } => {
+            Err(Refusal::LeasesStopped.into())
+        }
+        Operation::LeaseRenew { .. }
+        | Operation::LeaseRenewBatch { .. }
+        | Operation::LeaseEnds { .. }
+        | Operation::Expire => Err(Refusal::Closed.into()),
+        Operation::Put(_)
+        | Operation::DeleteRange(_)
+        | Operation::Txn(_)
+        | Operation::Compact { .. }
+        | Operation::Alarm { .. }
+        | Operation::Tree(_)
+        | Operation::Tick
+        | Operation::Member { .. }
+        | Operation::Auth(_)
+        | Operation::Mirror(_)
+        | Operation::Tenant(_) => Ok(()),
+    }
+}
+
 impl Store {
-    /// Checks a command against the status and the limits of this store's tenant. The default store
+    /// Checks a command against the phase and the limits of this store's tenant. The default store
     /// accepts all.
     ///
     /// # Errors
     /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`],
     /// [`Refusal::KeyTooLong`], [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`],
-    /// [`Refusal::Import`].
+    /// [`Refusal::Import`], [`Refusal::LeasesStopped`], [`job::Refusal::Fenced`].
     pub fn check_tenant(
         &self,
         requester: &Requester,
         operation: &Operation,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), crate::Refusal> {
         let Some(tenant) = self.tenant() else {
             return Ok(());
         };
-        // A restore or a move fills a tenant while its clients are refused.
-        let is_copy = matches!(operation, Operation::Mirror(_)) && *requester == Requester::Member;
-        if tenant.status == Status::Moved || tenant.status == Status::Suspended && !is_copy {
-            return Err(Refusal::Closed);
-        }
+        check_phase(tenant, requester, operation)?;
         let max = |limit| tenant.limits.max(limit);
         let demand = self.demand(requester, operation, max(Limit::KeysPerWrite))?;
         if let Operation::Mirror(change) = operation {
-            import::check(self, &tenant.limits, change)?;
+            import::check(self, &tenant.limits, change).map_err(Refusal::Import)?;
         }
         if demand.has_long_key {
-            return Err(Refusal::KeyTooLong);
+            return Err(Refusal::KeyTooLong.into());
         }
         let lease_keys = demand.attached_keys.iter().map(|(id, new)| {
             new + (self.leases.get(id)).map_or(0, |lease| lease.keys.len() as u64)
@@ -73,19 +122,19 @@ impl Store {
         } else {
             return Ok(());
         };
-        Err(Refusal::Exceeded(exceeded, max(exceeded)))
+        Err(Refusal::Exceeded(exceeded, max(exceeded)).into())
     }
 
     /// [`Self::check_tenant`] for a committed command. The member that has proposed it has checked
     /// its size more strictly, but could not see the writes that were still in flight.
-    pub(super) fn check_committed(&self, command: &Command) -> Result<(), Refusal> {
+    pub(super) fn check_committed(&self, command: &Command) -> Result<(), crate::Refusal> {
         self.check_tenant(&command.requester, &command.operation)?;
         let (operation, max) = (&command.operation, MAX_READ_BYTES);
         let is_too_large = self.tenant().is_some()
             && (self.response_bytes(operation, max) > max
                 || matches!(operation, Operation::Txn(txn) if self.examined_bytes(txn, max) > max));
         match is_too_large {
-            true => Err(Refusal::ReadsTooMuch),
+            true => Err(Refusal::ReadsTooMuch.into()),
             false => Ok(()),
         }
     }
@@ -110,7 +159,7 @@ impl Store {
         max_keys: u64,
     ) -> Result<Demand, Refusal> {
         let mut demand = Demand::default();
-        let is_client = *requester != Requester::Member;
+        let is_client = !matches!(requester, Requester::Member | Requester::Job(_));
         match operation {
             Operation::Auth(change) if is_client => users::check(&self.auth, change)?,
             Operation::Alarm { raise: true, .. }

@@ -28,7 +28,7 @@ type Path = VecDeque<bool>;
 
 /// A txn that was checked, and how far it is executed.
 #[derive(Debug)]
-pub(crate) struct TxnJob {
+pub(crate) struct RunningTxn {
     /// For the nested txns that have not begun.
     path: Path,
     branch: Branch,
@@ -63,7 +63,7 @@ impl Store {
         &self,
         txn: Txn,
         values: &dyn Values,
-    ) -> Result<Result<TxnJob, Refusal>, ValueError> {
+    ) -> Result<Result<RunningTxn, Refusal>, ValueError> {
         // Three passes: choose all branches (TXN-1), check their operations (TXN-2), then execute.
         // There is no rollback, so nothing may be refused in the last pass.
         let mut path = Path::new();
@@ -71,7 +71,7 @@ impl Store {
         if let Err(refusal) = self.check_path(&txn, &mut path.clone()) {
             return Ok(Err(refusal));
         }
-        Ok(Ok(TxnJob {
+        Ok(Ok(RunningTxn {
             branch: Branch::of(txn, &mut path),
             path,
             outer: Vec::new(),
@@ -125,59 +125,59 @@ impl Store {
     /// The next call continues it.
     pub(super) fn execute(
         &mut self,
-        job: &mut TxnJob,
+        running: &mut RunningTxn,
         batch: &mut WriteBatch,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Option<TxnReply>, ValueError> {
         loop {
-            let reply = if let Some(deletion) = &mut job.deletion {
+            let reply = if let Some(deletion) = &mut running.deletion {
                 let Some(reply) = self.delete_range(deletion, batch, values, budget)? else {
                     return Ok(None);
                 };
-                job.deletion = None;
+                running.deletion = None;
                 reply
             } else {
-                match job.branch.ops.pop_front() {
+                match running.branch.ops.pop_front() {
                     Some(Op::Range(range)) => {
                         let Some(reply) = self.range_in_txn(&range, values)? else {
-                            job.branch.ops.push_front(Op::Range(range));
+                            running.branch.ops.push_front(Op::Range(range));
                             return Ok(None);
                         };
                         Reply::Range(reply)
                     }
                     Some(Op::Put(put)) if self.put_must_wait(&put, values) => {
-                        job.branch.ops.push_front(Op::Put(put));
+                        running.branch.ops.push_front(Op::Put(put));
                         return Ok(None);
                     }
                     Some(Op::Put(put)) => self.put(put, batch, values)?,
                     Some(Op::DeleteRange(delete)) => {
                         let v2_event = V2Event::visible(Action::Delete);
-                        job.deletion = Some(Deletion::new(delete, v2_event));
+                        running.deletion = Some(Deletion::new(delete, v2_event));
                         continue;
                     }
                     Some(Op::Txn(inner)) => {
-                        let inner = Branch::of(*inner, &mut job.path);
-                        job.outer.push(mem::replace(&mut job.branch, inner));
+                        let inner = Branch::of(*inner, &mut running.path);
+                        running.outer.push(mem::replace(&mut running.branch, inner));
                         continue;
                     }
                     None => {
                         let reply = TxnReply {
-                            succeeded: job.branch.succeeded,
-                            responses: mem::take(&mut job.branch.responses),
+                            succeeded: running.branch.succeeded,
+                            responses: mem::take(&mut running.branch.responses),
                         };
-                        let Some(outer) = job.outer.pop() else {
-                            assert!(job.path.is_empty(), "each txn took its own branch");
+                        let Some(outer) = running.outer.pop() else {
+                            assert!(running.path.is_empty(), "each txn took its own branch");
                             return Ok(Some(reply));
                         };
-                        job.branch = outer;
+                        running.branch = outer;
                         Reply::Txn(reply)
                     }
                 }
             };
             // A later range of this txn sees the write and returns its revision.
             self.finish(batch);
-            job.branch.responses.push((self.revision, reply));
+            running.branch.responses.push((self.revision, reply));
         }
     }
 

@@ -3,7 +3,7 @@
 //! A read that fails in the middle of a command would leave the store half changed. So wherever a
 //! command can pause, it names the values that it reads next ([`Values::must_wait`]): before it
 //! begins, before each operation of a txn, and before each key of a deletion. These functions only
-//! look, so the result never depends on them (JOB-2). A value that they miss blocks the thread.
+//! look, so the result never depends on them (SLICE-2). A value that they miss blocks the thread.
 
 use alloc::vec::Vec;
 

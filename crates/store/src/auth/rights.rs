@@ -15,7 +15,7 @@ impl Auth {
             return Ok(Rights::ALL);
         }
         match requester {
-            Requester::Member => Ok(Rights::ALL),
+            Requester::Member | Requester::Job(_) => Ok(Rights::ALL),
             Requester::Anonymous => Err(Refusal::NoUser),
             Requester::Guest => Ok(&self.guest),
             Requester::User { name, revision } => {

@@ -143,15 +143,15 @@ impl Proposal {
         }
     }
 
-    /// The status that it gives to a tenant, if it sets one.
-    pub fn tenant_status(&self) -> Option<tenant::Status> {
+    /// `Some(true)` if it may stop the time of a tenant's leases, `Some(false)` if it may let that
+    /// run again.
+    pub fn stops_time(&self) -> Option<bool> {
         if self.bytes[1] != TENANT || self.store() != StoreId::DEFAULT {
             return None;
         }
         let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
         match command.operation {
-            Operation::Tenant(tenant::Change::Set { status, .. }) => status,
-            Operation::Tenant(tenant::Change::Move { .. }) => Some(tenant::Status::Moved),
+            Operation::Tenant(change) => change.stops_time(),
             _ => None,
         }
     }

@@ -8,13 +8,10 @@ use alloc::vec::Vec;
 use quorate_planted::planted;
 
 use super::{Store, Tenants};
-use crate::Revision;
 use crate::digest::parts;
-use crate::tenant::{Change, MAX_TENANTS, Refusal, Status, StoreId, Tenant};
-
-/// Revisions that a replaced store skips. A client that resumes a watch asks for the revision after
-/// the last one that it has seen, and must find it compacted.
-const REPLACED_REVISIONS: u64 = 1_000;
+use crate::job::Action;
+use crate::tenant::{Change, MAX_TENANTS, Phase, Refusal, StoreId, Tenant};
+use crate::{ClusterTime, UnixMs};
 
 /// Stores that one call of [`Store::purge_unless`] purges at most.
 const PURGED_STORES: usize = 16;
@@ -40,40 +37,72 @@ pub enum Purged {
 impl Tenants {
     /// Zero as long as there never was a tenant (TENANT-4).
     pub(super) fn digest(&self) -> u64 {
-        self.digest.wrapping_add(self.last.0)
+        (self.digest.wrapping_add(self.last.0)).wrapping_add(self.jobs.digest)
     }
 
     /// Adds a store whose tenant is set.
     pub(crate) fn insert(&mut self, id: StoreId, store: Store) -> Result<(), Refusal> {
         let tenant = store.tenant.as_ref().expect("the caller has set it");
         tenant.check()?;
-        if self.by_name.contains_key(&tenant.name) {
-            return Err(Refusal::NameExists(tenant.name.clone()));
-        } else if self.by_id.contains_key(&tenant.id) {
-            return Err(Refusal::IdExists(tenant.id));
+        if tenant.is_listed() {
+            self.check_unique(tenant)?;
+            self.by_name.insert(tenant.name.clone(), id);
+            self.by_id.insert(tenant.id, id);
         }
-        self.by_name.insert(tenant.name.clone(), id);
-        self.by_id.insert(tenant.id, id);
         let previous = self.stores.insert(id, (store, 0));
         assert!(previous.is_none(), "TENANT-2");
         self.update(id, |_| ());
         Ok(())
     }
 
-    fn remove(&mut self, id: StoreId) -> (Store, Tenant) {
-        let (store, digest) = self.stores.remove(&id).expect("it was found");
-        let tenant = store.tenant.clone().expect("it is a tenant's store");
-        self.digest = self.digest.wrapping_sub(digest);
-        self.by_name.remove(&tenant.name);
-        self.by_id.remove(&tenant.id);
-        (store, tenant)
+    pub(super) fn check_unique(&self, tenant: &Tenant) -> Result<(), Refusal> {
+        if self.by_name.contains_key(&tenant.name) {
+            Err(Refusal::NameExists(tenant.name.clone()))
+        } else if self.by_id.contains_key(&tenant.id) {
+            Err(Refusal::IdExists(tenant.id))
+        } else {
+            Ok(())
+        }
     }
 
-    fn delete(&mut self, id: StoreId) -> Tenant {
-        let (store, tenant) = self.remove(id);
+    /// Checks that this tenant can be added.
+    pub(super) fn check_vacancy(&self, tenant: &Tenant) -> Result<(), Refusal> {
+        if self.stores.len() >= MAX_TENANTS {
+            return Err(Refusal::TooMany);
+        }
+        self.check_unique(tenant)
+    }
+
+    /// Adds an empty store for a tenant that was checked.
+    pub(super) fn add_store(&mut self, tenant: Tenant) -> StoreId {
+        self.last.0 += 1;
+        let store = Store {
+            tenant: Some(tenant),
+            ..Store::default()
+        };
+        self.insert(self.last, store).expect("it was checked");
+        self.last
+    }
+
+    /// A store that is known to exist.
+    pub(super) fn store(&self, id: StoreId) -> &Store {
+        &self.stores[&id].0
+    }
+
+    pub(super) fn remove(&mut self, id: StoreId) -> Store {
+        let (store, digest) = self.stores.remove(&id).expect("it was found");
+        self.digest = self.digest.wrapping_sub(digest);
+        if let Some(tenant) = store.tenant().filter(|tenant| tenant.is_listed()) {
+            self.by_name.remove(&tenant.name);
+            self.by_id.remove(&tenant.id);
+        }
+        store
+    }
+
+    pub(super) fn delete(&mut self, id: StoreId) {
+        let store = self.remove(id);
         self.deleted.insert(id, store);
         self.unpurged.insert(id);
-        tenant
     }
 
     /// Changes the replicated state of a store; `None` if it does not exist.
@@ -116,96 +145,74 @@ impl Tenants {
         }
     }
 
-    /// The store of a tenant that has not moved (TENANT-3).
-    fn find_unmoved(&self, id: u64) -> Result<(StoreId, &Store), Refusal> {
-        let store_id = *self.by_id.get(&id).ok_or(Refusal::NotFound(id))?;
-        let store = &self.stores[&store_id].0;
-        match store
-            .tenant
-            .as_ref()
-            .filter(|it| it.status == Status::Moved)
-        {
-            Some(tenant) => Err(Refusal::Moved(tenant.name.clone())),
-            None => Ok((store_id, store)),
-        }
+    fn find(&self, id: u64) -> Result<(StoreId, &Tenant), Refusal> {
+        let store = *self.by_id.get(&id).ok_or(Refusal::NotFound(id))?;
+        Ok((store, self.store(store).tenant().expect("it is listed")))
     }
 
-    pub(crate) fn change(&mut self, change: Change) -> Result<(), Refusal> {
+    /// A tenant that has not moved (TENANT-3), and its store.
+    pub(super) fn find_unmoved(&self, id: u64) -> Result<(StoreId, &Tenant), Refusal> {
+        let (store, tenant) = self.find(id)?;
+        if matches!(tenant.phase, Phase::Moved(_)) {
+            return Err(Refusal::Moved(tenant.name.clone()));
+        }
+        Ok((store, tenant))
+    }
+
+    /// Changes the settings or the phase of a store's tenant.
+    pub(super) fn update_tenant(&mut self, id: StoreId, change: impl FnOnce(&mut Tenant)) {
+        self.update(id, |store| {
+            let tenant = store.tenant.as_mut().expect("it is a tenant's store");
+            let was_served = tenant.is_served();
+            change(tenant);
+            if tenant.is_served() != was_served {
+                store.restart_leases();
+            }
+        });
+    }
+
+    /// Applies a change, whose command has these `times`.
+    pub(crate) fn change(
+        &mut self,
+        change: Change,
+        times: (ClusterTime, UnixMs),
+    ) -> Result<(), crate::Refusal> {
         match change {
-            Change::Create(tenant) => self.create(tenant)?,
+            Change::Create(tenant) => {
+                tenant.check_new()?;
+                self.check_vacancy(&tenant)?;
+                self.jobs.check_idle(&tenant)?;
+                self.add_store(tenant);
+            }
             Change::Set {
                 id,
                 is_open,
-                status,
+                is_suspended,
                 limits,
             } => {
-                let (store_id, store) = self.find_unmoved(id)?;
-                // The mirror of a move has the tenant itself as its source (MOVE-1).
-                if status == Some(Status::Active)
-                    && store.mirror().is_some_and(|it| it.source == id)
-                {
-                    return Err(Refusal::UnfinishedMove);
-                }
-                self.update(store_id, |store| {
-                    let tenant = store.tenant.as_mut().expect("it is a tenant's store");
-                    tenant.is_open = is_open.unwrap_or(tenant.is_open);
-                    tenant.limits.set(limits);
-                    let status = status.unwrap_or(tenant.status);
-                    if core::mem::replace(&mut tenant.status, status) != status {
-                        store.restart_leases();
+                let (store, tenant) = self.find_unmoved(id)?;
+                // PHASE-2: the target of the move has copied the settings. But the operator must
+                // be able to lock clients out at any time, so a suspension cancels the move.
+                if let Phase::Held(job) = tenant.phase {
+                    if tenant.is_suspended || is_suspended != Some(true) {
+                        self.jobs.check_idle(tenant)?;
                     }
-                });
-            }
-            Change::Move { id, instance } => {
-                let (store_id, store) = self.find_unmoved(id)?;
-                // A return to etcd changes no revision, so the move could not notice it (MOVE-3).
-                if store.mirror().is_some() {
-                    return Err(Refusal::IsMirror);
+                    self.change_job(job, Action::Cancel, times)?;
                 }
-                self.update(store_id, |store| {
-                    let tenant = store.tenant.as_mut().expect("it is a tenant's store");
-                    (tenant.status, tenant.instance) = (Status::Moved, instance);
-                    store.restart_leases();
+                self.update_tenant(store, |tenant| {
+                    tenant.is_open = is_open.unwrap_or(tenant.is_open);
+                    tenant.is_suspended = is_suspended.unwrap_or(tenant.is_suspended);
+                    tenant.limits.set(limits);
                 });
             }
             Change::Delete { id } => {
-                self.delete(*self.by_id.get(&id).ok_or(Refusal::NotFound(id))?);
+                let (store, tenant) = self.find(id)?;
+                self.jobs.check_idle(tenant)?;
+                self.delete(store);
             }
-            Change::Replace { id, source } => self.replace(id, source)?,
+            Change::Job { id, action } => self.change_job(id, action, times)?,
         }
         Ok(())
-    }
-
-    fn create(&mut self, tenant: Tenant) -> Result<(), Refusal> {
-        if self.stores.len() >= MAX_TENANTS {
-            return Err(Refusal::TooMany);
-        }
-        let (id, tenant) = (StoreId(self.last.0 + 1), Some(tenant));
-        self.insert(
-            id,
-            Store {
-                tenant,
-                ..Store::default()
-            },
-        )?;
-        self.last = id;
-        Ok(())
-    }
-
-    fn replace(&mut self, id: u64, source: u64) -> Result<(), Refusal> {
-        let (old_id, old) = self.find_unmoved(id)?;
-        let (new_id, new) = self.find_unmoved(source)?;
-        let revision = old.revision.max(new.revision).get() + REPLACED_REVISIONS;
-        // The time of the new store neither starts nor stops, so its leases continue.
-        let is_running = old.is_time_running() && new.is_time_running();
-        if id == source || !is_running || revision > Revision::MAX_LOADED.get() {
-            return Err(Refusal::UnusableSource);
-        }
-        let (mut tenant, (mut store, copy)) = (self.delete(old_id), self.remove(new_id));
-        tenant.instance = copy.instance;
-        (store.tenant, store.revision) = (Some(tenant), Revision::new(revision));
-        store.compacted = store.revision.to_wire();
-        self.insert(new_id, store)
     }
 }
 
@@ -217,7 +224,7 @@ fn settings(store: &Store) -> u64 {
 }
 
 impl Store {
-    /// The tenant of this store; `None` for the default store.
+    /// The tenant of this store, or the one for which a job fills it; `None` for the default store.
     pub fn tenant(&self) -> Option<&Tenant> {
         self.tenant.as_ref()
     }
@@ -259,7 +266,8 @@ impl Store {
         self.tenants.by_id.get(&id).copied()
     }
 
-    /// The number of tenants.
+    /// The number of tenants, and of the stores that jobs are filling: their data needs the same
+    /// protection.
     pub fn tenant_count(&self) -> usize {
         self.tenants.stores.len()
     }
@@ -278,10 +286,9 @@ impl Store {
     }
 
     /// Whether leases and v2 TTLs expire. They do not in a mirror, whose source reports what has
-    /// expired, nor while a tenant is not active.
+    /// expired, nor while a tenant is not served.
     pub fn is_time_running(&self) -> bool {
-        let is_active = |tenant: &Tenant| tenant.status == Status::Active;
-        self.mirror().is_none() && self.tenant().is_none_or(is_active)
+        self.mirror().is_none() && self.tenant().is_none_or(Tenant::is_served)
     }
 
     /// Gives all leases their full TTL again: clients cannot renew them while they are refused.

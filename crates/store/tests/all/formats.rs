@@ -75,22 +75,66 @@ fn command_encoding_is_stable() {
 
 #[test]
 fn commands_and_rows_of_tenants_are_stable() {
-    use tenant::{Change, Limit, Status, Tenant};
+    use tenant::job::{Action, JobId, Kind, Plan, Progress};
+    use tenant::{Change, Limit, Tenant};
     let set = Change::Set {
         id: 7,
         is_open: Some(true),
-        status: Some(Status::Suspended),
+        is_suspended: Some(true),
         limits: vec![(Limit::Keys, 9)],
     };
     // A default may change without a change of the format.
-    let mut created = Tenant::new(7, "a");
-    created.limits.set([(Limit::Connections, 1_000)]);
+    let new_tenant = |id, name: &str| {
+        let mut tenant = Tenant::new(id, name);
+        tenant.limits.set([(Limit::Connections, 1_000)]);
+        tenant
+    };
+    let job = |id, action| Change::Job {
+        id: JobId(id),
+        action,
+    };
+    let start = |kind, tenant| {
+        Action::Start(Box::new(Plan {
+            kind,
+            tenant,
+            command: "c".into(),
+        }))
+    };
+    let progress = Progress {
+        activity: "keys".into(),
+        done: 1,
+        total: 2,
+    };
+    let (revision, tenant) = (Revision::FIRST, Box::new(new_tenant(8, "b")));
     let changes = [
-        ("create", Change::Create(created)),
+        ("create", Change::Create(new_tenant(7, "a"))),
         ("set", set),
-        ("replace", Change::Replace { id: 7, source: 8 }),
         ("delete", Change::Delete { id: 8 }),
-        ("move", Change::Move { id: 7, instance: 9 }),
+        (
+            "start a move out",
+            job(9, start(Kind::MoveOut, new_tenant(7, "a"))),
+        ),
+        ("renew", job(9, Action::Renew(progress))),
+        (
+            "commit",
+            job(
+                9,
+                Action::Commit {
+                    revision,
+                    bump_revision: 5,
+                },
+            ),
+        ),
+        ("acknowledge", job(9, Action::Acknowledge)),
+        (
+            "start a move in",
+            job(10, start(Kind::MoveIn, new_tenant(8, "b"))),
+        ),
+        ("prepare", job(10, Action::Prepare { revision, tenant })),
+        ("serve", job(10, Action::Serve)),
+        ("abort", job(10, Action::Abort)),
+        ("cancel", job(11, Action::Cancel)),
+        ("expire", job(11, Action::Expire)),
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Tenant(change)));
     commands_are(Golden::open("golden_v5/commands"), changes.to_vec());
@@ -100,6 +144,10 @@ fn commands_and_rows_of_tenants_are_stable() {
     let entry = entry.stamp(TIME);
     assert_eq!(golden.line("command", &entry), entry);
     assert_eq!(Command::decode(&entry).unwrap().store, StoreId(1));
+    let worker = Requester::Job(JobId(10));
+    let entry = Proposal::for_store(StoreId(2), &worker, ID, WALL, &Operation::Tick).stamp(TIME);
+    assert_eq!(golden.line("command of a job", &entry), entry);
+    assert_eq!(Command::decode(&entry).unwrap().requester, worker);
     let mut world = World::default();
     changes
         .iter()

@@ -5,6 +5,7 @@ mod extremes;
 mod formats;
 mod hostile;
 mod imports;
+mod jobs;
 mod mirror;
 mod model;
 mod scripts;

@@ -6,7 +6,7 @@ use quorate_store::command::{
     RequestId, Txn,
 };
 use quorate_store::tenant::{
-    Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_KEY_BYTES, MAX_TENANTS, Refusal, Status, Tenant,
+    Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_KEY_BYTES, MAX_TENANTS, Refusal, Tenant,
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
@@ -70,14 +70,14 @@ impl Cluster {
     fn set(
         &mut self,
         id: u64,
-        status: Option<Status>,
+        is_suspended: Option<bool>,
         limits: &[(Limit, u64)],
     ) -> Result<(), Refusal> {
         let (is_open, limits) = (None, limits.to_vec());
         self.change(Change::Set {
             id,
             is_open,
-            status,
+            is_suspended,
             limits,
         })
     }
@@ -376,89 +376,46 @@ fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
     }
 }
 
-/// TENANT-3
 #[test]
-fn a_suspended_tenant_does_not_change_and_a_moved_one_never_returns() {
-    let mut cluster = Cluster::with_tenants(2);
-    cluster.apply(1, &grant(7));
-    cluster.apply(
-        1,
-        &Operation::LeaseEnds {
-            leases: vec![(7, ClusterTime(5))],
-        },
-    );
-    cluster.set(1, Some(Status::Suspended), &[]).unwrap();
-    assert_eq!(
-        cluster.attempt(1, &Operation::LeaseRevoke { id: 7 }),
-        Err(Refusal::Closed)
-    );
-    assert_eq!(cluster.store(1).running_leases().count(), 0);
-    let restore = Change::Replace { id: 1, source: 2 };
-    assert_eq!(
-        cluster.change(restore.clone()),
-        Err(Refusal::UnusableSource)
-    );
-    cluster.set(1, Some(Status::Active), &[]).unwrap();
-    let leases = Vec::from_iter(cluster.store(1).running_leases().map(|it| (it.id, it.ends)));
-    assert_eq!(leases, [(7, None)], "it has its full TTL again");
-
-    cluster.set(1, Some(Status::Moved), &[]).unwrap();
-    let moved = Err(Refusal::Moved("t1".into()));
-    assert_eq!(cluster.set(1, Some(Status::Active), &[]), moved);
-    assert_eq!(cluster.change(restore), moved);
-    assert_eq!(cluster.change(Change::Replace { id: 2, source: 1 }), moved);
-    assert_eq!(cluster.change(Change::Delete { id: 1 }), Ok(()));
-}
-
-#[test]
-fn only_the_operator_can_copy_into_a_suspended_tenant_and_nobody_into_a_moved_one() {
+fn only_the_operator_changes_a_suspended_tenant_and_its_leases_stand_still() {
     let mut cluster = Cluster::with_tenants(1);
-    let copy = Operation::Mirror(mirror::Change::Leases(Vec::new()));
-    for (status, expected) in [
-        (Status::Suspended, Ok(())),
-        (Status::Moved, Err(Refusal::Closed)),
+    let ends = Operation::LeaseEnds {
+        leases: vec![(7, ClusterTime(5))],
+    };
+    cluster.apply(1, &grant(7));
+    cluster.apply(1, &ends);
+    cluster.set(1, Some(true), &[]).unwrap();
+    let name = "role".to_owned();
+    for (operation, expected) in [
+        (put("a"), Ok(())),
+        (Operation::Auth(auth::Change::AddRole { name }), Ok(())),
+        (
+            Operation::Mirror(mirror::Change::Leases(Vec::new())),
+            Ok(()),
+        ),
+        (grant(8), Err(Refusal::LeasesStopped)),
+        (
+            Operation::LeaseRevoke { id: 7 },
+            Err(Refusal::LeasesStopped),
+        ),
+        (Operation::LeaseRenew { id: 7 }, Err(Refusal::Closed)),
+        (ends, Err(Refusal::Closed)),
+        (Operation::Expire, Err(Refusal::Closed)),
     ] {
-        cluster.set(1, Some(status), &[]).unwrap();
-        let check = |requester, operation| cluster.store(1).check_tenant(&requester, operation);
-        assert_eq!(check(Requester::Member, &copy), expected);
-        assert_eq!(check(Requester::Anonymous, &copy), Err(Refusal::Closed));
-        assert_eq!(
-            check(Requester::Member, &Operation::Expire),
-            Err(Refusal::Closed)
-        );
+        let checked = cluster
+            .store(1)
+            .check_tenant(&Requester::Member, &operation);
+        assert_eq!(checked, expected.map_err(Into::into), "{operation:?}");
+        assert_eq!(cluster.attempt(1, &operation), Err(Refusal::Closed));
     }
-}
-
-#[test]
-fn a_restore_keeps_the_identity_and_compacts_all_earlier_revisions() {
-    let mut cluster = Cluster::with_tenants(2);
-    cluster.set(1, None, &[(Limit::Keys, 5)]).unwrap();
-    (0..2_000).for_each(|_| drop(cluster.apply(1, &put("old"))));
-    cluster.apply(2, &put("restored"));
-    let (tenant, before) = (
-        cluster.store(1).tenant().cloned(),
-        cluster.store(1).revision(),
-    );
-    assert_eq!(
-        cluster.change(Change::Replace { id: 1, source: 1 }),
-        Err(Refusal::UnusableSource)
-    );
-    cluster
-        .change(Change::Replace { id: 1, source: 2 })
-        .unwrap();
-
-    assert_eq!(cluster.attempt(1, &put("late")), Err(Refusal::Closed));
-    assert_eq!(
-        [1, 2].map(|id| cluster.default.find_by_id(id)),
-        [Some(StoreId(2)), None]
-    );
-    while cluster.default.purge(100) {}
-    for default in [&cluster.default, &load(&rows(&cluster.default, 1)).unwrap()] {
-        let store = default.get(StoreId(2)).unwrap();
-        assert_eq!(store.tenant(), tenant.as_ref());
-        assert!(store.oldest() > before.next() && store.oldest() == store.revision());
-        assert!(store.live_version(b"restored").is_some() && store.live_key_count() == 1);
-    }
+    assert_eq!(cluster.store(1).running_leases().count(), 0);
+    cluster.set(1, Some(false), &[]).unwrap();
+    let leases: Vec<_> = cluster
+        .store(1)
+        .running_leases()
+        .map(|lease| lease.ends)
+        .collect();
+    assert_eq!(leases, [None], "it has its full TTL again");
 }
 
 #[test]

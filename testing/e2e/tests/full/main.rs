@@ -10,6 +10,7 @@ mod ctl;
 mod hangs;
 #[cfg(target_os = "linux")]
 mod history;
+mod jobs;
 mod large;
 mod leases;
 mod peer_connections;

@@ -1,6 +1,7 @@
 //! Tenants are backed up, restored, cloned and moved.
 
 mod cluster;
+mod jobs;
 mod moving;
 mod restore;
 

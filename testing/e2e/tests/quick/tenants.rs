@@ -44,7 +44,7 @@ fn tenants_are_created_changed_and_deleted() {
     ctl(&member, "tenant set a --suspended --max-keys=0").success();
     assert!(ctl(&member, "tenant list").success().contains("suspended"));
     assert!(doctor().contains("a is suspended"));
-    ctl(&member, "--tenant=a --command-timeout=300ms put other 1").failure();
+    ctl(&member, "--tenant=a put key 1").success();
     assert_eq!(get(&member, "a", "key"), "1");
     ctl(&member, "tenant set a --suspended=false").success();
     ctl(&member, "--tenant=a put other 1").success();

@@ -3,7 +3,7 @@
 use quorate_store::command::{Command, DeleteRange, Op, Operation, Put};
 use quorate_store::{
     Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, StoreId,
-    tree,
+    mirror, tree,
 };
 
 use super::records::contains;
@@ -25,7 +25,7 @@ impl Apply<'_> {
         model
             .users
             .permit(&self.command.requester, operation, &model.files)?;
-        model.check_tenant(operation)?;
+        model.check_tenant(&self.command.requester, operation)?;
         model.check_alarms(operation, true)?;
         Ok(match operation {
             Operation::Put(put) => {
@@ -78,15 +78,22 @@ impl Apply<'_> {
             }
             Operation::Member { id, change } => {
                 self.model.change_member(*id, change)?;
+                if matches!(change, quorate_store::MemberChange::Alone) {
+                    self.model.suspend_held();
+                }
                 Reply::Done
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
             Operation::Tenant(change) => {
-                self.model.change_tenants(change, self.times.now)?;
+                self.model
+                    .change_tenants(change, self.command, self.times.now)?;
                 Reply::Done
             }
             Operation::Tick => Reply::Done,
-            Operation::Mirror(_) => unreachable!("the model is never a mirror"),
+            Operation::Mirror(change) => {
+                self.mirror(change)?;
+                Reply::Done
+            }
         })
     }
 
@@ -248,10 +255,12 @@ impl Model {
         let result = apply.perform(&command.operation);
         if self.file_log.len() + self.dir_log.len() > written {
             assert!(result.is_ok(), "a refused command changes nothing");
-            self.revision = self
+            // A copy may be ahead of its last write.
+            let last = self
                 .file_log
                 .last_revision()
                 .max(self.dir_log.last_revision());
+            self.revision = self.revision.max(last);
             self.file_log.index();
             self.dir_log.index();
         }
@@ -291,7 +300,11 @@ impl Model {
                 let mut ops = txn.success.iter().chain(&txn.failure);
                 !ops.any(|op| matches!(op, Op::Put(_)))
             }
-            Operation::Put(_) | Operation::LeaseGrant { .. } | Operation::Mirror(_) => false,
+            Operation::Mirror(change) => !matches!(
+                change,
+                mirror::Change::Write(_) | mirror::Change::WriteV2(_)
+            ),
+            Operation::Put(_) | Operation::LeaseGrant { .. } => false,
         };
         if raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);

@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 
 use quorate_store::command::{Command, Op, Operation, Put, Txn};
-use quorate_store::tenant::{Change, Limit, Refusal, Status, Tenant};
-use quorate_store::{KeyRange, Outcome, Revision, StoreId, tree};
+use quorate_store::tenant::{Change, Limit, Phase, Refusal, Tenant};
+use quorate_store::{KeyRange, Outcome, Requester, Revision, StoreId, job, mirror, tree};
 
 use super::records::contains;
 use super::{Model, Times, is_below};
-
-/// Revisions that a replaced store skips.
-const SKIPPED_REVISIONS: u64 = 1_000;
 
 /// What a command needs if both branches of each txn are taken.
 #[derive(Default)]
@@ -48,7 +45,8 @@ impl Model {
 
     /// Whether it serves clients. Otherwise nothing expires.
     pub fn is_active(&self) -> bool {
-        (self.tenant.as_ref()).is_none_or(|tenant| tenant.status == Status::Active)
+        (self.tenant.as_ref())
+            .is_none_or(|tenant| tenant.phase == Phase::Serving && !tenant.is_suspended)
     }
 
     pub(super) fn apply_to_tenant(&mut self, command: &Command, times: Times) -> Outcome {
@@ -64,75 +62,90 @@ impl Model {
         }
     }
 
-    pub(super) fn change_tenants(&mut self, change: &Change, now_ms: u64) -> Result<(), Refusal> {
+    pub(super) fn change_tenants(
+        &mut self,
+        change: &Change,
+        command: &Command,
+        now_ms: u64,
+    ) -> Result<(), quorate_store::Refusal> {
         match change {
-            Change::Create(tenant) => return self.create_tenant(tenant),
+            // Generated names and ids must be valid.
+            Change::Create(tenant) => {
+                self.check_unique(tenant)?;
+                self.check_idle(tenant)?;
+                self.add_store(tenant.clone());
+            }
             Change::Set {
                 id,
                 is_open,
-                status,
+                is_suspended,
                 limits,
             } => {
-                let model = self.get_mut(self.find_unmoved(*id)?).expect("it was found");
-                let tenant = model.tenant.as_mut().expect("it is a tenant's");
-                tenant.is_open = is_open.unwrap_or(tenant.is_open);
-                tenant.limits.set(limits.iter().copied());
-                if let Some(status) = status.filter(|status| *status != tenant.status) {
-                    tenant.status = status;
-                    model.restart_leases(now_ms);
+                let (store, tenant) = self.find_unmoved(*id)?;
+                if let Phase::Held(job) = tenant.phase {
+                    if (tenant.is_suspended, *is_suspended) != (false, Some(true)) {
+                        return Err(job::Refusal::Busy(tenant.name.clone(), job).into());
+                    }
+                    self.change_job((job, &job::Action::Cancel), command, now_ms)?;
                 }
+                self.change_tenant(store, now_ms, |tenant| {
+                    tenant.is_open = is_open.unwrap_or(tenant.is_open);
+                    tenant.is_suspended = is_suspended.unwrap_or(tenant.is_suspended);
+                    tenant.limits.set(limits.iter().copied());
+                });
             }
-            Change::Move { id, instance } => {
-                let model = self.get_mut(self.find_unmoved(*id)?).expect("it was found");
-                let tenant = model.tenant.as_mut().expect("it is a tenant's");
-                (tenant.status, tenant.instance) = (Status::Moved, *instance);
-                model.restart_leases(now_ms);
+            Change::Delete { id } => {
+                let (store, tenant) = self.find_tenant(*id)?;
+                self.check_idle(tenant)?;
+                self.tenants.remove(&store);
             }
-            Change::Delete { id } => drop(self.tenants.remove(&self.find_tenant(*id)?.0)),
-            Change::Replace { id, source } => {
-                let (old, new) = (self.find_unmoved(*id)?, self.find_unmoved(*source)?);
-                if old == new || !self.tenants[&old].is_active() || !self.tenants[&new].is_active()
-                {
-                    return Err(Refusal::UnusableSource);
-                }
-                let old = self.tenants.remove(&old).expect("it was found");
-                let new = self.get_mut(new).expect("it was found");
-                new.revision = old.revision.max(new.revision) + SKIPPED_REVISIONS;
-                let instance = new.tenant.as_ref().expect("it is a tenant's").instance;
-                new.tenant = old.tenant.map(|tenant| Tenant { instance, ..tenant });
-                new.compacted = new.revision as i64;
-            }
+            Change::Job { id, action } => self.change_job((*id, action), command, now_ms)?,
         }
         Ok(())
     }
 
-    fn restart_leases(&mut self, now_ms: u64) {
-        for lease in self.leases.values_mut() {
-            lease.renewed(now_ms);
-            lease.logged = None;
+    /// Changes the tenant of a store. If its time starts or stops, its leases get their full TTL.
+    pub(super) fn change_tenant(
+        &mut self,
+        store: StoreId,
+        now_ms: u64,
+        change: impl FnOnce(&mut Tenant),
+    ) {
+        let model = self.get_mut(store).expect("it was found");
+        let was_active = model.is_active();
+        change(model.tenant.as_mut().expect("it is a tenant's"));
+        if model.is_active() != was_active {
+            for lease in model.leases.values_mut() {
+                lease.renewed(now_ms);
+                lease.logged = None;
+            }
         }
     }
 
-    /// Generated names and ids must be valid.
-    fn create_tenant(&mut self, tenant: &Tenant) -> Result<(), Refusal> {
+    pub(super) fn check_unique(&self, tenant: &Tenant) -> Result<(), Refusal> {
         if self.settings().any(|(_, other)| other.name == tenant.name) {
             return Err(Refusal::NameExists(tenant.name.clone()));
         } else if self.find_tenant(tenant.id).is_ok() {
             return Err(Refusal::IdExists(tenant.id));
         }
-        // TENANT-2
-        self.last_store.0 += 1;
-        let model = Self {
-            tenant: Some(tenant.clone()),
-            ..Self::default()
-        };
-        self.tenants.insert(self.last_store, model);
         Ok(())
     }
 
-    /// The tenants, with their stores.
+    pub(super) fn add_store(&mut self, tenant: Tenant) -> StoreId {
+        // TENANT-2
+        self.last_store.0 += 1;
+        let model = Self {
+            tenant: Some(tenant),
+            ..Self::default()
+        };
+        self.tenants.insert(self.last_store, model);
+        self.last_store
+    }
+
+    /// The tenants, with their stores. A store that a job is filling is not among them.
     pub fn settings(&self) -> impl Iterator<Item = (StoreId, &Tenant)> {
-        (self.stores()).filter_map(|(id, model)| Some((id, model.tenant.as_ref()?)))
+        let all = (self.stores()).filter_map(|(id, model)| Some((id, model.tenant.as_ref()?)));
+        all.filter(|(_, tenant)| !matches!(tenant.phase, Phase::Filling(_) | Phase::Prepared(_)))
     }
 
     fn find_tenant(&self, id: u64) -> Result<(StoreId, &Tenant), Refusal> {
@@ -141,24 +154,52 @@ impl Model {
     }
 
     /// TENANT-3
-    fn find_unmoved(&self, id: u64) -> Result<StoreId, Refusal> {
-        match self.find_tenant(id)? {
-            (_, tenant) if tenant.status == Status::Moved => {
-                Err(Refusal::Moved(tenant.name.clone()))
-            }
-            (store, _) => Ok(store),
+    pub(super) fn find_unmoved(&self, id: u64) -> Result<(StoreId, &Tenant), Refusal> {
+        let (store, tenant) = self.find_tenant(id)?;
+        if matches!(tenant.phase, Phase::Moved(_)) {
+            return Err(Refusal::Moved(tenant.name.clone()));
         }
+        Ok((store, tenant))
     }
 
-    /// Checks a command against the status and the limits of this store's tenant.
-    pub(super) fn check_tenant(&self, operation: &Operation) -> Result<(), Refusal> {
+    /// Checks a command against the phase and the limits of this store's tenant.
+    pub(super) fn check_tenant(
+        &self,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<(), quorate_store::Refusal> {
         let Some(tenant) = &self.tenant else {
             return Ok(());
         };
-        if !self.is_active() {
-            return Err(Refusal::Closed);
+        // PHASE-2
+        if let Requester::Job(job) = *requester {
+            use mirror::Change::{Begin, Leases, Users, Write, WriteV2};
+            let is_copy = matches!(
+                operation,
+                Operation::Mirror(Begin { .. } | Write(_) | WriteV2(_) | Leases(_) | Users(_))
+            );
+            if is_copy && tenant.phase == Phase::Filling(job) {
+                return Ok(());
+            }
+            return Err(job::Refusal::Fenced(job).into());
+        }
+        let is_repair = tenant.phase == Phase::Serving && *requester == Requester::Member;
+        let refusal = match operation {
+            _ if self.is_active() => None,
+            _ if !is_repair => Some(Refusal::Closed),
+            Operation::LeaseGrant { .. } | Operation::LeaseRevoke { .. } => {
+                Some(Refusal::LeasesStopped)
+            }
+            Operation::LeaseRenew { .. }
+            | Operation::LeaseRenewBatch { .. }
+            | Operation::LeaseEnds { .. }
+            | Operation::Expire => Some(Refusal::Closed),
+            _ => None,
+        };
+        if let Some(refusal) = refusal {
+            return Err(refusal.into());
         } else if matches!(operation, Operation::Member { .. } | Operation::Tenant(_)) {
-            return Err(Refusal::OperatorOnly);
+            return Err(Refusal::OperatorOnly.into());
         }
         let usage = self.usage(operation);
         let largest_lease = usage.lease_keys.into_values().max().unwrap_or(0);
@@ -175,7 +216,7 @@ impl Model {
         ] {
             let max = tenant.limits.get(limit);
             if max > 0 && added > 0 && (present + added) as u64 > max {
-                return Err(Refusal::Exceeded(limit, max));
+                return Err(Refusal::Exceeded(limit, max).into());
             }
         }
         Ok(())

@@ -204,7 +204,7 @@ impl Apply<'_> {
         event
     }
 
-    fn write_dir(&mut self, path: &[u8], dir: Option<Dir>) {
+    pub(super) fn write_dir(&mut self, path: &[u8], dir: Option<Dir>) {
         self.model.dir_log.push(self.revision, path, dir.clone());
         match dir {
             Some(dir) => self.model.dirs.insert(path.to_vec(), dir),
@@ -212,7 +212,7 @@ impl Apply<'_> {
         };
     }
 
-    fn make_ancestors(&mut self, path: &[u8]) {
+    pub(super) fn make_ancestors(&mut self, path: &[u8]) {
         let (created, modified) = (self.revision, self.revision);
         for ancestor in ancestors(path) {
             if !self.model.dirs.contains_key(ancestor) {
@@ -228,7 +228,7 @@ impl Apply<'_> {
         }
     }
 
-    fn due(&self, write: &Write) -> Option<Due> {
+    pub(super) fn due(&self, write: &Write) -> Option<Due> {
         let ttl_ms = write.ttl_s?.checked_mul(1000)?;
         // As in etcd, a node never expires if the time does not fit 63 bits of nanoseconds.
         let expiration_ms = self.command.wall.0.checked_add(ttl_ms)?;

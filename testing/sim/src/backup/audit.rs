@@ -7,6 +7,7 @@ use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, 
 use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::{DiskValues, StateMachine};
 use quorate_store::command::Range;
+use quorate_store::tenant::Phase;
 use quorate_store::{Revision, Store, StoreId, UnixMs, Values};
 
 use super::bucket::Sender;
@@ -345,6 +346,12 @@ impl BackupWorld {
                 .expect("BACKUP-8: a tenant's store");
             check_state(model, store, values, &mut self.rng);
             self.stats.restored_tenants += 1;
+            match store.tenant().expect("it is a tenant's store").phase {
+                Phase::Filling(_) => self.stats.restored_filling += 1,
+                Phase::Prepared(_) => self.stats.restored_prepared += 1,
+                Phase::Held(_) => self.stats.restored_held += 1,
+                Phase::Serving | Phase::Moved(_) => {}
+            }
         }
     }
 }

@@ -104,13 +104,18 @@ impl History {
 
     /// Commits a command that a member has received when its wall clock showed `wall`.
     pub(super) fn commit(&mut self, operation: &Operation, now: u64, wall: UnixMs) {
-        self.commit_in(StoreId::DEFAULT, operation, now, wall);
+        self.commit_in(
+            (Requester::Anonymous, StoreId::DEFAULT),
+            operation,
+            now,
+            wall,
+        );
     }
 
-    /// The same for any store.
+    /// The same for any requester and store.
     pub(super) fn commit_in(
         &mut self,
-        store: StoreId,
+        (requester, store): (Requester, StoreId),
         operation: &Operation,
         now: u64,
         wall: UnixMs,
@@ -120,7 +125,7 @@ impl History {
             counter: 1,
             ..RequestId::default()
         };
-        let proposal = Proposal::for_store(store, &Requester::Anonymous, id, wall, operation);
+        let proposal = Proposal::for_store(store, &requester, id, wall, operation);
         let data = proposal.stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());

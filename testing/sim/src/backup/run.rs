@@ -1,6 +1,7 @@
 //! The phases of a run: writes with faults, catching up without them, and then one more incident.
 
 use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
+use quorate_store::Requester;
 use quorate_store::{Operation, StoreId};
 
 use super::audit::empty_journal;
@@ -119,18 +120,24 @@ impl BackupWorld {
             self.rng.pick(&members).wall(self.now),
         );
         let (rng, model, sizes) = (&mut self.rng, &history.model, &self.plan.workload);
-        let (store, operation) = match self.plan.has_tenants && !rng.one_in(3) {
+        let anonymous = Requester::Anonymous;
+        let (requester, store, operation) = match self.plan.has_tenants && !rng.one_in(3) {
             true if model.tenants.is_empty() || rng.one_in(8) => {
                 let change = workload::tenant_change(rng, model);
-                (StoreId::DEFAULT, Operation::Tenant(change))
+                (anonymous, StoreId::DEFAULT, Operation::Tenant(change))
             }
+            true if rng.one_in(3) => workload::job_command(rng, model),
             true => {
                 let (store, model) = *rng.pick(&Vec::from_iter(&model.tenants));
-                (*store, workload::request(rng, model, sizes))
+                (anonymous, *store, workload::request(rng, model, sizes))
             }
-            false => (StoreId::DEFAULT, workload::request(rng, model, sizes)),
+            false => (
+                anonymous,
+                StoreId::DEFAULT,
+                workload::request(rng, model, sizes),
+            ),
         };
-        history.commit_in(store, &operation, self.now, wall);
+        history.commit_in((requester, store), &operation, self.now, wall);
         for member in members {
             if !self.rng.one_in(4) {
                 member.catch_up(history, self.now);

@@ -35,9 +35,7 @@ impl Cluster {
                 assert!(quiet_from < deadline_ms, "P10: the requests do not end");
             }
         }
-        self.wait("rest", |cluster| {
-            cluster.is_at_rest() && cluster.are_tenants_purged() && cluster.has_no_leftovers()
-        });
+        self.compare_members();
         // P5: there was a leader for longer than any lease or TTL lasts.
         for (store, model) in self.ledger.model.stores().filter(|(_, it)| it.is_active()) {
             let mut leases = model.leases.clone();
@@ -47,6 +45,13 @@ impl Cluster {
             dues.retain(|(at, ..), _| *at < EXTREME_MS);
             assert!(dues.is_empty(), "P5: late in {store:?}: {dues:?}");
         }
+    }
+
+    /// Waits until the cluster is idle, and compares each member with the model.
+    pub(super) fn compare_members(&mut self) {
+        self.wait("rest", |cluster| {
+            cluster.is_at_rest() && cluster.are_tenants_purged() && cluster.has_no_leftovers()
+        });
         let ids: Vec<u64> = self.ledger.store().members().keys().copied().collect();
         for id in ids {
             let node = self.nodes.get(&id).expect("a member");

@@ -3,7 +3,7 @@
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{DeleteRange, Operation};
-use quorate_store::tenant::{Limit, Status};
+use quorate_store::tenant::Limit;
 use quorate_store::{AlarmBy, AlarmKind, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -223,8 +223,8 @@ impl Cluster {
     fn make_space(&mut self, tenant: u64, store: StoreId) {
         if self.rng.one_in(2) {
             let limits = [(Limit::QuotaBytes, 2 * QUOTA_BYTES)];
-            for status in [Status::Suspended, Status::Active] {
-                let change = workload::tenant_settings(tenant, Some(status), &limits);
+            for is_suspended in [true, false] {
+                let change = workload::tenant_settings(tenant, Some(is_suspended), &limits);
                 self.execute(&Operation::Tenant(change));
             }
         } else {

@@ -1,11 +1,13 @@
 //! Tenants, whose clients all use the same keys, lease ids and user names, and an operator who
-//! creates, changes, suspends, restores and deletes them meanwhile.
+//! creates, changes, suspends and deletes them meanwhile. Random commands restore, clone and move
+//! them, so checkpoints and transfers meet jobs in each phase.
 //!
 //! The ledger compares each result and state with a model that sees only the commands of that
 //! tenant (TENANT-1).
 
 use quorate_store::command::Operation;
-use quorate_store::tenant::{Change, Limit, Refusal, Status, Tenant};
+use quorate_store::job::{self, Action, Kind, Step};
+use quorate_store::tenant::{Change, Limit, Phase, Refusal, Tenant};
 use quorate_store::{MemberChange, Requester, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -28,8 +30,8 @@ pub fn short_suspensions(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
             continue;
         };
         cluster.stall(leader, cluster.now_ms + 300);
-        for status in [Status::Suspended, Status::Active] {
-            cluster.set_all(leader, status);
+        for is_suspended in [true, false] {
+            cluster.suspend_all(leader, is_suspended);
             cluster.run_until(cluster.now_ms + 30);
         }
     }
@@ -51,6 +53,11 @@ impl Cluster {
         {
             let change = workload::tenant_change(&mut self.rng, &self.ledger.model);
             self.propose(id, &Operation::Tenant(change));
+        }
+        if self.rng.one_in(16 * self.plan.clients) {
+            let (requester, store, operation) =
+                workload::job_command(&mut self.rng, &self.ledger.model);
+            self.propose_as(&requester, id, store, &operation);
         }
         let Some(store) = store else {
             return;
@@ -119,7 +126,8 @@ impl Cluster {
         self.stats.tally.operations += READS;
         let (default, values) = (member.state_machine.store(), &member.values);
         self.stats.tenants.paused_reads += u64::from(is_paused(default));
-        if let Some((store, model)) = default.get(store_id).zip(self.ledger.model.get(store_id)) {
+        let store = default.get(store_id).filter(|store| !store.is_incomplete());
+        if let Some((store, model)) = store.zip(self.ledger.model.get(store_id)) {
             let from = store.revision().get().saturating_sub(self.rng.below(20));
             let from = from.max(model.oldest()).max(1);
             let keys = Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
@@ -147,29 +155,63 @@ impl Cluster {
                     self.add_first_users(leader, self.ledger.model.last_store);
                 }
             }
-            (Ok(_), Operation::Tenant(Change::Set { .. } | Change::Move { .. })) => {}
-            (Ok(_), Operation::Tenant(change)) => {
-                stats.replaced += u64::from(matches!(change, Change::Replace { .. }));
+            (Ok(_), Operation::Tenant(Change::Set { .. })) => {}
+            (Ok(_), Operation::Tenant(Change::Job { id, .. })) => {
+                let job = self.ledger.store().job(*id).expect("it was changed");
+                let is_done = job.step == Step::Finished(job::Outcome::Done);
+                stats.replaced += u64::from(is_done && job.plan.kind == Kind::Restore);
+                stats.expired_jobs += u64::from(job.step.outcome() == Some(job::Outcome::Expired));
+            }
+            (Ok(_), Operation::Tenant(Change::Delete { .. })) => {
                 stats.deleted_in_transfer += u64::from(self.network.has_transfer());
             }
             (Ok(_), _) => stats.executed += u64::from(is_tenant),
         }
     }
 
-    /// Resumes the tenants and ends their snapshots before the final checks, because their leases
+    /// Notes the phases of the stores of a member that has just received a state.
+    pub(super) fn count_loaded_phases(&mut self, id: u64) {
+        let Some(member) = self.nodes[&id].member.as_ref() else {
+            return;
+        };
+        let (stores, stats) = (
+            member.state_machine.store().stores(StoreId::DEFAULT),
+            &mut self.stats.tenants,
+        );
+        for tenant in stores.filter_map(|(_, store)| store.tenant()) {
+            match tenant.phase {
+                Phase::Filling(_) => stats.loaded_filling += 1,
+                Phase::Prepared(_) => stats.loaded_prepared += 1,
+                Phase::Held(_) => stats.loaded_held += 1,
+                Phase::Serving | Phase::Moved(_) => {}
+            }
+        }
+    }
+
+    /// Resumes the tenants, and ends their holds and snapshots before the final checks, because their leases
     /// must then expire, and their stores be purged.
     pub(super) fn resume_tenants(&mut self) {
         for id in Vec::from_iter(self.nodes.keys().copied()) {
             self.take_snapshot(id, None);
         }
+        while let Some(id) = self.find_hold() {
+            let action = Action::Cancel;
+            self.execute(&Operation::Tenant(Change::Job { id, action }));
+        }
         if let Some(leader) = self.leader() {
-            self.set_all(leader, Status::Active);
+            self.suspend_all(leader, false);
         }
     }
 
-    fn set_all(&mut self, at: u64, status: Status) {
+    fn find_hold(&self) -> Option<job::JobId> {
+        let mut jobs = self.ledger.store().jobs();
+        Some(jobs.find(|job| job.step == Step::Holding)?.id)
+    }
+
+    fn suspend_all(&mut self, at: u64, is_suspended: bool) {
         for id in Vec::from_iter(self.ledger.model.settings().map(|(_, tenant)| tenant.id)) {
-            let operation = Operation::Tenant(workload::tenant_settings(id, Some(status), &[]));
+            let operation =
+                Operation::Tenant(workload::tenant_settings(id, Some(is_suspended), &[]));
             self.propose_as(&Requester::Member, at, StoreId::DEFAULT, &operation);
         }
     }

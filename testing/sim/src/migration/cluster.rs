@@ -15,8 +15,7 @@ use quorate_store::command::Range;
 use quorate_store::mirror::Change;
 use quorate_store::tree::View;
 use quorate_store::{
-    BytesError, Command, KeyKind, LogPosition, Operation, Refusal, Reply, Requester, Store,
-    StoreId, ValueAt, Values, tenant,
+    BytesError, Command, KeyKind, LogPosition, Operation, Refusal, Reply, Store, ValueAt, Values,
 };
 use serde_json::json;
 
@@ -28,9 +27,7 @@ use crate::compare::everything;
 /// The new cluster.
 #[derive(Default)]
 pub(super) struct NewCluster {
-    default: Store,
-    /// The store that requests reach.
-    store_id: StoreId,
+    store: Store,
     pub(super) history: History,
     /// It has acknowledged a write of a key since the last cut-over.
     pub(super) has_client_writes: bool,
@@ -51,21 +48,7 @@ impl Values for NoLog {
 
 impl NewCluster {
     pub(super) fn store(&self) -> &Store {
-        self.default
-            .get(self.store_id)
-            .expect("it is never deleted")
-    }
-
-    /// Later requests reach the tenant of `change`.
-    pub(super) fn change_tenant(
-        &mut self,
-        change: tenant::Change,
-        now: u64,
-    ) -> Result<(), Refusal> {
-        let id = change.id();
-        self.execute(command(Operation::Tenant(change), now))?;
-        self.store_id = self.default.find_by_id(id).expect("it is never deleted");
-        Ok(())
+        &self.store
     }
 
     fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
@@ -73,7 +56,7 @@ impl NewCluster {
             segment: 0,
             offset: 0,
         };
-        let outcome = self.default.apply(command, position, &NoLog);
+        let outcome = self.store.apply(command, position, &NoLog);
         outcome.expect("no value is in a log").result
     }
 
@@ -104,13 +87,7 @@ impl NewCluster {
             Operation::LeaseGrant { id, .. } | Operation::LeaseRenew { id } => id,
             _ => 0,
         };
-        let mut command = command(operation, now);
-        command.store = self.store_id;
-        if is_mirror && self.store_id != StoreId::DEFAULT {
-            // A member proposes the operator's commands for a tenant as its own.
-            command.requester = Requester::Member;
-        }
-        let result = self.execute(command);
+        let result = self.execute(command(operation, now));
         if let Ok(Reply::LeaseGranted { ttl_s, .. } | Reply::LeaseRenewed { ttl_s }) = result {
             let end = now + ttl_s.cast_unsigned() * 1_000;
             self.promises.insert(lease, end);
@@ -126,10 +103,7 @@ impl NewCluster {
     }
 
     fn record_history(&mut self, from: quorate_store::Revision) {
-        let store = self
-            .default
-            .get(self.store_id)
-            .expect("it is never deleted");
+        let store = &self.store;
         for change in store
             .changes(from)
             .filter(|change| change.kind == KeyKind::Key)
@@ -178,7 +152,7 @@ impl NewCluster {
             Request::MirrorStatus(request) => return Ok(self.status(request.with_leases)),
             Request::HashKv(request) => return Ok(Box::new(self.hash(request.revision)?)),
             Request::Tenants(_) => return Ok(Box::new(TenantsResponse::default())),
-            Request::Names(request) => return Ok(Box::new(self.names(&request))),
+            Request::Names(request) => return Ok(Box::new(names(self.store(), &request))),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
                 self.apply(Operation::Compact { revision }, now)
                     .map_err(error)?;
@@ -234,17 +208,6 @@ impl NewCluster {
         })
     }
 
-    fn names(&self, request: &NamesRequest) -> NamesResponse {
-        let rows = self.store().scan(&everything(), self.store().revision());
-        let names = rows.map(|row| Bytes::copy_from_slice(row.key));
-        let mut names = names.filter(|name| *name >= request.from);
-        NamesResponse {
-            header: None,
-            names: names.by_ref().take(request.limit as usize).collect(),
-            next: names.next().unwrap_or_default(),
-        }
-    }
-
     /// Answers a request of the v2 API.
     pub(super) fn http(&self, request: &http::Request<String>, now: u64) -> http::Response<Bytes> {
         match request.uri().path() {
@@ -284,5 +247,17 @@ impl NewCluster {
             index: revision.get(),
             entries: entries.collect(),
         }
+    }
+}
+
+/// A page of the names of all keys.
+pub(crate) fn names(store: &Store, request: &NamesRequest) -> NamesResponse {
+    let rows = store.scan(&everything(), store.revision());
+    let names = rows.map(|row| Bytes::copy_from_slice(row.key));
+    let mut names = names.filter(|name| *name >= request.from);
+    NamesResponse {
+        header: None,
+        names: names.by_ref().take(request.limit as usize).collect(),
+        next: names.next().unwrap_or_default(),
     }
 }

@@ -324,7 +324,7 @@ fn times(now: u64) -> Times {
     }
 }
 
-pub(super) fn permanent(reason: Reason) -> RequestError {
+pub(crate) fn permanent(reason: Reason) -> RequestError {
     RequestError {
         text: reason.name().to_owned(),
         reason: Some(reason),
@@ -333,7 +333,7 @@ pub(super) fn permanent(reason: Reason) -> RequestError {
 }
 
 /// The error that either cluster sends for a refusal.
-pub(super) fn error(refusal: Refusal) -> RequestError {
+pub(crate) fn error(refusal: Refusal) -> RequestError {
     use mirror::Refusal::{Incomplete, Invalid, LeaseMissing, OtherRevision};
     match refusal {
         Refusal::Compacted { .. } => permanent(Reason::Compacted),
@@ -349,6 +349,11 @@ pub(super) fn error(refusal: Refusal) -> RequestError {
         Refusal::Tenant(refusal) => RequestError {
             is_temporary: refusal == tenant::Refusal::Closed,
             reason: Reason::of_tenant(&refusal),
+            text: refusal.to_string(),
+        },
+        Refusal::Job(refusal) => RequestError {
+            is_temporary: false,
+            reason: Reason::of_job(&refusal),
             text: refusal.to_string(),
         },
         refusal => RequestError {

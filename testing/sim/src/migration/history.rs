@@ -1,6 +1,7 @@
 //! All versions that a cluster has written, and what compaction leaves of them.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 
@@ -97,17 +98,18 @@ impl History {
             futures_util::StreamExt::boxed_local(stream::iter(chunks))
         };
         Snapshot {
+            revision,
             compacted,
             auth: Auth::default(),
             leases: Vec::new(),
-            read_v2: Box::new(|| Ok(Vec::new())),
+            read_v2: Box::new(|| Box::pin(ready(Ok(Vec::new())))),
             read: Box::new(read),
         }
     }
 }
 
 /// The message for a version that exists.
-pub(super) fn key_value(kv: &quorate_store::KeyValue) -> KeyValue {
+pub(crate) fn key_value(kv: &quorate_store::KeyValue) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(&kv.key),
         create_revision: kv.create.to_wire(),
@@ -118,7 +120,7 @@ pub(super) fn key_value(kv: &quorate_store::KeyValue) -> KeyValue {
     }
 }
 
-pub(super) fn deletion(key: &[u8], revision: u64) -> KeyValue {
+pub(crate) fn deletion(key: &[u8], revision: u64) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(key),
         mod_revision: revision.cast_signed(),

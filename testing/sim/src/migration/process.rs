@@ -118,6 +118,10 @@ impl Host for SimHost {
         Box::pin(self.sleep_until(self.now_ms() + duration.as_millis() as u64))
     }
 
+    fn random(&self) -> u64 {
+        unreachable!("a migration from etcd is not a job")
+    }
+
     fn note(&self, text: &str) {
         checks::output(&mut self.0.borrow_mut().world, text);
     }
@@ -237,10 +241,7 @@ impl Cluster for Connection {
         Ok(Box::new(self.clone()))
     }
 
-    fn for_tenant(
-        &self,
-        _: Option<&quorate_proto::inspect::Tenant>,
-    ) -> Result<Box<dyn Cluster>, String> {
+    fn select(&self, _: Option<u64>) -> Result<Box<dyn Cluster>, String> {
         self.duplicate()
     }
 

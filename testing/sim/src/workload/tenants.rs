@@ -1,7 +1,7 @@
 //! Requests of the operator of tenants. There are few names and ids, so they are used again.
 
 use quorate_model::Model;
-use quorate_store::tenant::{Change, Limit, Status, Tenant};
+use quorate_store::tenant::{Change, Limit, Phase, Tenant};
 
 use crate::rng::Rng;
 
@@ -19,37 +19,40 @@ const LIMITS: [(Limit, u64); 5] = [
 /// Returns a random change. It uses the model so that most changes succeed.
 pub(crate) fn tenant_change(rng: &mut Rng, model: &Model) -> Change {
     let tenants = Vec::from_iter(model.settings().map(|(_, tenant)| tenant));
-    let (name, any_id) = (*rng.pick(&NAMES), 1 + rng.below(IDS));
+    let any_id = 1 + rng.below(IDS);
     if tenants.is_empty() || rng.below(NAMES.len() as u64 + 2) > tenants.len() as u64 {
-        let mut tenant = Tenant::new(any_id, name);
-        (tenant.instance, tenant.is_open) = (model.last_store.0 + 1, rng.one_in(2));
-        tenant.limits.set(limits(rng));
-        return Change::Create(tenant);
+        return Change::Create(new_tenant(rng));
     }
-    let (tenant, source) = (*rng.pick(&tenants), rng.pick(&tenants).id);
+    let tenant = *rng.pick(&tenants);
     let id = if rng.one_in(16) { any_id } else { tenant.id };
-    let status = match (rng.below(12), tenant.status) {
-        (0..=1, _) | (2..=7, Status::Moved) => return Change::Delete { id },
-        (2..=3, _) => return Change::Replace { id, source },
-        (_, Status::Suspended | Status::Moved) => Some(Status::Active),
-        (4, Status::Active) => {
-            return Change::Move {
-                id,
-                instance: any_id,
-            };
-        }
-        (5..=8, Status::Active) => Some(Status::Suspended),
-        (_, Status::Active) => None,
+    let is_suspended = match rng.below(12) {
+        0..=1 => return Change::Delete { id },
+        2..=9 if matches!(tenant.phase, Phase::Moved(_)) => return Change::Delete { id },
+        _ if tenant.is_suspended => Some(false),
+        2..=6 => Some(true),
+        _ => None,
     };
-    tenant_settings(id, status, &limits(rng))
+    tenant_settings(id, is_suspended, &limits(rng))
 }
 
-/// A change of a tenant's status and limits.
-pub(crate) fn tenant_settings(id: u64, status: Option<Status>, limits: &[(Limit, u64)]) -> Change {
+/// A tenant whose name or id may be in use.
+pub(super) fn new_tenant(rng: &mut Rng) -> Tenant {
+    let mut tenant = Tenant::new(1 + rng.below(IDS), *rng.pick(&NAMES));
+    (tenant.instance, tenant.is_open) = (1 + rng.below(2), rng.one_in(2));
+    tenant.limits.set(limits(rng));
+    tenant
+}
+
+/// A change of a tenant's suspension and limits.
+pub(crate) fn tenant_settings(
+    id: u64,
+    is_suspended: Option<bool>,
+    limits: &[(Limit, u64)],
+) -> Change {
     Change::Set {
         id,
         is_open: None,
-        status,
+        is_suspended,
         limits: limits.to_vec(),
     }
 }

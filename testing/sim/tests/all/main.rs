@@ -3,6 +3,7 @@
 mod admission;
 mod backup;
 mod cluster;
+mod jobs;
 mod log;
 mod member;
 mod migration;

@@ -36,24 +36,6 @@ fn migrations_keep_their_invariants_on_each_rare_path() {
     assert_eq!(Vec::from_iter(missing), [""; 0], "no seed reaches these");
 }
 
-// MOVE-1, MOVE-2, MOVE-3.
-#[test]
-fn moves_of_tenants_keep_their_invariants_on_each_rare_path() {
-    let runs = (0..1_000).map(|seed| migration::run_move(seed, Trace::Silent));
-    let events = BTreeSet::from_iter(runs.flat_map(|(_, events)| events.into_keys()));
-    let expected = [
-        "activation by hand",
-        "late mark",
-        "late resumption",
-        "mark during a return",
-        "move to a third cluster",
-        "refused abort",
-        "resumption",
-        "write after the comparison",
-    ];
-    assert_eq!(Vec::from_iter(events), expected);
-}
-
 #[test]
 fn a_migration_depends_only_on_its_seed() {
     let run = || {

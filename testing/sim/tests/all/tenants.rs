@@ -2,7 +2,7 @@
 
 use quorate_sim::{ClusterStats, KINDS, Trace, backup_with_tenants, tenants};
 
-/// TENANT-1, TENANT-2, TENANT-3, TENANT-4
+/// TENANT-1, TENANT-2, TENANT-3, TENANT-4, PHASE-2, PHASE-3
 #[test]
 fn each_tenant_equals_a_model_that_sees_only_its_requests() {
     let runs = Vec::from_iter((0..2 * KINDS).map(|seed| tenants(seed, &[], Trace::Silent)));
@@ -14,6 +14,12 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
     check("exceeded limits", |run| run.tenants.exceeded);
     check("denied users", |run| run.tenants.denied);
     check("replaced stores", |run| run.tenants.replaced);
+    check("expired jobs", |run| run.tenants.expired_jobs);
+    check("a transfer of a copy", |run| run.tenants.loaded_filling);
+    check("a transfer of a prepared copy", |run| {
+        run.tenants.loaded_prepared
+    });
+    check("a transfer of a held store", |run| run.tenants.loaded_held);
     check("moved tenants", |run| run.tenants.refused_after_move);
     check("a deletion in a transfer", |run| {
         run.tenants.deleted_in_transfer
@@ -30,10 +36,14 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
 /// TENANT-1, BACKUP-8
 #[test]
 fn restored_backups_have_each_tenant_as_it_was() {
-    let runs = (0..12).map(|seed| backup_with_tenants(seed, Trace::Silent));
-    let runs: Vec<_> = runs.collect();
+    let runs: Vec<_> = (0..12)
+        .map(|seed| backup_with_tenants(seed, Trace::Silent))
+        .collect();
     let restored: u64 = runs.iter().map(|run| run.restored_tenants).sum();
     assert!(restored > 100, "only {restored} tenants were restored");
+    assert!(runs.iter().any(|run| run.restored_filling > 0));
+    assert!(runs.iter().any(|run| run.restored_prepared > 0));
+    assert!(runs.iter().any(|run| run.restored_held > 0));
     let skipped: u64 = runs.iter().map(|run| run.skipped_stores).sum();
     assert!(skipped > 0, "SELECTION-1: no store was left out");
 }

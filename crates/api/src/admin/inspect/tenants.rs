@@ -1,13 +1,14 @@
-//! Lists and changes the tenants.
+//! Lists and changes the tenants and their jobs.
 
 use quorate_node::{Load, random};
-use quorate_proto::Reason;
-use quorate_proto::inspect::change_tenant_request::{Action, Openness};
+use quorate_proto::convert;
 use quorate_proto::inspect::{
-    self, ChangeTenantRequest, ChangeTenantResponse, TenantLimit, TenantsRequest, TenantsResponse,
+    self, ChangeJobRequest, ChangeJobResponse, ChangeTenantRequest, ChangeTenantResponse,
+    JobsRequest, JobsResponse, TenantsRequest, TenantsResponse,
 };
-use quorate_store::tenant::{self, Change, Limit, Tenant};
-use quorate_store::{AlarmKind, Operation, Requester, Store, StoreId};
+use quorate_store::job::{self, Action, JobId};
+use quorate_store::tenant::{self, Change};
+use quorate_store::{Operation, Requester, Store, StoreId};
 use tonic::Status;
 
 use crate::domain::host_name;
@@ -21,16 +22,20 @@ impl Api {
         self.linearize().await?;
         let (mut next, count) = match request.name.as_str() {
             "" => (StoreId::DEFAULT, usize::MAX),
-            name => (self.find_tenant(name, 0).await?.0, 1),
+            name => {
+                let store = self.view(|default| convert::tenant::find(default, name));
+                (store.await.map_err(status::refused)?, 1)
+            }
         };
         let mut tenants = Vec::new();
         while tenants.len() < count {
-            let step = self.node.reader().view_in_turn(|default| {
-                let stores = default.stores(next).take(count.min(STEP_TENANTS));
-                Vec::from_iter(
-                    stores.map(|(id, store)| (id, describe(store, self.node.state().load(id)))),
-                )
-            });
+            let step =
+                self.node.reader().view_in_turn(|default| {
+                    let stores = default.stores(next).take(count.min(STEP_TENANTS));
+                    Vec::from_iter(stores.map(|(id, store)| {
+                        (id, describe(default, store, self.node.state().load(id)))
+                    }))
+                });
             let step = step.await;
             let Some((last, _)) = step.last() else {
                 break;
@@ -50,31 +55,10 @@ impl Api {
         })
     }
 
-    /// The store and the id of a tenant. It must have this instance, unless that is 0.
-    pub(crate) async fn find_tenant(
-        &self,
-        name: &str,
-        instance: u64,
-    ) -> Result<(StoreId, u64), Status> {
-        let found = self.view(|default| {
-            let store = default.find_by_name(name)?;
-            let tenant = default.get(store)?.tenant()?;
-            Some((store, tenant.id, tenant.has_instance(instance)))
-        });
-        match found.await {
-            Some((store, id, true)) => Ok((store, id)),
-            Some((.., false)) => Err(Status::failed_precondition(format!(
-                "tenant {name} was restored, or deleted and created again, since this command \
-                 began: check it with `quoratectl tenant show {name}`"
-            ))),
-            None => Err(Reason::TenantNotFound.attach(Status::not_found(format!(
-                "tenant {name:.63} not found: list the tenants with `quoratectl tenant list`"
-            )))),
-        }
-    }
-
-    /// A host that a member advertises selects the default store, so no tenant may depend on it.
-    async fn check_name_is_no_member(&self, name: &str) -> Result<(), Status> {
+    /// Checks what the store cannot know about a new tenant.
+    async fn check_new_tenant(&self, name: &str) -> Result<(), Status> {
+        self.check_operator_is_protected().await?;
+        // A host that a member advertises selects the default store, so no tenant may depend on it.
         let Some(domain) = &self.tenant_domain else {
             return Ok(());
         };
@@ -96,119 +80,75 @@ impl Api {
         requester: &Requester,
         request: ChangeTenantRequest,
     ) -> Result<ChangeTenantResponse, Status> {
-        let invalid = |error| Status::invalid_argument(format!("the request is invalid: {error}"));
-        let action = Action::try_from(request.action).map_err(invalid)?;
-        let is_open = match Openness::try_from(request.openness).map_err(invalid)? {
-            Openness::Unchanged => None,
-            openness => Some(openness == Openness::Open),
-        };
-        let status = inspect::tenant::Status::try_from(request.status).map_err(invalid)?;
-        let status = STATUSES.iter().find(|(_, it)| *it == status).map(|it| it.0);
-        if status == Some(tenant::Status::Moved) {
-            return Err(Status::invalid_argument(
-                "a tenant gets the status MOVED only from a move: use `quorate migrate`",
-            ));
+        self.linearize().await?;
+        let random = [random(), random()].map(u64::from_le_bytes);
+        let change = self.view(|default| convert::tenant::change(default, request, random));
+        let (id, change) = change.await.map_err(status::refused)?;
+        if let Change::Create(tenant) = &change {
+            self.check_new_tenant(&tenant.name).await?;
         }
-        let limits = limits(&request.limits)?;
-        let id = match (action, request.id) {
-            (Action::Create, 0) => u64::from_le_bytes(random()).max(1),
-            (Action::Create, id) => id,
-            (Action::Set | Action::Move | Action::Delete | Action::Replace, expected) => {
-                self.linearize().await?;
-                let (_, id) = self
-                    .find_tenant(&request.name, request.expected_instance)
-                    .await?;
-                if ![0, id].contains(&expected) {
-                    return Err(status::tenant(&tenant::Refusal::NotFound(expected)));
-                }
-                id
-            }
-        };
-        let mut instance = 0;
-        let change = match action {
-            Action::Create => {
-                self.check_operator_is_protected().await?;
-                self.check_name_is_no_member(&request.name).await?;
-                let mut tenant = Tenant::new(id, request.name);
-                instance = u64::from_le_bytes(random()).max(1);
-                tenant.instance = instance;
-                tenant.is_open = is_open.unwrap_or(tenant.is_open);
-                tenant.status = status.unwrap_or(tenant.status);
-                tenant.limits.set(limits);
-                Change::Create(tenant)
-            }
-            Action::Set => Change::Set {
-                id,
-                is_open,
-                status,
-                limits,
-            },
-            Action::Move => Change::Move {
-                id,
-                instance: request.instance,
-            },
-            Action::Delete => Change::Delete { id },
-            Action::Replace => Change::Replace {
-                id,
-                source: request.source,
-            },
-        };
         let (header, _) = self
             .propose(requester, 0, Operation::Tenant(change))
             .await?;
         let header = Some(header);
-        Ok(ChangeTenantResponse {
-            header,
-            id,
-            instance,
-        })
+        Ok(ChangeTenantResponse { header, id })
+    }
+
+    pub(super) async fn jobs(&self, request: JobsRequest) -> Result<JobsResponse, Status> {
+        self.linearize().await?;
+        let jobs = self
+            .view(|default| convert::job::list(default, &request))
+            .await;
+        let header = self.latest_header();
+        Ok(JobsResponse { header, jobs })
+    }
+
+    async fn has_had_tenants(&self) -> Result<bool, Status> {
+        if !self.view(Store::has_had_tenants).await {
+            self.linearize().await?;
+        }
+        Ok(self.view(Store::has_had_tenants).await)
+    }
+
+    pub(super) async fn change_job(
+        &self,
+        requester: &Requester,
+        request: ChangeJobRequest,
+    ) -> Result<ChangeJobResponse, Status> {
+        let id = JobId(request.id);
+        let change = convert::job::change(request).map_err(status::refused)?;
+        let plan = match &change {
+            Change::Job {
+                action: Action::Start(plan),
+                ..
+            } => Some(plan),
+            Change::Job { .. } | Change::Create(_) | Change::Set { .. } | Change::Delete { .. } => {
+                None
+            }
+        };
+        if let Some(plan) = plan.filter(|plan| plan.creates_tenant()) {
+            self.check_new_tenant(&plan.tenant.name).await?;
+        } else if !self.has_had_tenants().await? {
+            // TENANT-4: also a refused command would raise the format of the log.
+            let refusal = plan.map_or(job::Refusal::NotFound(id).into(), |plan| {
+                tenant::Refusal::NotFound(plan.tenant.id).into()
+            });
+            return Err(status::refused(refusal));
+        }
+        let (header, _) = self
+            .propose(requester, 0, Operation::Tenant(change))
+            .await?;
+        let job = self
+            .view(|default| default.job(id).map(convert::job::describe))
+            .await;
+        let header = Some(header);
+        Ok(ChangeJobResponse { header, job })
     }
 }
 
-const STATUSES: [(tenant::Status, inspect::tenant::Status); 3] = [
-    (tenant::Status::Active, inspect::tenant::Status::Active),
-    (
-        tenant::Status::Suspended,
-        inspect::tenant::Status::Suspended,
-    ),
-    (tenant::Status::Moved, inspect::tenant::Status::Moved),
-];
-
-fn limits(limits: &[TenantLimit]) -> Result<Vec<(Limit, u64)>, Status> {
-    let parse = |TenantLimit { name, value }: &TenantLimit| {
-        let limit = Limit::ALL.into_iter().find(|limit| limit.name() == name);
-        let limit = limit.ok_or_else(|| {
-            let names = Limit::ALL.map(Limit::name).join(", ");
-            Status::invalid_argument(format!("there is no limit {name:.63}: use one of {names}"))
-        })?;
-        Ok((limit, *value))
-    };
-    limits.iter().map(parse).collect()
-}
-
-/// `None` for the default store.
-fn describe(store: &Store, load: Load) -> Option<inspect::Tenant> {
-    let tenant = store.tenant()?;
-    let limits = Limit::ALL.map(|limit| TenantLimit {
-        name: limit.name().to_owned(),
-        value: tenant.limits.get(limit),
-    });
+/// `None` for a store that is not a tenant's.
+fn describe(default: &Store, store: &Store, load: Load) -> Option<inspect::Tenant> {
     Some(inspect::Tenant {
-        id: tenant.id,
-        name: tenant.name.clone(),
-        instance: tenant.instance,
-        is_open: tenant.is_open,
-        status: STATUSES[tenant.status as usize].1.into(),
-        limits: limits.into(),
-        revision: store.revision().to_wire(),
-        bytes: store.live_bytes(),
-        history_bytes: store.history_bytes(),
-        keys: store.live_key_count(),
-        leases: store.leases().len() as u64,
-        is_auth_enabled: store.auth().is_enabled(),
-        is_full: store.is_raised(AlarmKind::NoSpace),
-        is_corrupt: store.is_raised(AlarmKind::Corrupt),
-        is_mirror: store.mirror().is_some(),
         load: Some(inspect::TenantLoad {
             connections: load.connections,
             watches: load.watches,
@@ -216,5 +156,6 @@ fn describe(store: &Store, load: Load) -> Option<inspect::Tenant> {
             refused_requests: load.total.refused,
             transferred_bytes: load.total.bytes,
         }),
+        ..convert::tenant::describe(default, store)?
     })
 }

@@ -39,7 +39,7 @@ pub(super) struct Tenants {
     pub(super) bytes: u64,
     /// Keys, including deleted ones that are not compacted.
     pub(super) keys: usize,
-    /// The sum of their quotas. A tenant without one counts at its current size.
+    /// The sum of their quotas. A tenant without one, or the copy of a job, counts at its size.
     pub(super) quota_bytes: u64,
 }
 
@@ -66,12 +66,15 @@ impl Tenants {
         let Some(tenant) = store.tenant() else {
             return;
         };
-        self.rows.push((tenant.name.clone(), values(store, load)));
+        // A store that a job is filling takes space, but may have the name of another one.
+        if tenant.is_listed() {
+            self.rows.push((tenant.name.clone(), values(store, load)));
+        }
         self.bytes += store.live_bytes();
         self.keys += store.key_count();
         let quota_bytes = match tenant.limits.get(Limit::QuotaBytes) {
-            0 => store.live_bytes(),
-            bytes => bytes,
+            bytes if bytes > 0 && tenant.is_listed() => bytes,
+            _ => store.live_bytes(),
         };
         self.quota_bytes = self.quota_bytes.saturating_add(quota_bytes);
     }

@@ -14,7 +14,7 @@ use quorate::config::{Config, InitialCluster, parse_peer_urls};
 use quorate_api::TenantDomain;
 use quorate_embedded::Member;
 use quorate_node::Node;
-use quorate_store::tenant::{Change, Status as TenantStatus, Tenant};
+use quorate_store::tenant::{Change, Tenant};
 use quorate_store::{Operation, Requester};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -64,12 +64,12 @@ pub(super) async fn create(node: &Node, id: u64, name: &str, is_open: bool) {
     change(node, Change::Create(tenant)).await;
 }
 
-pub(super) async fn set(node: &Node, id: u64, is_open: Option<bool>, status: Option<TenantStatus>) {
+pub(super) async fn set(node: &Node, id: u64, is_open: Option<bool>, is_suspended: Option<bool>) {
     let limits = Vec::new();
     let set = Change::Set {
         id,
         is_open,
-        status,
+        is_suspended,
         limits,
     };
     change(node, set).await;

@@ -3,7 +3,7 @@
 use quorate_embedded::{Member, block_on};
 use quorate_net::Url;
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_store::tenant::{Change, Status};
+use quorate_store::tenant::Change;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -13,6 +13,7 @@ use super::client::{
     ANONYMOUS, CONTRADICTORY, Client, HANG_TIMEOUT, NOT_SERVED, assert_refused, change, create,
     set, start, start_with,
 };
+use super::jobs::{move_out, restore};
 
 use crate::v3::http2::{connect, framed};
 
@@ -237,8 +238,8 @@ fn a_host_gives_access_only_to_an_active_tenant_that_is_open_or_has_users() {
     block_on(async {
         let member = start().await;
         create(&member.node, 0xc, "c", false).await;
-        set(&member.node, 0xa, None, Some(Status::Suspended)).await;
-        set(&member.node, 0xb, None, Some(Status::Moved)).await;
+        set(&member.node, 0xa, None, Some(true)).await;
+        move_out(&Client::connect(&member, "localhost").await, 0xb, "b").await;
         let mut responses = Vec::new();
         for host in [
             "unknown.etcd.test",
@@ -292,8 +293,8 @@ fn connections_end_when_their_tenant_is_no_longer_served() {
             idle.read_u8().await.unwrap();
             match cause {
                 "delete" => change(node, Change::Delete { id }).await,
-                "suspend" => set(node, id, None, Some(Status::Suspended)).await,
-                "replace" => change(node, Change::Replace { id, source: 0xa }).await,
+                "suspend" => set(node, id, None, Some(true)).await,
+                "replace" => restore(&Client::connect(&member, "localhost").await, id, cause).await,
                 "close" => set(node, id, Some(false), None).await,
                 _ => drop(operator.ok("Auth/AuthDisable", json!({})).await),
             }
@@ -319,7 +320,7 @@ fn an_idle_watch_learns_the_last_revision_before_its_tenant_is_suspended() {
         let mut watch = client.open("Watch/Watch", create).await;
         watch.next().await.unwrap();
         let last = client.put("1").await.unwrap();
-        set(&member.node, 0xa, None, Some(Status::Suspended)).await;
+        set(&member.node, 0xa, None, Some(true)).await;
         let progress = watch.next().await.unwrap();
         assert_eq!(progress["header"]["revision"], last["header"]["revision"]);
         watch.next().await.unwrap_err();

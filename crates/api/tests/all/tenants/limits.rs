@@ -19,7 +19,7 @@ pub(super) async fn set(member: &Member, limit: Limit, value: u64) {
     let set = Change::Set {
         id: 0xa,
         is_open: None,
-        status: None,
+        is_suspended: None,
         limits: vec![(limit, value)],
     };
     change(&member.node, set).await;

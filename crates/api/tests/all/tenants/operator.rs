@@ -2,7 +2,7 @@
 
 use quorate_embedded::block_on;
 use quorate_node::config::AuditConfig;
-use quorate_store::tenant::{Change, Status};
+use quorate_store::tenant::Change;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -53,7 +53,7 @@ fn only_root_of_the_default_store_acts_in_a_tenant() {
             .await;
         assert!(range.contains(r#""cluster_id":"10""#), "{range}");
         assert_eq!(gateway.http("GET", "/v2/keys", "").await.0, 400);
-        set(&member.node, 0xa, None, Some(Status::Suspended)).await;
+        set(&member.node, 0xa, None, Some(true)).await;
         assert_eq!(operator.get().await.unwrap(), "operator");
         drop((tenant, default, operator, root, gateway));
         member.stop().await;

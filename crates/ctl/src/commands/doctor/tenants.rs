@@ -35,26 +35,12 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
             format!("once it is served there, run `quoratectl tenant delete {name}`"),
         ),
         _ if tenant.is_mirror => (
-            "is an unfinished copy, or has returned to etcd",
-            format!(
-                "finish the migration or restore. If its command was killed, repeat it, or run \
-                 `quoratectl tenant delete {name}`: for a move, only after --abort has succeeded"
-            ),
+            "is an unfinished copy of etcd, or has returned there",
+            format!("finish `quorate migrate`, or run `quoratectl tenant delete {name}`"),
         ),
-        Status::Suspended if (tenant.revision, tenant.bytes) == (1, 0) => (
-            "is suspended and empty",
-            format!(
-                "if it is the target of a killed restore, clone or move, run `quoratectl tenant \
-                 delete {name}`, and repeat that command. If it is the source of a move, finish or \
-                 abort that. Otherwise resume it with --suspended=false"
-            ),
-        ),
-        Status::Suspended => (
+        _ if tenant.is_suspended => (
             "is suspended, so its clients are refused",
-            format!(
-                "unless it is being moved, or another cluster serves it, run `quoratectl tenant \
-                 set {name} --suspended=false`"
-            ),
+            format!("run `quoratectl tenant set {name} --suspended=false`"),
         ),
         _ if tenant.is_corrupt => (
             "has the alarm CORRUPT from one of its clients, so writes are refused",
@@ -67,7 +53,7 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
             "has the alarm NOSPACE, so writes that need space are refused",
             raise(name, Limit::QuotaBytes),
         ),
-        Status::Active | Status::Unchanged => return nearly_full(tenant),
+        Status::Active | Status::Suspended | Status::Unchanged => return nearly_full(tenant),
     };
     Some((problem.to_owned(), action))
 }

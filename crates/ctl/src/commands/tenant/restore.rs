@@ -8,13 +8,16 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate_backup::{LastState, REVISION_BUMP};
 use quorate_cli::failure::Failure;
 use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
-use quorate_migrate::{Data, Destination};
+use quorate_etcd_files::{HashCheck, History, SnapshotHeader, SnapshotWriter};
+use quorate_migrate::{Data, Destination, RestoreError};
+use quorate_proto::inspect::job::{Kind, Outcome};
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{MembersRequest, Moment, Tenant, TenantLimit, TenantsRequest};
+use quorate_proto::inspect::{
+    JobsRequest, MembersRequest, Moment, Tenant, TenantLimit, TenantsRequest,
+};
 use quorate_proto::time::{rfc3339, unix_ms};
 use quorate_store::Revision;
-use quorate_store::tenant::{self, Limit};
+use quorate_store::tenant::{self, Limit, Phase};
 
 use crate::arguments::{MOMENT, moment};
 use crate::commands::work::Signals;
@@ -38,9 +41,9 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Create it although it has returned to etcd, or the backup is behind, has a gap, or is that
-    /// of another cluster or generation. If another cluster still serves it, both then do.
-    #[arg(long, requires = "from_backup")]
+    /// Restore even from another tenant's snapshot, from a backup that may lack later writes, or
+    /// no keys into an empty tenant. A deleted tenant may be live elsewhere (risk of split brain).
+    #[arg(long)]
     force: bool,
 }
 
@@ -73,11 +76,15 @@ impl Restore {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let name = &self.name;
         let current = find(context, name).await?;
-        current.iter().try_for_each(check_is_served)?;
+        if current
+            .iter()
+            .any(|tenant| tenant.status() == Status::Moved)
+        {
+            return Err(has_moved(name));
+        }
         let problem = self.origin.catch_up(context, current.as_ref()).await?;
         let (data, recorded) = self.origin.open(name, current.as_ref()).await?;
-        let before = current.clone();
-        let destination = match (current, recorded) {
+        let (tenant, bump_revision) = match (current.clone(), recorded) {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 return Err(failed(format!(
                     "at that moment, the name {name} belonged to another tenant, with the id \
@@ -86,71 +93,89 @@ impl Restore {
                     recorded.id
                 )));
             }
-            (Some(tenant), _) => Destination::Existing {
-                tenant,
-                temporary_id: fastrand::u64(1..),
-            },
-            (None, Some(tenant)) => {
-                let state = self.origin.last_state(&tenant).await?;
-                if state.tenant.status == tenant::Status::Moved {
-                    return Err(has_moved(name));
-                }
-                let problem = (state
-                    .is_frozen
-                    .then_some("its clients have returned to etcd"))
-                .or(state
-                    .may_be_outdated
-                    .then_some("the backup is corrupt, or has a gap, which may close in a moment"))
-                .or(problem);
-                if let Some(reason) = problem.filter(|_| !self.force) {
-                    return Err(failed(format!(
-                        "tenant {name} may have later writes, or be served elsewhere: {reason}. To \
-                         restore it anyway, add --force"
-                    )));
-                }
-                let mut last = describe(&state.tenant, state.revision);
-                if state.may_be_outdated {
-                    last = close(last);
-                }
-                // Its clients may also have seen revisions that the backup lacks.
-                let bump_revision = last.revision - tenant.revision + REVISION_BUMP.cast_signed();
-                // As for one that exists, the settings do not go back in time.
-                Destination::New {
-                    tenant: last,
-                    bump_revision,
-                }
+            (Some(current), _) => {
+                self.check_owner(&data, &current)?;
+                let lost = format!("the restore may drop the last writes of tenant {name}");
+                self.require_force(problem.map(|reason| format!("{lost}: {reason}")))?;
+                (current, 0)
             }
+            (None, Some(recorded)) => self.deleted_tenant(&recorded, problem).await?,
             (None, None) => return Err(not_found(name)),
+        };
+        let destination = Destination {
+            kind: Kind::Restore,
+            // The cluster itself refuses to replace keys with none.
+            requires_keys: !self.force && tenant.keys == 0,
+            tenant,
+            bump_revision,
+            command: format!("quoratectl tenant restore {name}"),
         };
         let revision = copy(context, data, &destination).await?;
         let mut text = format!("Tenant {name} restored to the state of revision {revision}");
         // The restore has succeeded, whatever happens to this request.
         if let Ok(Some(after)) = find(context, name).await {
             text += &format!(", as revision {}. Keys: {}", after.revision, after.keys);
-            note_missing_auth(before.as_ref(), &after);
+            note_missing_auth(current.as_ref(), &after);
+            if after.is_suspended {
+                note("the tenant stays suspended");
+            }
         }
         context.print.line(text)
     }
-}
 
-fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
-    let name = &tenant.name;
-    match tenant.status() {
-        Status::Moved => Err(has_moved(name)),
-        _ if tenant.is_mirror => Err(failed(format!(
-            "tenant {name} is being copied, or has returned to etcd: finish the migration, or \
-             delete it if a killed command has left it incomplete. If its source is lost, first \
-             save it with `quoratectl tenant clone`"
-        ))),
-        Status::Active => Ok(()),
-        Status::Suspended if (tenant.revision, tenant.bytes) == (1, 0) => Err(failed(format!(
-            "tenant {name} is suspended and empty: if it is the target of a killed restore, clone \
-             or move, delete it, and repeat that command. Otherwise resume it first"
-        ))),
-        Status::Suspended | Status::Unchanged => Err(failed(format!(
-            "tenant {name} is suspended: resume it with `quoratectl tenant set {name} \
-             --suspended=false`"
-        ))),
+    /// Returns the last settings of a deleted tenant, and the revisions that it must skip.
+    async fn deleted_tenant(
+        &self,
+        recorded: &Tenant,
+        problem: Option<&str>,
+    ) -> Result<(Tenant, u64), Failure> {
+        let (name, state) = (&self.name, self.origin.last_state(recorded).await?);
+        let problem = match state.tenant.phase {
+            Phase::Moved(_) => return Err(has_moved(name)),
+            _ if state.is_frozen => Some("its clients have returned to etcd"),
+            _ if state.may_be_outdated => {
+                Some("the backup is corrupt, or has a gap, which may close in a moment")
+            }
+            Phase::Filling(_) | Phase::Prepared(_) | Phase::Serving | Phase::Held(_) => problem,
+        };
+        self.require_force(problem.map(|reason| {
+            format!("tenant {name} may have later writes, or be served elsewhere: {reason}")
+        }))?;
+        // As for one that exists, the settings do not go back in time.
+        let mut last = describe(&state.tenant, state.revision);
+        if state.may_be_outdated {
+            last = close(last);
+        }
+        // Its clients may also have seen revisions that the backup lacks.
+        let bump_revision = REVISION_BUMP.saturating_add_signed(last.revision - recorded.revision);
+        Ok((last, bump_revision))
+    }
+
+    fn check_owner(&self, data: &Data, tenant: &Tenant) -> Result<(), Failure> {
+        let Data::File(database) = data else {
+            return Ok(());
+        };
+        let history = History::new(database).map_err(failed)?;
+        let owner = history.owner().filter(|owner| owner.id != tenant.id);
+        self.require_force(owner.map(|owner| {
+            format!(
+                "the snapshot is of tenant {:?} (id {:x}), not of tenant {} (id {:x})",
+                owner.name, owner.id, tenant.name, tenant.id
+            )
+        }))
+    }
+
+    /// Fails with the problem, or with `--force` only prints it.
+    fn require_force(&self, problem: Option<String>) -> Result<(), Failure> {
+        match problem {
+            Some(problem) if self.force => note(problem),
+            Some(problem) => {
+                let advice = "To restore it anyway, add --force";
+                return Err(failed(format!("{problem}. {advice}")));
+            }
+            None => {}
+        }
+        Ok(())
     }
 }
 
@@ -165,16 +190,20 @@ impl CloneTenant {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { name, new, origin } = self;
         if find(context, &new).await?.is_some() {
-            return Err(failed(format!(
-                "tenant {new} exists already: choose another name, or delete it if a killed \
-                 command has left it suspended"
-            )));
+            let problem = format!("tenant {new} exists already: choose another name");
+            return Err(failed(problem));
         }
         let current = find(context, &name).await?;
         if let Some(reason) = origin.catch_up(context, current.as_ref()).await? {
             note(format_args!("the last writes may be missing: {reason}"));
         }
-        let (data, recorded) = origin.open(&name, current.as_ref()).await?;
+        let (data, recorded) = match (&current, origin.is_live()) {
+            (None, true) => (
+                unfinished_copy(context, &name).await?,
+                Some(Tenant::default()),
+            ),
+            _ => origin.open(&name, current.as_ref()).await?,
+        };
         let settings = match (current.clone(), recorded) {
             // The current one may be open, although the earlier one was not.
             (Some(current), Some(recorded)) if current.id != recorded.id => {
@@ -192,13 +221,18 @@ impl CloneTenant {
             (None, recorded) => close(recorded.ok_or_else(|| not_found(&name))?),
         };
         let id = fastrand::u64(1..);
-        let destination = Destination::New {
+        let destination = Destination {
+            kind: Kind::Clone,
             tenant: Tenant {
                 id,
                 name: new.clone(),
-                ..settings
+                is_open: settings.is_open,
+                limits: settings.limits,
+                ..Tenant::default()
             },
             bump_revision: 0,
+            requires_keys: false,
+            command: format!("quoratectl tenant clone {name} {new}"),
         };
         let revision = copy(context, data, &destination).await?;
         if let Ok(Some(clone)) = find(context, &new).await {
@@ -210,7 +244,25 @@ impl CloneTenant {
     }
 }
 
+/// The copy of a tenant that is moving into this cluster. Its source may be lost.
+async fn unfinished_copy(context: &Context, name: &str) -> Result<Data, Failure> {
+    let tenant = name.to_owned();
+    let mut jobs = context.inspect(JobsRequest { id: 0, tenant }).await?.jobs;
+    jobs.retain(|job| (job.kind(), job.outcome()) == (Kind::MoveIn, Outcome::Running));
+    let job = jobs.iter().find(|job| job.tenant == name);
+    let job = job.ok_or_else(|| not_found(name))?;
+    note(
+        "copying an unfinished move: the clone may lack the last writes and users, is not open, \
+         and has the default limits",
+    );
+    Ok(Data::Job(job.id))
+}
+
 impl Origin {
+    fn is_live(&self) -> bool {
+        self.from_snapshot.is_none() && self.backup.location().is_none()
+    }
+
     /// Returns the data of the tenant `name`. A backup also has its id and settings.
     async fn open(
         &self,
@@ -245,14 +297,15 @@ impl Origin {
         from_backup::read_store(Some(name), location, move |backup| backup.last_state(id)).await
     }
 
-    /// For a deleted tenant, waits until the backup has all that the cluster has done so far.
-    /// Returns the reason if it has not.
+    /// Waits until the backup has all that the cluster has done so far, and returns the reason if
+    /// it has not. An earlier moment of an existing tenant does not need that.
     async fn catch_up(
         &self,
         context: &Context,
         current: Option<&Tenant>,
     ) -> Result<Option<&'static str>, Failure> {
-        let (None, Some(location)) = (current, self.backup.location()) else {
+        let location = self.backup.location();
+        let Some(location) = location.filter(|_| current.is_none() || self.at.is_none()) else {
             return Ok(None);
         };
         let cluster = context.inspect(MembersRequest {}).await?;
@@ -318,6 +371,7 @@ fn describe(tenant: &tenant::Tenant, revision: Revision) -> Tenant {
         revision: revision.to_wire(),
         name: tenant.name.clone(),
         is_open: tenant.is_open,
+        is_suspended: tenant.is_suspended,
         limits: limits.into(),
         ..Tenant::default()
     }
@@ -339,6 +393,13 @@ async fn copy(context: &Context, data: Data, destination: &Destination) -> Resul
     let shutdown = async move {
         signals.next().await;
     };
-    let copied = quorate_migrate::restore(&context.client, data, destination, shutdown);
-    copied.await.map_err(failed)
+    let copied = quorate_migrate::run_restore(&context.client, data, destination, shutdown);
+    copied.await.map_err(|error| match error {
+        RestoreError::NoKeys => failed(format!(
+            "{error}. If the tenant was deleted and then created again, as `tenant apply` does, \
+             delete the new one, and use --from-backup with --at a time before the first deletion. \
+             To restore no keys, add --force"
+        )),
+        RestoreError::RolledBack(_) | RestoreError::Unknown { .. } => failed(error),
+    })
 }

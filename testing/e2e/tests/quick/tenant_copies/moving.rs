@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
 
-fn migrate([from, to]: [&Member; 2], flags: &str) -> Command {
+pub(super) fn migrate([from, to]: [&Member; 2], flags: &str) -> Command {
     let mut command = program("quorate");
     command.args([
         "migrate",
@@ -64,7 +64,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
         );
         drop(follower);
         let resumed = ctl(&new, "tenant set a --suspended=false");
-        assert_fails(resumed, "unfinished copy");
+        assert_fails(resumed, "not found");
         ctl(&new, "tenant clone a rescued").success();
         assert!(Client(&new, "rescued").try_put("k", "anonymous").is_err());
         let onto_itself = run(&mut migrate([&old, &old], "--from-tenant=a --cut-over"));
@@ -112,7 +112,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     );
     assert_fails(
         run(&mut migrate([&old, &third], "--from-tenant=a --cut-over")),
-        "a third cluster",
+        "to a third cluster",
     );
     assert_fails(
         run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")),
@@ -139,6 +139,8 @@ fn a_move_keeps_v2_nodes_and_users_and_lets_leases_expire() {
     source.v2("PUT", "/empty", "dir=true");
     ctl(&old, "tenant set a --suspended").success();
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    assert!(target.try_put("k", "suspended").is_err());
+    ctl(&new, "tenant set a --suspended=false").success();
     assert_eq!(target.v2("GET", "/empty", "")["node"]["dir"], true);
     assert!(target.v2("GET", "/dir/k", "")["node"]["ttl"].as_u64() > Some(400));
     wait_until("the expiry", || target.get("leased").is_none());
@@ -196,38 +198,27 @@ fn a_tenant_moves_only_when_its_copied_leases_can_expire() {
 
 /// MOVE-1
 #[test]
-fn a_source_that_has_lost_its_mark_is_neither_resumed_nor_moved_again() {
+fn a_source_that_has_lost_a_move_does_not_move_again() {
     let (old, new) = (start(&["a"], &[]), start(&[], &[]));
     let id = Client(&old, "a").id();
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
-    // As after a recovery from a member that has seen only the suspension.
+    // As after a recovery from a member that has missed the move.
     ctl(&old, "tenant delete a").success();
-    let outdated = json!({"name": "a", "id": id, "status": "SUSPENDED"});
-    old.call("inspect/tenant/change", outdated);
+    old.call("inspect/tenant/change", json!({"name": "a", "id": id}));
     for flags in ["--from-tenant=a --cut-over", "--from-tenant=a --abort"] {
-        let error = run(&mut migrate([&old, &new], flags)).failure();
-        assert!(error.trim_end().ends_with("have used last"), "{error}");
+        assert_fails(run(&mut migrate([&old, &new], flags)), "have used last");
     }
-    for line in ["user add root:secret", "auth enable"] {
-        ctl(&new, line).success();
-    }
-    let unchecked = run(&mut migrate([&old, &new], "--from-tenant=a --abort"));
-    assert_fails(unchecked, "--to-user");
-    assert!(ctl(&old, "tenant show a").success().contains("suspended"));
 }
 
 #[test]
-fn an_abort_lets_the_source_serve_again() {
+fn a_move_does_not_replace_a_tenant_and_an_abort_does_not_end_a_suspension() {
     let (old, new) = (start(&["a"], &[]), start(&["a"], &[]));
-    let error = "not an unfinished copy";
-    assert_fails(
-        run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")),
-        error,
-    );
-    // As after a killed cut-over.
+    let cut_over = run(&mut migrate([&old, &new], "--from-tenant=a --cut-over"));
+    assert_fails(cut_over, "exists");
     ctl(&old, "tenant set a --suspended").success();
     run(&mut migrate([&old, &new], "--from-tenant=a --abort")).success();
-    assert_eq!(Client(&old, "a").put("k", "v"), 2);
+    assert!(Client(&old, "a").try_put("k", "v").is_err());
+    assert_eq!(Client(&new, "a").put("k", "v"), 2);
 }
 
 #[test]

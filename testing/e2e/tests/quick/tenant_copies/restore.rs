@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_testkit::{Member, Process, Signal, int, program, request, run, wait_for, wait_until};
+use quorate_testkit::{Member, Process, int, program, request, run, wait_until};
 use serde_json::{Value, json};
 
 use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
@@ -109,11 +109,9 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     let last = a.put("k", "last");
     ctl(&member, "tenant delete a --force").success();
     // What an interrupted restore leaves in the backup.
-    let copy = json!({"name": "a", "id": 9, "status": "SUSPENDED"});
-    member.call("inspect/tenant/change", copy);
-    assert_fails(restore(""), "delete it, and repeat");
-    assert_fails(ctl(&member, "doctor"), "tenant delete a`, and repeat");
-    ctl(&member, "tenant delete a --force").success();
+    let copy = json!({"id": 9, "kind": "RESTORE", "tenant": {"name": "a", "id": id}});
+    member.call("inspect/job/change", copy);
+    ctl(&member, "job cancel 9").success();
     wait_for_backup(&member);
     restore("").success();
     assert_eq!((a.get("k").as_deref(), a.id()), (Some("last"), id));
@@ -159,7 +157,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
 }
 
 #[test]
-fn an_earlier_deletion_in_an_outdated_backup_does_not_allow_a_restore() {
+fn an_outdated_backup_restores_neither_an_existing_nor_a_deleted_tenant() {
     let member = start(&["a"], &[]);
     let [backup, outdated] = ["backup", "outdated"].map(|name| path(&member, name));
     let restore = |from| ctl(&member, &format!("tenant restore a --from-backup {from}"));
@@ -172,6 +170,7 @@ fn an_earlier_deletion_in_an_outdated_backup_does_not_allow_a_restore() {
     });
     restore(&backup).success();
     Client(&member, "a").put("k", "second");
+    assert_fails(restore(&outdated), "the backup is behind");
     ctl(&member, "tenant delete a --force").success();
     assert_fails(restore(&outdated), "the backup is behind");
     wait_for_backup(&member);
@@ -197,7 +196,7 @@ fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
 }
 
 #[test]
-fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
+fn a_failed_restore_changes_nothing() {
     let member = start(&["a", "big"], &[]);
     let (a, big, file) = (
         Client(&member, "a"),
@@ -209,7 +208,9 @@ fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
     }
     ctl(&member, &format!("--tenant big snapshot save {file}")).success();
     let revision = a.put("k", "kept");
-    let restore = || ctl(&member, &format!("tenant restore a --from-snapshot {file}"));
+    let unforced = format!("tenant restore a --from-snapshot {file}");
+    assert_fails(ctl(&member, &unforced), "is of tenant \"big\"");
+    let restore = || ctl(&member, &format!("{unforced} --force"));
     for (limits, error) in [
         ("--quota-bytes=300000", "the --quota-bytes of the tenant"),
         ("--quota-bytes=0 --max-keys=4", "raise --max-keys to 5"),
@@ -224,18 +225,10 @@ fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
     let restore_empty = format!("tenant restore a --from-snapshot {empty}");
     assert_fails(ctl(&member, &restore_empty), "has no keys");
 
-    // What a killed restore leaves, and a tenant that only has such a name.
-    for (name, id) in [
-        ("restoring-a-0000000000000009", 9),
-        ("restoring-a-0000000000000008", 5),
-    ] {
-        let request = json!({"name": name, "id": id, "status": "SUSPENDED"});
-        member.call("inspect/tenant/change", request);
-    }
     ctl(&member, "tenant set a --max-keys=5").success();
     restore().success();
     assert_eq!(a.keys(), big.keys());
-    assert_eq!(names(&member), ["a", "big", "restoring-a-0000000000000008"]);
+    assert_eq!(names(&member), ["a", "big"]);
 }
 
 #[test]
@@ -259,6 +252,7 @@ fn of_two_restores_at_once_one_wins_completely() {
             "tenant",
             "restore",
             "a",
+            "--force",
             "--from-snapshot",
             file,
         ];
@@ -317,35 +311,42 @@ fn a_restore_ends_all_logins() {
     assert_eq!((status(&earlier), status(&log_in())), (401, 200));
 }
 
-/// RESTORE-2
 #[test]
-fn a_paused_clone_neither_fills_nor_deletes_a_later_tenant_of_the_same_name_and_id() {
+fn a_suspended_tenant_is_restored_and_stays_suspended() {
     let member = start(&["a"], &[]);
-    for number in 0..40 {
-        Client(&member, "a").put(&number.to_string(), &"v".repeat(100_000));
+    let (a, file) = (Client(&member, "a"), path(&member, "a.db"));
+    a.put("k", "saved");
+    ctl(&member, &format!("--tenant a snapshot save {file}")).success();
+    a.put("k", "damaged");
+    ctl(&member, "tenant set a --suspended").success();
+    let restore = format!("tenant restore a --from-snapshot {file}");
+    assert!(ctl(&member, &restore).success().contains("stays suspended"));
+    ctl(&member, "--tenant a put other repaired").success();
+    assert!(a.try_put("k", "v").is_err());
+    ctl(&member, "tenant set a --suspended=false").success();
+    assert_eq!(a.get("k").as_deref(), Some("saved"));
+    assert_eq!(a.get("other").as_deref(), Some("repaired"));
+}
+
+#[test]
+fn a_tenant_that_was_created_again_is_not_restored_to_no_keys() {
+    let member = start(&["a"], &[]);
+    let (a, list) = (Client(&member, "a"), path(&member, "tenants.txt"));
+    let restore = format!("tenant restore a --from-backup {}", path(&member, "backup"));
+    a.put("k", "v");
+    let before_deletion = now();
+    ctl(&member, "tenant delete a --force").success();
+    std::fs::write(&list, "a --open").unwrap();
+    ctl(&member, &format!("tenant apply {list}")).success();
+    for then in [format!("{restore} --force"), "tenant delete a".to_owned()] {
+        wait_for_backup(&member);
+        assert_fails(ctl(&member, &restore), "delete the new one");
+        ctl(&member, &then).success();
     }
-    let words = ["--endpoints", &member.url(), "tenant", "clone", "a", "copy"];
-    let find = || {
-        let tenants = member.call("inspect/tenants", json!({}));
-        tenants["tenants"].get(1).cloned()
-    };
-    let (mut clone, copy) = wait_for("a clone that is paused in its copy", || {
-        let clone = Process::spawn(program("quoratectl").args(words));
-        // Without pauses, because the copy takes only a moment.
-        let has_begun = |it: &Value| it["is_mirror"] == true || it["status"] == "ACTIVE";
-        (0..100_000)
-            .find_map(|_| find().filter(has_begun))
-            .expect("it is created");
-        clone.signal(Signal::STOP);
-        let copy = find().expect("it exists");
-        ctl(&member, "tenant delete copy --force").success();
-        (copy["is_mirror"] == true).then_some((clone, copy))
-    });
-    let later = json!({"name": "copy", "id": copy["id"], "openness": "OPEN"});
-    member.call("inspect/tenant/change", later);
-    clone.signal(Signal::CONT);
-    assert_fails(clone.wait(), "since this command began");
-    assert_eq!(Client(&member, "copy").put("k", "own"), 2);
+    wait_for_backup(&member);
+    assert_fails(ctl(&member, &restore), "has no keys");
+    ctl(&member, &format!("{restore} --at={before_deletion}")).success();
+    assert_eq!(a.get("k").as_deref(), Some("v"));
 }
 
 #[test]

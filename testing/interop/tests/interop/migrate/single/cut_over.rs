@@ -196,8 +196,14 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     assert!(!is_writable(&pair.old));
 
     let mut back = pair.spawn("--back --to-tenant=a", "were equal");
-    let mark = json!({"action": "MOVE", "name": "a", "instance": 7});
-    pair.new.call("inspect/tenant/change", mark);
+    let tenant = &pair.new.call("inspect/tenants", json!({"name": "a"}))["tenants"][0];
+    for action in ["START", "COMMIT"] {
+        let revision = &tenant["revision"];
+        let request = json!({
+            "action": action, "id": 7, "kind": "MOVE_OUT", "tenant": tenant, "revision": revision,
+        });
+        pair.new.call("inspect/job/change", request);
+    }
     assert_contains(&back.wait().failure(), "moved to another cluster");
     for action in ["--abort", "--back", "--cut-over"] {
         let output = pair.migrate(&format!("{action} --to-tenant=a"));

@@ -3,16 +3,16 @@
 //! Between two slices the command is *paused*. Its versions have a revision that the store has not
 //! reached yet, so reads do not find them, and the member can serve clients and peers meanwhile.
 //!
-//! JOB-1: while a command is paused, reads, watches, walks and the digest show the state before it.
-//!     The exceptions are the keys of leases, the next deadline, and the counts of bytes and keys.
-//! JOB-2: the outcome and the resulting state do not depend on the sizes of the slices.
+//! SLICE-1: while a command is paused, reads, watches, walks and the digest show the state before
+//!     it, except for the keys of leases, the next deadline, and the counts of bytes and keys.
+//! SLICE-2: the outcome and the resulting state do not depend on the sizes of the slices.
 
 use alloc::boxed::Box;
 
 use quorate_planted::planted;
 
 use super::deletion::Deletion;
-use super::txn::TxnJob;
+use super::txn::RunningTxn;
 use crate::store::{Totals, WriteBatch};
 use crate::{Action, Key, Outcome, Reply, Store, StoreId, V2Event, ValueError, Values, tree};
 
@@ -39,7 +39,7 @@ impl Sliced {
 #[derive(Debug)]
 pub struct Paused {
     store: StoreId,
-    job: Job,
+    remainder: Remainder,
     batch: WriteBatch,
     /// With its writes so far.
     totals: Totals,
@@ -47,10 +47,10 @@ pub struct Paused {
 
 /// The rest of a command that has passed all its checks.
 #[derive(Debug)]
-pub(crate) enum Job {
+pub(crate) enum Remainder {
     Delete(Deletion),
     Revoke(i64),
-    Txn(TxnJob),
+    Txn(RunningTxn),
     /// v2's recursive deletion of the directory at this path.
     DeleteTree(Key, Deletion),
 }
@@ -82,31 +82,34 @@ impl Store {
             return Ok(resumed.expect("no other command was applied")?.in_store(id));
         }
         let Paused {
-            job, batch, totals, ..
+            remainder,
+            batch,
+            totals,
+            ..
         } = paused;
         assert!(core::mem::take(&mut self.is_paused), "it is of this store");
         let before = self.replace_totals(totals);
-        self.run(job, batch, before, values, budget)
+        self.run(remainder, batch, before, values, budget)
     }
 
-    /// Runs one slice of a job. `before` are the totals before its command.
+    /// Runs one slice of a remainder. `before` are the totals before its command.
     pub(super) fn run(
         &mut self,
-        mut job: Job,
+        mut remainder: Remainder,
         mut batch: WriteBatch,
         before: Totals,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
-        let reply = self.advance(&mut job, &mut batch, values, budget);
+        let reply = self.advance(&mut remainder, &mut batch, values, budget);
         if let Ok(Some(reply)) = reply {
             self.finish(&batch);
             let (revision, result) = (self.revision, Ok(reply));
             return Ok(Sliced::Done(Outcome { revision, result }));
         }
-        // JOB-1. A command that has failed stays hidden, too.
+        // SLICE-1. A command that has failed stays hidden, too.
         let mut totals = self.replace_totals(before);
-        if planted!(ShowsPausedCommand) && matches!(job, Job::Delete(_)) {
+        if planted!(ShowsPausedCommand) && matches!(remainder, Remainder::Delete(_)) {
             self.finish(&batch);
             totals.revision = self.revision;
         }
@@ -115,26 +118,26 @@ impl Store {
         reply.map(|_| {
             Sliced::Paused(Box::new(Paused {
                 store,
-                job,
+                remainder,
                 batch,
                 totals,
             }))
         })
     }
 
-    /// Returns the reply once the job is complete.
+    /// Returns the reply once the remainder is complete.
     fn advance(
         &mut self,
-        job: &mut Job,
+        remainder: &mut Remainder,
         batch: &mut WriteBatch,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Option<Reply>, ValueError> {
-        Ok(match job {
-            Job::Delete(deletion) => self.delete_range(deletion, batch, values, budget)?,
-            Job::Revoke(id) => self.revoke(*id, batch, budget),
-            Job::Txn(txn) => self.execute(txn, batch, values, budget)?.map(Reply::Txn),
-            Job::DeleteTree(path, deletion) => {
+        Ok(match remainder {
+            Remainder::Delete(deletion) => self.delete_range(deletion, batch, values, budget)?,
+            Remainder::Revoke(id) => self.revoke(*id, batch, budget),
+            Remainder::Txn(txn) => self.execute(txn, batch, values, budget)?.map(Reply::Txn),
+            Remainder::DeleteTree(path, deletion) => {
                 let deleted = self.delete_range(deletion, batch, values, budget)?;
                 let event = deleted.map(|_| tree::end_deletion(self, path, batch, values));
                 event.transpose()?.map(|event| Reply::Tree(Box::new(event)))

@@ -1,0 +1,232 @@
+//! The restores, clones and moves of tenants. Source: docs/decisions/023-jobs.md.
+
+use std::num::ParseIntError;
+use std::time::Duration;
+
+use quorate_cli::failure::Failure;
+use quorate_cli::note;
+use quorate_proto::inspect::change_job_request::Action;
+use quorate_proto::inspect::job::{Kind, Outcome, Step};
+use quorate_proto::inspect::{self, ChangeJobRequest, JobsRequest};
+use quorate_proto::time::rfc3339;
+use quorate_store::job::{JobId, Refusal};
+
+use crate::context::Context;
+use crate::print::Row;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// List, await and cancel the restores, clones and moves of tenants.
+#[derive(clap::Subcommand)]
+pub(crate) enum Job {
+    /// Print the jobs with their progress, the oldest first, and the steps that are left.
+    List,
+    /// Print the progress of a job until it ends. Fails unless it is done.
+    Wait {
+        #[arg(value_parser = parse_id)]
+        id: u64,
+    },
+    /// Roll a job back: delete its copy, or serve the tenant that it holds.
+    Cancel {
+        #[arg(value_parser = parse_id)]
+        id: u64,
+        /// Also delete the prepared copy of a move. If the old cluster has committed the move, no
+        /// cluster serves the tenant then.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Finish one side of a move whose other cluster is lost for good.
+    ///
+    /// The new cluster serves its prepared copy. The old one forgets its verdict.
+    Finish {
+        #[arg(value_parser = parse_id)]
+        id: u64,
+        /// Confirm that the other cluster never runs again (risk of split brain).
+        #[arg(long, required = true)]
+        force: bool,
+    },
+}
+
+fn parse_id(text: &str) -> Result<u64, ParseIntError> {
+    u64::from_str_radix(text, 16)
+}
+
+impl Job {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        match self {
+            Self::List => list(context).await,
+            Self::Wait { id } => wait(context, find(context, id).await?).await,
+            Self::Cancel { id, force } => {
+                let job = find(context, id).await?;
+                if job.step() == Step::Prepared && !force {
+                    return Err(Failure::error(describe(&job)));
+                } else if job.step() == Step::Prepared {
+                    context.client.read(request(Action::Abort, id)).await?;
+                }
+                change(context, request(Action::Cancel, id)).await
+            }
+            Self::Finish { id, force: _ } => {
+                let action = match find(context, id).await?.kind() {
+                    Kind::MoveIn => Action::Serve,
+                    Kind::MoveOut => Action::Acknowledge,
+                    Kind::Restore | Kind::Clone => {
+                        return Err(Failure::error(format!(
+                            "job {} is not a move: wait for it, or cancel it",
+                            JobId(id)
+                        )));
+                    }
+                };
+                change(context, request(action, id)).await
+            }
+        }
+    }
+}
+
+async fn list(context: &Context) -> Result<(), Failure> {
+    let tenant = context.client.settings().tenant.clone().unwrap_or_default();
+    let response = context.inspect(JobsRequest { id: 0, tenant }).await?;
+    context.print.columns(&response, &response.jobs, row)?;
+    for job in response.jobs.iter().filter(|job| next_step(job).is_some()) {
+        note!("{}", describe(job));
+    }
+    Ok(())
+}
+
+async fn wait(context: &Context, mut job: inspect::Job) -> Result<(), Failure> {
+    let mut last_line = String::new();
+    while job.outcome() == Outcome::Running && job.step() != Step::Aborted {
+        let line = describe(&job);
+        if line != last_line {
+            note!("{line}");
+            last_line = line;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match context.client.read(by_id(job.id)).await {
+            Ok(mut response) => job = response.jobs.pop().ok_or_else(|| not_found(job.id))?,
+            // The job outlives an election.
+            Err(error) if error.is_temporary() => note!("{}", Failure::from(error).text),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if job.outcome() != Outcome::Done {
+        return Err(Failure::error(describe(&job)));
+    }
+    context.print.response(&job, |out| out.line(describe(&job)))
+}
+
+/// Each action is safe to repeat.
+async fn change(context: &Context, request: ChangeJobRequest) -> Result<(), Failure> {
+    let response = context.inspect(request).await?;
+    let text = describe(&response.job.clone().unwrap_or_default());
+    context.print.response(&response, |out| out.line(text))
+}
+
+fn request(action: Action, id: u64) -> ChangeJobRequest {
+    ChangeJobRequest {
+        action: action.into(),
+        id,
+        ..ChangeJobRequest::default()
+    }
+}
+
+fn by_id(id: u64) -> JobsRequest {
+    let tenant = String::new();
+    JobsRequest { id, tenant }
+}
+
+async fn find(context: &Context, id: u64) -> Result<inspect::Job, Failure> {
+    let jobs = context.inspect(by_id(id)).await?.jobs;
+    // The id 0 lists all jobs.
+    let job = jobs.into_iter().find(|job| job.id == id);
+    job.ok_or_else(|| not_found(id))
+}
+
+fn not_found(id: u64) -> Failure {
+    Failure::error(Refusal::NotFound(JobId(id)).to_string())
+}
+
+fn kind(job: &inspect::Job) -> &'static str {
+    match job.kind() {
+        Kind::Restore => "restore",
+        Kind::Clone => "clone",
+        Kind::MoveIn => "move-in",
+        Kind::MoveOut => "move-out",
+    }
+}
+
+fn status(job: &inspect::Job) -> String {
+    let outcome = job.outcome().as_str_name().to_lowercase();
+    match job.step() {
+        Step::Finished => outcome,
+        Step::Delivering => format!("{outcome}, undelivered"),
+        Step::Copying | Step::Prepared | Step::Aborted | Step::Holding => {
+            job.step().as_str_name().to_lowercase()
+        }
+    }
+}
+
+/// Empty unless a worker reports it.
+fn progress(job: &inspect::Job) -> String {
+    let is_working = matches!(job.step(), Step::Copying | Step::Holding);
+    let Some(progress) = job.progress.as_ref().filter(|_| is_working) else {
+        return String::new();
+    };
+    match (&progress.activity, progress.done, progress.total) {
+        (activity, 0, 0) => activity.clone(),
+        (activity, done, 0) => format!("{activity} {done}"),
+        (activity, done, total) => format!("{activity} {done} of {total}"),
+    }
+}
+
+fn row(job: &inspect::Job) -> Row {
+    vec![
+        ("ID", JobId(job.id).to_string()),
+        ("KIND", kind(job).to_owned()),
+        ("TENANT", job.tenant.clone()),
+        ("STATUS", status(job)),
+        ("UPDATED", rfc3339(job.updated_at)),
+        ("PROGRESS", progress(job)),
+    ]
+}
+
+/// Names a job and its status.
+pub(super) fn summary(job: &inspect::Job) -> String {
+    let (id, kind, status) = (JobId(job.id), kind(job), status(job));
+    format!("job {id} ({kind} of tenant {}): {status}", job.tenant)
+}
+
+fn describe(job: &inspect::Job) -> String {
+    let (mut text, progress) = (summary(job), progress(job));
+    if !progress.is_empty() {
+        text += &format!(" ({progress})");
+    }
+    if let Some(step) = next_step(job) {
+        text += &format!(". Unless its command still runs, {step}");
+    }
+    text
+}
+
+/// What the operator has to do if the job has no worker; `None` if it ends by itself.
+pub(super) fn next_step(job: &inspect::Job) -> Option<String> {
+    let (id, command) = (JobId(job.id), &job.command);
+    match job.step() {
+        Step::Copying | Step::Aborted if job.kind() == Kind::MoveIn => Some(format!(
+            "continue with `{command}`, or delete the copy with `quoratectl job cancel {id}`"
+        )),
+        Step::Prepared => Some(format!(
+            "fetch the old cluster's verdict with `{command}`. If that cluster is lost for good, \
+             serve the copy with `quoratectl job finish {id} --force`, or delete it with \
+             `quoratectl job cancel {id} --force`"
+        )),
+        Step::Delivering => Some(format!(
+            "deliver the verdict with `{command}`{}. If the new cluster is lost for good, run \
+             `quoratectl job finish {id} --force`",
+            if job.outcome() == Outcome::Done {
+                ": until then, the tenant may not be served"
+            } else {
+                ", which also tries again, or with --abort instead of --cut-over"
+            }
+        )),
+        Step::Copying | Step::Aborted | Step::Holding | Step::Finished => None,
+    }
+}

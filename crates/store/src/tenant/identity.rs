@@ -1,0 +1,152 @@
+//! What identifies a store, its tenant and its job, and the tenant's settings.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use super::limits::{Limit, Limits};
+use crate::codec::{DecodeError, Read, Write};
+
+/// Identifies a job. The worker chooses it at random; it is not 0.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct JobId(pub u64);
+
+impl fmt::Display for JobId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Identifies a store within its cluster. Stores are numbered in the order of their creation.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct StoreId(pub u64);
+
+impl StoreId {
+    /// The store of clients that select no tenant.
+    pub const DEFAULT: Self = Self(0);
+}
+
+/// The identity and the settings of a tenant.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Tenant {
+    /// Not zero, and unique in the cluster.
+    pub id: u64,
+    /// A DNS label in lower case, unique in the cluster.
+    pub name: String,
+    /// Tells the stores of a tenant apart, in any cluster: the id of the job that has filled this
+    /// one, or else a random number.
+    pub instance: u64,
+    /// Whether its host name gives access although it has no users.
+    pub is_open: bool,
+    /// Whether the operator has locked its clients out. Its leases do not expire meanwhile.
+    pub is_suspended: bool,
+    /// What jobs have done to its store.
+    pub phase: Phase,
+    /// What it may use.
+    pub limits: Limits,
+}
+
+/// The phase of a store in the life of its tenant. Each but [`Self::Serving`] names a job.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Phase {
+    /// The job copies data into it. It is not the tenant's store yet, and no client can reach it.
+    Filling(JobId),
+    /// The same, but it is complete and frozen.
+    Prepared(JobId),
+    /// It is the tenant's store, and serves its clients unless the tenant is suspended.
+    Serving,
+    /// It is frozen for the cut-over of a move.
+    Held(JobId),
+    /// It never changes again: another cluster serves the tenant (TENANT-3).
+    Moved(JobId),
+}
+
+impl Tenant {
+    /// A served tenant that is not open, with the default limits. Its id is also its instance.
+    pub fn new(id: u64, name: impl Into<String>) -> Self {
+        Self {
+            id,
+            name: name.into(),
+            instance: id,
+            is_open: false,
+            is_suspended: false,
+            phase: Phase::Serving,
+            limits: Limits::default(),
+        }
+    }
+
+    /// Whether its clients are served.
+    #[inline]
+    pub fn is_served(&self) -> bool {
+        self.phase == Phase::Serving && !self.is_suspended
+    }
+
+    /// Whether its name and id lead to this store. They do not while a job fills it.
+    #[inline]
+    pub fn is_listed(&self) -> bool {
+        !matches!(self.phase, Phase::Filling(_) | Phase::Prepared(_))
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.u64(self.id);
+        out.bytes(self.name.as_bytes());
+        out.u64(self.instance);
+        out.bool(self.is_open);
+        out.bool(self.is_suspended);
+        self.phase.encode(out);
+        encode_limits(
+            &Limit::ALL.map(|limit| (limit, self.limits.get(limit))),
+            out,
+        );
+    }
+
+    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let mut tenant = Self::new(read.u64()?, read.string()?);
+        tenant.instance = read.u64()?;
+        (tenant.is_open, tenant.is_suspended) = (read.bool()?, read.bool()?);
+        tenant.phase = Phase::decode(read)?;
+        tenant.limits.set(decode_limits(read)?);
+        Ok(tenant)
+    }
+}
+
+impl Phase {
+    fn encode(self, out: &mut Vec<u8>) {
+        let (code, job) = match self {
+            Self::Serving => return out.u8(0),
+            Self::Filling(job) => (1, job),
+            Self::Prepared(job) => (2, job),
+            Self::Held(job) => (3, job),
+            Self::Moved(job) => (4, job),
+        };
+        out.u8(code);
+        out.u64(job.0);
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let phase = match read.u8()? {
+            0 => return Ok(Self::Serving),
+            1 => Self::Filling,
+            2 => Self::Prepared,
+            3 => Self::Held,
+            4 => Self::Moved,
+            _ => return Err(DecodeError::Bad("phase of a tenant")),
+        };
+        Ok(phase(JobId(read.u64()?)))
+    }
+}
+
+pub(super) fn encode_limits(limits: &[(Limit, u64)], out: &mut Vec<u8>) {
+    out.count(limits.len());
+    for (limit, value) in limits {
+        out.u8(*limit as u8);
+        out.u64(*value);
+    }
+}
+
+pub(super) fn decode_limits(read: &mut Read) -> Result<Vec<(Limit, u64)>, DecodeError> {
+    read.list(|read| {
+        let limit = Limit::ALL.get(usize::from(read.u8()?));
+        Ok((*limit.ok_or(DecodeError::Bad("limit"))?, read.u64()?))
+    })
+}
