@@ -192,7 +192,7 @@ async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Res
     }
 }
 
-/// Checks that clients could write to the tenant. Of its limits, only the quota stops a copy.
+/// Checks that clients could write to the tenant.
 async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<(), Stop> {
     let jobs = Jobs::of(&*target.client, &target.env)?;
     let tenant = jobs.tenant(name).await?.unwrap_or_default();

@@ -278,7 +278,8 @@ impl Target {
             if error.reason == Some(Reason::NoSpace) {
                 error.is_temporary &= self.waits_for_space;
                 error.text += ": free the new cluster's disks, or raise its --quota-backend-bytes, \
-                               or the --quota-bytes of the tenant there";
+                               or the --quota-bytes of the tenant there (for a clone or a move: of \
+                               its source, and run the command again)";
             }
             error
         })?;

@@ -8,8 +8,8 @@ use quorate_planted::planted;
 use super::{Store, Tenants};
 use crate::codec::DecodeError;
 use crate::job::{
-    Action, Job, JobId, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES, Outcome, Plan, Progress,
-    Refusal, Step, TTL_MS,
+    Action, Job, JobId, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES, MIN_COPY_QUOTA_BYTES,
+    Outcome, Plan, Progress, Refusal, Step, TTL_MS,
 };
 use crate::tenant::{self, Limit, Phase, Tenant};
 use crate::{ClusterTime, Revision, StoreId, UnixMs};
@@ -249,14 +249,14 @@ impl Tenants {
         }
         if plan.creates_tenant() {
             self.check_vacancy(&plan.tenant)?;
-            return Ok(self.add_store(copy_for(id, &plan.tenant, 0)));
+            return Ok(self.add_store(new_copy_for(id, &plan.tenant)));
         }
         let (store, tenant) = self.subject(plan)?;
         if plan.kind == Kind::MoveOut {
             self.set_phase(store, Phase::Held(id));
             return Ok(store);
         }
-        let copy = copy_for(id, tenant, tenant.limits.get(Limit::QuotaBytes));
+        let copy = copy_for(id, tenant);
         Ok(self.add_store(copy))
     }
 
@@ -275,7 +275,7 @@ impl Tenants {
 
     /// Ends a move in, and returns the store of its successor.
     fn take_over(&mut self, old: Job, (id, plan): (JobId, &Plan), wall: UnixMs) -> StoreId {
-        let (store, copy) = (old.store, copy_for(id, &plan.tenant, 0));
+        let (store, copy) = (old.store, new_copy_for(id, &plan.tenant));
         // v2 nodes take revisions that the source does not have.
         let can_follow = old.plan.tenant.instance == plan.tenant.instance
             && !self.store(store).mirror.is_some_and(|mirror| mirror.is_v2);
@@ -417,10 +417,30 @@ impl Tenants {
     }
 }
 
-/// The identity of a store while a job fills it for `tenant`. It gets its settings at the end.
-fn copy_for(job: JobId, tenant: &Tenant, quota_bytes: u64) -> Tenant {
+/// The identity of a store while a job fills it for `tenant`. It has the tenant's limits on data,
+/// which decide what may be copied (IMPORT-2). It gets the other settings at the end.
+fn copy_for(job: JobId, tenant: &Tenant) -> Tenant {
     let mut copy = Tenant::new(tenant.id, tenant.name.clone());
     (copy.instance, copy.phase) = (job.0, Phase::Filling(job));
+    copy.limits = tenant.limits;
+    // They are meant for the tenant's clients, and must not slow the worker.
+    copy.limits.set([
+        (Limit::Watches, 0),
+        (Limit::Connections, 0),
+        (Limit::RequestsPerSecond, 0),
+        (Limit::BytesPerSecond, 0),
+    ]);
+    copy
+}
+
+/// The same for a tenant that does not exist yet. Its data may exceed its quota, which nobody can
+/// raise here. But an untrusted source must not fill the disks.
+fn new_copy_for(job: JobId, tenant: &Tenant) -> Tenant {
+    let mut copy = copy_for(job, tenant);
+    let quota_bytes = match tenant.limits.get(Limit::QuotaBytes) {
+        0 => 0,
+        bytes => bytes.saturating_mul(2).max(MIN_COPY_QUOTA_BYTES),
+    };
     copy.limits.set([(Limit::QuotaBytes, quota_bytes)]);
     copy
 }
@@ -432,8 +452,8 @@ fn check_text(text: &str, field: &'static str) -> Result<(), Refusal> {
 }
 
 impl Store {
-    /// Checks that `copy` may replace this store of `tenant`. The commands of a mirror were
-    /// limited only by the quota.
+    /// Checks that `copy` may replace this store of `tenant`. The commands of a mirror may
+    /// exceed its limits.
     fn check_replacement(&self, tenant: &Tenant, copy: &Self) -> Result<(), Refusal> {
         let (keys, leases) = (copy.live_key_count(), copy.leases.len() as u64);
         if keys == 0 && self.live_key_count() > 0 {

@@ -39,6 +39,9 @@ pub const MAX_JOBS: usize = 1_000;
 pub const MAX_FINISHED_JOBS: usize = 1_000;
 /// Maximum length of [`Plan::command`] and of [`Progress::activity`], in bytes.
 pub const MAX_TEXT_BYTES: usize = 1_024;
+/// The copy for a new tenant has twice its quota, but at least this one. It decides commands, so it
+/// must not follow a change of the default quota.
+pub const MIN_COPY_QUOTA_BYTES: u64 = 4 << 30;
 
 /// A restore, a clone, or one side of a move.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use quorate_store::auth::{self, Access, Role, User};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
+use quorate_store::job::{Action, JobId, Kind, MIN_COPY_QUOTA_BYTES, Plan};
 use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 use quorate_store::tenant::import::{
     HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal,
@@ -464,5 +465,39 @@ fn the_default_store_accepts_what_a_tenant_refuses() {
         let operation = Operation::Mirror(change);
         let result = target.apply(StoreId::DEFAULT, &Requester::Member, &operation);
         assert_eq!(result, Ok(()));
+    }
+}
+
+/// IMPORT-1, IMPORT-2
+#[test]
+fn the_copy_of_a_job_is_checked_with_the_limits_of_its_tenant() {
+    let (job, keys_per_write) = (JobId(5), 11_000);
+    for (quota, copy_quota) in [(0, 0), (1, MIN_COPY_QUOTA_BYTES), (1 << 42, 1 << 43)] {
+        let (mut target, mut tenant) = (Target::default(), Tenant::new(1, "a"));
+        tenant.limits.set([
+            (Limit::QuotaBytes, quota),
+            (Limit::KeysPerWrite, keys_per_write),
+        ]);
+        let (kind, command) = (Kind::Clone, String::new());
+        let action = Action::Start(Box::new(Plan {
+            kind,
+            tenant,
+            command,
+        }));
+        let start = Operation::Tenant(tenant::Change::Job { id: job, action });
+        target
+            .apply(StoreId::DEFAULT, &Requester::Member, &start)
+            .unwrap();
+        let limits = target.store().tenant().unwrap().limits;
+        assert_eq!(limits.get(Limit::QuotaBytes), copy_quota);
+
+        let max = HEADROOM * keys_per_write;
+        let [too_large, largest] = [max + 1, max].map(|count| target.batch(keys(0..count), 1, 0));
+        let mut copy =
+            |change| target.apply(STORE, &Requester::Job(job), &Operation::Mirror(change));
+        copy(begin()).unwrap();
+        let refused = copy(Change::Write(too_large));
+        assert!(matches!(refused, Err(tenant::Refusal::Import(_))));
+        copy(Change::Write(largest)).unwrap();
     }
 }

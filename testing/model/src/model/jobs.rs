@@ -2,7 +2,7 @@
 //! stay below the limits on the numbers of jobs and tenants.
 
 use quorate_store::job::{Action, Job, JobId, Kind, Outcome, Plan, Progress, Refusal, Step};
-use quorate_store::tenant::{Limit, Phase, Tenant};
+use quorate_store::tenant::{Limit, Limits, Phase, Tenant};
 use quorate_store::{ClusterTime, Command, Revision, StoreId};
 
 use super::Model;
@@ -58,7 +58,12 @@ impl Model {
     fn start_job(&mut self, id: JobId, plan: &Plan, command: &Command, now_ms: u64) -> Result<Job> {
         let mut copy = Tenant::new(plan.tenant.id, plan.tenant.name.clone());
         (copy.instance, copy.phase) = (id.0, Phase::Filling(id));
-        copy.limits.set([(Limit::QuotaBytes, 0)]);
+        copy.limits = copy_limits(&plan.tenant);
+        let quota = plan.tenant.limits.get(Limit::QuotaBytes);
+        if quota > 0 {
+            copy.limits
+                .set([(Limit::QuotaBytes, quota.max(2 << 30).saturating_mul(2))]);
+        }
         let is_predecessor = |job: &&mut Job| {
             (plan.kind, job.plan.kind) == (Kind::MoveIn, Kind::MoveIn)
                 && (job.plan.tenant.id, &job.plan.tenant.name) == (copy.id, &copy.name)
@@ -84,8 +89,7 @@ impl Model {
                 self.change_tenant(store, now_ms, |tenant| tenant.phase = Phase::Held(id));
                 store
             } else if is_replacement(plan) {
-                let quota = self.subject(plan)?.1.limits.get(Limit::QuotaBytes);
-                copy.limits.set([(Limit::QuotaBytes, quota)]);
+                copy.limits = copy_limits(&self.subject(plan)?.1);
                 self.add_store(copy)
             } else {
                 self.check_unique(&plan.tenant)?;
@@ -239,4 +243,12 @@ fn has_no_effect(job: &Job, action: &Action, time: ClusterTime) -> bool {
         Action::Abort => kind == Kind::MoveIn && (is_rolled_back || job.step == Step::Aborted),
         Action::Acknowledge => kind == Kind::MoveOut && matches!(job.step, Step::Finished(_)),
     }
+}
+
+/// The limits of a tenant on its data, without those on its clients.
+fn copy_limits(tenant: &Tenant) -> Limits {
+    let mut limits = tenant.limits;
+    limits.set([Limit::Watches, Limit::Connections].map(|limit| (limit, 0)));
+    limits.set([Limit::RequestsPerSecond, Limit::BytesPerSecond].map(|limit| (limit, 0)));
+    limits
 }
