@@ -237,7 +237,11 @@ impl Backup {
             return Ok(Some(default));
         };
         // A store that was just deleted has the last writes of its tenant.
-        let is_named = |store: &&Store| store.tenant().is_some_and(|it| it.name == *name);
+        let is_named = |store: &&Store| {
+            store
+                .tenant()
+                .is_some_and(|tenant| tenant.is_listed() && tenant.name == *name)
+        };
         let store_id = default.find_by_name(name);
         let store = store_id.and_then(|id| default.get(id));
         if let Some((new, store)) = store_id.zip(store)

@@ -206,7 +206,7 @@ impl Inspector {
     fn refusals(&self) -> Vec<LimitRefusals> {
         let (mut refusals, now) = (Vec::new(), Instant::now());
         for scope in self.state.scopes.all() {
-            if let Some(tenant) = scope.tenant() {
+            if let Some(tenant) = scope.tenant().filter(|tenant| tenant.is_listed()) {
                 refusals.extend(scope.refusals.report(&tenant, now));
             }
         }
@@ -218,7 +218,8 @@ impl Inspector {
     /// Memory, disk and connections, with the sums of the tenants' limits on them.
     fn capacities(&self, free_bytes: Option<u64>) -> [Option<Capacity>; 3] {
         let scopes = self.state.scopes.all();
-        let tenants: Vec<_> = scopes.iter().filter_map(|scope| scope.tenant()).collect();
+        let tenants = scopes.iter().filter_map(|scope| scope.tenant());
+        let tenants: Vec<_> = tenants.filter(|tenant| tenant.is_listed()).collect();
         let capacity = |total, used, limit, factor| {
             let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
             let limit_sum = limits.reduce(u64::saturating_add)?.saturating_mul(factor);
