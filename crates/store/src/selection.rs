@@ -14,7 +14,6 @@
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use crate::job::{Action, JobId, Kind, MAX_JOBS, Plan, Step};
 use crate::tenant::{Change, MAX_TENANTS, Tenant};

@@ -106,14 +106,12 @@ fn commands_and_rows_of_tenants_are_stable() {
         total: 2,
     };
     let (revision, tenant) = (Revision::FIRST, Box::new(new_tenant(8, "b")));
+    let move_out = start(Kind::MoveOut, new_tenant(7, "a"));
     let changes = [
         ("create", Change::Create(new_tenant(7, "a"))),
         ("set", set),
         ("delete", Change::Delete { id: 8 }),
-        (
-            "start a move out",
-            job(9, start(Kind::MoveOut, new_tenant(7, "a"))),
-        ),
+        ("start a move out", job(9, move_out)),
         ("renew", job(9, Action::Renew(progress))),
         (
             "commit",

@@ -282,7 +282,10 @@ fn copied_keys_and_values_are_limited_in_length() {
     }
     let long_value = Refusal::LongValue("\"k\\n\"".into());
     let bytes = Bytes::from(vec![0; MAX_VALUE_BYTES + 1]);
-    for (value, expected) in [(bytes.slice(1..), Ok(())), (bytes, Err(long_value.into()))] {
+    for (value, expected) in [
+        (bytes.slice(1..), Ok(())),
+        (bytes, Err(tenant::Refusal::Import(long_value).into())),
+    ] {
         let mut batch = target.batch(["k\n".into()], 1, 0);
         batch.writes[0].value = Blob::new(value);
         let operation = Operation::Mirror(Change::Write(batch));
@@ -383,8 +386,8 @@ fn the_number_of_copied_keys_is_limited() {
     batch.writes = writes.collect();
     let operation = Operation::Mirror(Change::Write(batch));
     let result = target.store().check_tenant(&Requester::Member, &operation);
-    let expected = exceeded("the copy", Limit::Keys, count);
-    assert_eq!(result, expected.map_err(tenant::Refusal::Import));
+    let expected = exceeded("the copy", Limit::Keys, count).map_err(tenant::Refusal::Import);
+    assert_eq!(result, expected.map_err(Into::into));
 }
 
 #[test]

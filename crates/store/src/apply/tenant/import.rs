@@ -6,7 +6,6 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::auth::{ROOT, check_copied_size};
