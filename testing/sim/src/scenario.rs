@@ -18,7 +18,7 @@ use crate::trace::Trace;
 pub enum Scenario {
     /// One member or a cluster, on faulty disks and networks.
     Members,
-    /// Clusters and backups with tenants, which are created, suspended, restored and deleted.
+    /// Clusters and backups with tenants, which are created, suspended, deleted, and have jobs.
     Tenants,
     /// Members that are wiped, copied, removed, restored or forced, and their handshakes.
     Peers,
@@ -171,10 +171,10 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
 
         // Tenants.
         Bug::WritesToNeighbour => (Tenants, 79),
-        Bug::RenewsLeaseOfNeighbour => (Tenants, 31),
-        Bug::AcceptsLoginOfNeighbour => (Tenants, 79),
+        Bug::RenewsLeaseOfNeighbour => (Tenants, 95),
+        Bug::AcceptsLoginOfNeighbour => (Tenants, 159),
         Bug::WalksNeighbour => (Tenants, 1),
-        Bug::ResumesBeforeSuspended => (Tenants, 151),
+        Bug::ResumesBeforeSuspended => (Tenants, 7),
         Bug::TenantAlarmHidesFullDisk => (Tenants, 284),
 
         // Jobs.
@@ -183,10 +183,11 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::AbortsWithoutVerdict => (Jobs, 26),
         Bug::CommitsWithoutHold => (Jobs, 84),
         Bug::CancelsPreparedCopy => (Jobs, 142),
-        Bug::ForgetsJobDeadlines => (Jobs, 238),
-        Bug::AcceptsFencedCopy | Bug::ChangesPreparedCopy => (Tenants, 8),
-        Bug::CommitsIncompleteCopy | Bug::ExpiresRenewedJob => (Tenants, 8),
-        Bug::TakesOverPreparedCopy | Bug::PreparesAbortedCopy => (Tenants, 8),
+        Bug::ForgetsJobDeadlines => (Jobs, 282),
+        Bug::CommitsIncompleteCopy => (Tenants, 8),
+        Bug::AcceptsFencedCopy | Bug::ExpiresRenewedJob => (Tenants, 11),
+        Bug::ChangesPreparedCopy | Bug::TakesOverPreparedCopy => (Tenants, 12),
+        Bug::PreparesAbortedCopy => (Tenants, 24),
 
         // Members.
         Bug::LyingDisk => (Members, 0),

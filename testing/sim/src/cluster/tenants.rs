@@ -188,8 +188,8 @@ impl Cluster {
         }
     }
 
-    /// Resumes the tenants, and ends their holds and snapshots before the final checks, because their leases
-    /// must then expire, and their stores be purged.
+    /// Resumes the tenants, and ends their holds and snapshots before the final checks, because
+    /// their leases must then expire, and their stores be purged.
     pub(super) fn resume_tenants(&mut self) {
         for id in Vec::from_iter(self.nodes.keys().copied()) {
             self.take_snapshot(id, None);

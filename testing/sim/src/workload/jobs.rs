@@ -12,21 +12,20 @@ use crate::rng::Rng;
 
 /// Some of the keys that clients use.
 const KEYS: [&str; 3] = ["k0", "k1", "m0"];
-/// The workers of jobs whose ids are multiples of this are slow, so that their jobs expire.
-const SLOW_EVERY: u64 = 5;
 
 /// Returns a random command, with its requester and its store.
 pub(crate) fn job_command(rng: &mut Rng, model: &Model) -> (Requester, StoreId, Operation) {
     let is_any = rng.one_in(6);
-    let is_busy = |job: &&Job| !matches!(job.step, Step::Finished(_)) && job.id.0 % SLOW_EVERY > 0;
-    // The latest jobs include those that were just taken over.
-    let recent = model.jobs.values().rev().take(6);
-    let jobs: Vec<&Job> = recent.filter(|job| is_any || is_busy(job)).collect();
+    let last_id = model.jobs.keys().next_back().map_or(0, |id| id.0);
+    // Some requests arrive after their job has finished.
+    let is_recent = |job: &&Job| !is_finished(job) || job.id.0 + 3 > last_id;
+    let recent = model.jobs.values().filter(is_recent);
+    let jobs: Vec<&Job> = recent.filter(|job| is_any || has_worker(job)).collect();
     let change = |id, action| {
         let operation = Operation::Tenant(Change::Job { id, action });
         (Requester::Member, StoreId::DEFAULT, operation)
     };
-    let next_id = JobId(1 + model.jobs.keys().next_back().map_or(0, |id| id.0));
+    let next_id = JobId(last_id + 1);
     let start = |plan| change(next_id, Action::Start(Box::new(plan)));
     if jobs.is_empty() || rng.one_in(10) {
         return start(plan(rng, model));
@@ -79,14 +78,25 @@ pub(crate) fn job_command(rng: &mut Rng, model: &Model) -> (Requester, StoreId, 
         }
         Step::Copying if job.plan.kind == Kind::MoveIn => vec![prepare],
         Step::Copying => vec![commit.clone(), commit, renew],
-        // It stays for a while, so that transfers and backups meet it.
-        Step::Prepared if !rng.one_in(4) => vec![renew],
-        Step::Prepared => vec![serve, abort, cancel],
+        Step::Prepared => vec![serve, abort, cancel, renew],
         Step::Aborted => vec![prepare, cancel],
         Step::Holding => vec![commit, cancel.clone(), cancel, Action::Expire],
         Step::Delivering(_) | Step::Finished(_) => vec![Action::Acknowledge, commit],
     };
     change(job.id, rng.pick(&actions).clone())
+}
+
+fn is_finished(job: &Job) -> bool {
+    matches!(job.step, Step::Finished(_))
+}
+
+/// Some workers die, so that their jobs expire, or stay prepared during transfers and backups.
+fn has_worker(job: &Job) -> bool {
+    let is_dead = match job.plan.kind {
+        Kind::MoveIn => job.step == Step::Prepared && job.id.0.is_multiple_of(2),
+        Kind::Restore | Kind::Clone | Kind::MoveOut => job.id.0.is_multiple_of(5),
+    };
+    !is_dead && !is_finished(job)
 }
 
 fn plan(rng: &mut Rng, model: &Model) -> Plan {

@@ -31,6 +31,7 @@ pub(super) enum Header {
 }
 
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all messages are unary")]
 pub(super) enum Message {
     Unary(Request),
     Snapshot,

@@ -20,14 +20,22 @@ pub(super) const CLONE: (u64, &str) = (2, "t2");
 /// What a job must copy. A node with a v2 TTL gets a new revision, and its time starts again.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Content {
-    /// The value, lease and creation of each key, and its revision and version if it has no TTL.
-    keys: BTreeMap<Name, (Bytes, i64, u64, Option<(u64, u64)>)>,
+    keys: BTreeMap<Name, KeyContent>,
     /// Whether each directory has a TTL. A copy may add entries for those that only keys imply.
     dirs: BTreeMap<Name, bool>,
     lease_ttls: BTreeMap<i64, i64>,
     is_auth_enabled: bool,
     users: BTreeMap<String, Vec<String>>,
     roles: BTreeMap<String, Role>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct KeyContent {
+    value: Bytes,
+    lease: i64,
+    create: u64,
+    /// Its revision and version; `None` if it has a TTL.
+    modified: Option<(u64, u64)>,
 }
 
 /// The store of a tenant, after the last command that its cluster has committed.
@@ -86,9 +94,13 @@ impl TenantView<'_> {
     pub(super) fn content(self) -> Content {
         let (model, auth) = (self.model, self.store.auth());
         let key = |(key, file): (&Name, &File)| {
-            let version = file.due.is_none().then_some((file.modified, file.version));
-            let fields = (file.value.clone(), file.lease, file.create, version);
-            (key.clone(), fields)
+            let content = KeyContent {
+                value: file.value.clone(),
+                lease: file.lease,
+                create: file.create,
+                modified: file.due.is_none().then_some((file.modified, file.version)),
+            };
+            (key.clone(), content)
         };
         let mut dirs = BTreeMap::new();
         for key in model.files.keys() {

@@ -225,8 +225,7 @@ impl Operator {
     fn await_rollback(&mut self) {
         self.run_until("the last late request", |operator| {
             let world = operator.world();
-            let has_leader = |cluster: &Cluster| cluster.is_caught_up();
-            world.calls.is_empty() && world.clusters.iter().all(has_leader)
+            world.calls.is_empty() && world.clusters.iter().all(Cluster::is_caught_up)
         });
         let end_ms = self.world().now_ms() + EXPIRY_MS;
         self.run_until("a rollback", |operator| {
