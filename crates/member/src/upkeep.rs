@@ -374,7 +374,9 @@ impl StoreUpkeep {
             None
         };
         // The higher revision serves both purposes.
-        let due = scheduled.max(history).filter(|_| can_compact(store));
+        let due = scheduled
+            .max(history)
+            .filter(|_| can_compact(default, store));
         let compaction = due.map(|revision| Operation::Compact {
             revision: revision as i64,
         });

@@ -128,7 +128,7 @@ impl Search {
             .map(|bytes| footprint(*bytes, segment_bytes));
         let stores = default.stores(StoreId::DEFAULT);
         let cursors = stores
-            .filter(|(_, store)| can_compact(store))
+            .filter(|(_, store)| can_compact(default, store))
             .filter_map(|(id, store)| {
                 let first = store.changes(store.oldest().next()).next()?;
                 Some(Cursor::at(first, id, store.revision()))

@@ -63,7 +63,7 @@ impl MemoryUpkeep {
             if !store.is_purged() {
                 continue;
             }
-            if can_compact(store) {
+            if can_compact(default, store) {
                 histories.push((store.history_memory_bytes(), id, store));
             } else {
                 pinned_bytes += store.history_memory_bytes();

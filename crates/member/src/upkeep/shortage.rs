@@ -1,7 +1,7 @@
 //! The inputs and outputs of the decisions about a disk or memory that is too small.
 
 use quorate_store::tenant::Tenant;
-use quorate_store::{Operation, Revision, Store, StoreId};
+use quorate_store::{AlarmKind, Operation, Revision, Store, StoreId};
 
 /// Time for an early compaction to be applied, in milliseconds. One that is proposed twice is
 /// refused the second time.
@@ -54,9 +54,11 @@ impl EarlyCompaction {
 }
 
 /// A mirror repeats the compactions of its source, and a tenant that is not served stays unchanged.
-pub(super) fn can_compact(store: &Store) -> bool {
-    let tenant = store.tenant();
-    store.mirror().is_none() && tenant.is_none_or(Tenant::is_served)
+/// A CORRUPT alarm refuses compactions, so all members would propose them until it is cleared.
+pub(super) fn can_compact(default: &Store, store: &Store) -> bool {
+    let is_corrupt =
+        store.is_raised(AlarmKind::Corrupt) || default.is_raised_for_cluster(AlarmKind::Corrupt);
+    !is_corrupt && store.mirror().is_none() && store.tenant().is_none_or(Tenant::is_served)
 }
 
 pub(super) fn previous(revision: Revision) -> Revision {

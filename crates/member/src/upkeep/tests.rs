@@ -245,6 +245,17 @@ fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
 }
 
 #[test]
+fn no_compaction_is_proposed_that_a_corrupt_alarm_would_refuse() {
+    let mut store = logged((0..100_000).map(|_| 0));
+    let (member, kind, by) = (1, AlarmKind::Corrupt, AlarmBy::Client);
+    for (raise, expected) in [(true, None), (false, Some(2_002))] {
+        let alarm = Alarm { member, kind };
+        apply(&mut store, Some(Operation::Alarm { alarm, raise, by }));
+        assert_eq!(compaction_for_disk(&store, 107, false), expected);
+    }
+}
+
+#[test]
 fn upkeep_6_history_stays_if_its_compaction_would_not_end_the_shortage() {
     // A third of each segment is history, so none becomes sparse.
     let mixed = logged((0..20_000).map(|number| number * u64::from(number % 3 > 0)));
