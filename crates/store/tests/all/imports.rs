@@ -33,18 +33,18 @@ impl Target {
         let (mut target, mut tenant) = (Self::default(), Tenant::new(1, "a"));
         tenant.limits.set(limits.iter().copied());
         let create = Operation::Tenant(tenant::Change::Create(tenant));
-        (target.apply(StoreId::DEFAULT, &Requester::Member, &create)).unwrap();
+        (target.apply(StoreId::DEFAULT, &Requester::Member, &create)).expect("the test is valid");
         target
     }
 
     fn mirror(limits: &[(Limit, u64)]) -> Self {
         let mut target = Self::new(limits);
-        target.copy(begin()).unwrap();
+        target.copy(begin()).expect("the test is valid");
         target
     }
 
     fn store(&self) -> &Store {
-        self.default.get(STORE).unwrap()
+        self.default.get(STORE).expect("the test is valid")
     }
 
     fn apply(
@@ -56,8 +56,14 @@ impl Target {
         let id = RequestId::default();
         let proposal = Proposal::for_store(store, requester, id, UnixMs(1), operation);
         let entry = proposal.stamp(ClusterTime(0));
-        let (command, position) = (Command::decode(&entry).unwrap(), self.log.append(&entry));
-        let outcome = self.default.apply(command, position, &self.log).unwrap();
+        let (command, position) = (
+            Command::decode(&entry).expect("the test is valid"),
+            self.log.append(&entry),
+        );
+        let outcome = self
+            .default
+            .apply(command, position, &self.log)
+            .expect("the test is valid");
         match outcome.result {
             Ok(_) => Ok(()),
             Err(quorate_store::Refusal::Tenant(refusal)) => Err(refusal),
@@ -146,7 +152,7 @@ fn keys(numbers: Range<u64>) -> impl Iterator<Item = String> {
 
 fn dir(path: impl Into<String>, ttl_s: Option<u64>) -> V2Node {
     V2Node {
-        path: Path::parse(path.into().into()).unwrap(),
+        path: Path::parse(path.into().into()).expect("a valid path"),
         is_dir: true,
         value: Blob::new(Bytes::new()),
         ttl_s,
