@@ -215,6 +215,21 @@ impl Backup {
         moment: Option<Moment>,
         read: impl FnOnce(&Restored, &Store, &DiskValues<ScratchDisk>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        self.restore_quietly(moment, |restored, store, values| {
+            let end = self.end();
+            for text in &restored.notes {
+                note(text.replace(&end.to_string(), &self.describe(end)));
+            }
+            read(restored, store, values)
+        })
+    }
+
+    /// The same, but does not print [`Restored::notes`].
+    pub(crate) fn restore_quietly<T>(
+        &self,
+        moment: Option<Moment>,
+        read: impl FnOnce(&Restored, &Store, &DiskValues<ScratchDisk>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let target = moment.map_or(RecoveryTarget::Latest, |moment| match moment {
             Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
             Moment::Time(time) => RecoveryTarget::Time(time),
@@ -223,7 +238,6 @@ impl Backup {
         let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
         let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;
-        restored.notes.iter().for_each(note);
         let values = DiskValues(journal.disk().clone());
         let store = restored.state_machine.store().get(restored.store);
         let store = store.expect("it was restored");

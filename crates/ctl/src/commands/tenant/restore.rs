@@ -41,8 +41,9 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Restore even from another tenant's snapshot, from a backup that may lack later writes, or
-    /// no keys into an empty tenant. A deleted tenant may be live elsewhere (risk of split brain).
+    /// Restore even from another tenant's snapshot, from a backup that may lack later writes, from a
+    /// time when another cluster served it, or no keys into an empty tenant. A deleted tenant may
+    /// be live elsewhere (risk of split brain).
     #[arg(long)]
     force: bool,
 }
@@ -84,6 +85,7 @@ impl Restore {
         }
         let problem = self.origin.catch_up(context, current.as_ref()).await?;
         let (data, recorded) = self.origin.open(name, current.as_ref()).await?;
+        let absence = absence(recorded.as_ref());
         let (tenant, bump_revision) = match (current.clone(), recorded) {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 return Err(failed(format!(
@@ -102,6 +104,7 @@ impl Restore {
             (None, Some(recorded)) => self.deleted_tenant(&recorded, problem).await?,
             (None, None) => return Err(not_found(name)),
         };
+        self.require_force(absence)?;
         let destination = Destination {
             kind: Kind::Restore,
             // The cluster itself refuses to replace keys with none.
@@ -186,6 +189,16 @@ fn has_moved(name: &str) -> Failure {
     ))
 }
 
+/// The problem with a state of the backup in which the tenant had moved away.
+fn absence(recorded: Option<&Tenant>) -> Option<String> {
+    let tenant = recorded.filter(|tenant| tenant.status() == Status::Moved)?;
+    Some(format!(
+        "at that moment, tenant {} was served by another cluster, whose backup has its writes. \
+         This one has only the state in which it left",
+        tenant.name
+    ))
+}
+
 impl CloneTenant {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { name, new, origin } = self;
@@ -204,6 +217,7 @@ impl CloneTenant {
             ),
             _ => origin.open(&name, current.as_ref()).await?,
         };
+        absence(recorded.as_ref()).into_iter().for_each(note);
         let settings = match (current.clone(), recorded) {
             // The current one may be open, although the earlier one was not.
             (Some(current), Some(recorded)) if current.id != recorded.id => {
@@ -298,16 +312,27 @@ impl Origin {
     }
 
     /// Waits until the backup has all that the cluster has done so far, and returns the reason if
-    /// it has not. An earlier moment of an existing tenant does not need that.
+    /// it has not. A moment of an existing tenant that the backup has does not need that.
     async fn catch_up(
         &self,
         context: &Context,
         current: Option<&Tenant>,
     ) -> Result<Option<&'static str>, Failure> {
-        let location = self.backup.location();
-        let Some(location) = location.filter(|_| current.is_none() || self.at.is_none()) else {
+        let Some(location) = self.backup.location() else {
             return Ok(None);
         };
+        let is_covered = async || match self.at.filter(|_| current.is_some()) {
+            None => Ok(false),
+            // Reading a revision fails if the backup lacks it.
+            Some(at) if at.time == 0 => Ok(true),
+            Some(at) => {
+                let covers = move |backup: &Backup| Ok(at.time < backup.end().time.0);
+                from_backup::read_store(None, location.clone(), covers).await
+            }
+        };
+        if is_covered().await? {
+            return Ok(None);
+        }
         let cluster = context.inspect(MembersRequest {}).await?;
         let statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
         let committed = statuses.map(|status| status.raft_index).max();
@@ -318,7 +343,8 @@ impl Origin {
                 None => return Ok(Some("the backup is of another cluster or generation")),
                 Some(last) if committed.is_some_and(|index| last >= index) => return Ok(None),
                 Some(_) if Instant::now() > deadline => {
-                    return Ok(Some("the backup is behind, see `quoratectl backup status`"));
+                    let reason = "the backup is behind, see `quoratectl backup status`";
+                    return Ok((!is_covered().await?).then_some(reason));
                 }
                 Some(_) => tokio::time::sleep(BACKUP_POLL_INTERVAL).await,
             }
@@ -347,7 +373,10 @@ fn close(mut tenant: Tenant) -> Tenant {
 /// Writes a moment of a tenant to a file in `$TMPDIR` that has no name.
 fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<Tenant>), Failure> {
     let at = quorate_recorder::Moment::from_wire(at);
-    backup.restore(at, |restored, store, values| {
+    backup.restore_quietly(at, |restored, store, values| {
+        // Only the cluster knows whether writes follow the end, and `catch_up` has asked it.
+        let is_relevant = |text: &&String| !text.starts_with("the backup ends with");
+        restored.notes.iter().filter(is_relevant).for_each(note);
         let header = SnapshotHeader {
             applied: restored.state_machine.applied(),
             time: restored.state_machine.time(),
@@ -366,8 +395,15 @@ fn describe(tenant: &tenant::Tenant, revision: Revision) -> Tenant {
         name: limit.name().to_owned(),
         value: tenant.limits.get(limit),
     });
+    let status = match tenant.phase {
+        Phase::Moved(_) => Status::Moved,
+        Phase::Filling(_) | Phase::Prepared(_) | Phase::Serving | Phase::Held(_) => {
+            Status::Unchanged
+        }
+    };
     Tenant {
         id: tenant.id,
+        status: status.into(),
         revision: revision.to_wire(),
         name: tenant.name.clone(),
         is_open: tenant.is_open,

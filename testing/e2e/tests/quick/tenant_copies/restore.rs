@@ -179,6 +179,32 @@ fn an_outdated_backup_restores_neither_an_existing_nor_a_deleted_tenant() {
 }
 
 #[test]
+fn a_time_after_the_end_of_an_outdated_backup_is_restored_only_by_force() {
+    let member = start(&["a"], &[]);
+    let [backup, outdated] = ["backup", "outdated"].map(|name| path(&member, name));
+    let restore = |from: &str, at: &str| {
+        let line = format!("tenant restore a --from-backup {from} --at={at}");
+        ctl(&member, &line)
+    };
+    let client = Client(&member, "a");
+    client.put("k", "first");
+    let covered = now();
+    wait_for_backup(&member);
+    wait_until("a copy of the backup", || {
+        run(Command::new("cp").args(["-rT", &backup, &outdated])).code == Some(0)
+    });
+    client.put("k", "second");
+    wait_for_backup(&member);
+    let later = now();
+    assert_fails(restore(&outdated, &later), "the backup is behind");
+    let text = restore(&backup, &later).success();
+    assert!(!text.contains("missing"), "{text}");
+    assert_eq!(client.get("k").as_deref(), Some("second"));
+    restore(&outdated, &covered).success();
+    assert_eq!(client.get("k").as_deref(), Some("first"));
+}
+
+#[test]
 fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
     let (lost, new) = (start(&["a"], &[]), start(&[], &[]));
     let open = Client(&lost, "a").put("k", "secret");
