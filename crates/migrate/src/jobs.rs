@@ -2,6 +2,7 @@
 //!
 //! Each of them can be repeated after a lost response. Source: docs/decisions/023-jobs.md.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use quorate_proto::Reason;
@@ -13,19 +14,22 @@ use quorate_store::job::{MAX_TEXT_BYTES, TTL_MS};
 use crate::client::Client;
 use crate::env::{Env, race};
 use crate::host::Cluster;
+use crate::request::Call;
 use crate::stop::{RequestError, Stop};
 
 /// Pause between two renewals of a job.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The same for a move in, which has no deadline, and may follow its source for days.
 const REPORT_INTERVAL: Duration = Duration::from_millis(TTL_MS / 3);
-/// Time after which a renewal is sent to another member. Two may fail before the deadline.
-const RENEW_TIMEOUT: Duration = Duration::from_millis(TTL_MS / 4);
+/// Time after which a call is sent to another member. Two may fail before a job's deadline.
+const CALL_TIMEOUT: Duration = Duration::from_millis(TTL_MS / 4);
 
 /// The jobs and tenants of a cluster.
 pub(crate) struct Jobs {
     client: Client,
     env: Env,
+    /// Of the next call. It doubles until one gets a response, so a slow call succeeds, too.
+    timeout: Cell<Duration>,
 }
 
 impl Jobs {
@@ -33,6 +37,7 @@ impl Jobs {
         Ok(Self {
             client: Client(cluster.select(None).map_err(Stop::Fail)?),
             env: env.clone(),
+            timeout: Cell::new(CALL_TIMEOUT),
         })
     }
 
@@ -46,9 +51,28 @@ impl Jobs {
         self.client.disconnect();
     }
 
+    /// Gives up on a silent member long before the client would, which is after a job's deadline.
+    async fn call<R: Call>(&self, request: R) -> Result<R::Response, RequestError> {
+        let (timeout, response) = (self.timeout.get(), self.client.request(request, true));
+        if let Some(response) = self.env.timeout(timeout, response).await {
+            self.timeout.set(CALL_TIMEOUT);
+            return response;
+        }
+        self.timeout.set(timeout.saturating_mul(2));
+        self.disconnect();
+        Err(RequestError {
+            text: format!(
+                "no response from {} within {timeout:?}",
+                self.client.endpoints().join(",")
+            ),
+            reason: None,
+            is_temporary: true,
+        })
+    }
+
     pub(crate) async fn tenant(&self, name: &str) -> Result<Option<Tenant>, Stop> {
         let request = TenantsRequest { name: name.into() };
-        match self.client.request(request, true).await {
+        match self.call(request).await {
             Ok(mut response) => Ok(response.tenants.pop()),
             Err(error) if error.reason == Some(Reason::TenantNotFound) => Ok(None),
             Err(error) => Err(error.into()),
@@ -59,7 +83,7 @@ impl Jobs {
     pub(crate) async fn list(&self, name: &str, kind: Kind) -> Result<Vec<Job>, Stop> {
         let tenant = name.to_owned();
         let request = JobsRequest { id: 0, tenant };
-        let mut jobs = self.client.request(request, true).await?.jobs;
+        let mut jobs = self.call(request).await?.jobs;
         jobs.retain(|job| job.kind() == kind);
         Ok(jobs)
     }
@@ -83,7 +107,7 @@ impl Jobs {
     }
 
     pub(crate) async fn change(&self, request: ChangeJobRequest) -> Result<Job, Stop> {
-        let response = self.client.request(request, true).await?;
+        let response = self.call(request).await?;
         self.env.watchdog.step();
         Ok(response.job.unwrap_or_default())
     }
@@ -91,11 +115,11 @@ impl Jobs {
     /// Cancels, aborts or acknowledges a job, unless it has ended otherwise or is unknown. Returns
     /// its state.
     pub(crate) async fn end(&self, action: Action, id: u64) -> Result<Option<Job>, Stop> {
-        match self.client.request(request(action, id), true).await {
+        match self.call(request(action, id)).await {
             Ok(response) => Ok(response.job),
             Err(error) if has_ended(&error) => {
                 let tenant = String::new();
-                let response = self.client.request(JobsRequest { id, tenant }, true).await;
+                let response = self.call(JobsRequest { id, tenant }).await;
                 Ok(response?.jobs.pop())
             }
             // Another worker has advanced it since it was read.
@@ -123,7 +147,7 @@ impl Jobs {
                     ..request(Action::Renew, job.id)
                 };
                 let response = client.request(renewal, true);
-                match self.env.timeout(RENEW_TIMEOUT, response).await {
+                match self.env.timeout(CALL_TIMEOUT, response).await {
                     Some(Ok(_)) if job.kind() == Kind::MoveIn => pause = REPORT_INTERVAL,
                     Some(Ok(_)) => {}
                     Some(Err(error)) if has_ended(&error) => return Err(Stop::Fail(error.text)),

@@ -91,7 +91,8 @@ pub async fn restore(
         let mut target = Target::new(jobs.store(id)?, env);
         target.waits_for_space = false;
         let revision = jobs.renew_during(&job, fill(&target, snapshot)).await?;
-        if destination.requires_keys && !env.retry_step(async || has_keys(&target).await).await? {
+        let check = env.retry_step(async || has_keys(&target).await);
+        if destination.requires_keys && !jobs.renew_during(&job, check).await? {
             return Ok(None);
         }
         let commit = ChangeJobRequest {
