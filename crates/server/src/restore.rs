@@ -336,6 +336,13 @@ fn restore_tenants(
                 ..options
             };
             options.apply(&mut head, notes)?;
+        } else if !tenant.is_listed() && (options.bump_revision > 0 || options.mark_compacted) {
+            // A later attempt of the move may take the copy over, and continue at its revision.
+            notes.push(format!(
+                "--bump-revision and --mark-compacted skip the copy of tenant {}. If a move makes \
+                 it serve, restart all clients that have used it here: its revision goes back",
+                tenant.name
+            ));
         }
         tenants.replaced.insert(*id, head);
     }
