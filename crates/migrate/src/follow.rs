@@ -24,8 +24,8 @@ pub(crate) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
     let mut check_at = env.host.now();
     if end.is_none() {
         source.env.note(format_args!(
-            "the copy is complete at revision {}: following etcd. Use --cut-over to let clients \
-             switch",
+            "the copy is complete at revision {}: following the source. Use --cut-over to let \
+             clients switch",
             target.revision()
         ));
     }

@@ -57,6 +57,8 @@ struct Move<'a> {
     hold: RefCell<Option<(Job, Duration)>>,
     /// From then on, what this command knows.
     served_by: Cell<ServedBy>,
+    /// The tenant's setting, as last read.
+    is_suspended: Cell<bool>,
 }
 
 /// In the order in which a command can learn it.
@@ -84,6 +86,7 @@ pub(crate) async fn run(
         new: Jobs::of(target, env)?,
         hold: RefCell::new(None),
         served_by: Cell::new(ServedBy::Unknown),
+        is_suspended: Cell::new(false),
     };
     if command.abort {
         return this.abort().await;
@@ -98,6 +101,7 @@ pub(crate) async fn run(
         let pause_ms = (env.host.now() - began).as_millis();
         env.note(format_args!("the cut-over has taken {pause_ms} ms"));
     }
+    this.note_suspension(this.is_suspended.get());
     env.report(format_args!(
         "Tenant {name} has moved. Switch now: point its host name or proxy to the new cluster"
     ))
@@ -233,6 +237,7 @@ impl Move<'_> {
             Ok(())
         };
         env.retry_step(release).await?;
+        let (has_discarded, can_finish) = (Cell::new(false), Cell::new(false));
         let discard = async || {
             self.settle().await?;
             // Only the copy of that job can still become the tenant.
@@ -242,28 +247,66 @@ impl Move<'_> {
                 .await?
                 .filter(has_left)
                 .map(|tenant| tenant.job);
-            for job in self.new.list(name, Kind::MoveIn).await? {
-                if job.outcome() == Outcome::Running && Some(job.id) != committed {
+            let mut incoming = self.new.list(name, Kind::MoveIn).await?;
+            incoming.retain(|job| job.outcome() == Outcome::Running);
+            for job in incoming {
+                if Some(job.id) == committed {
+                    can_finish.set(true);
+                } else {
                     self.new.end(Action::Cancel, job.id).await?;
+                    has_discarded.set(true);
                 }
             }
             self.new.tenant(name).await
         };
-        let copy = env.retry_for(RELEASE_TIMEOUT, discard).await;
+        let copy = env.timeout(RELEASE_TIMEOUT, env.retry_step(discard)).await;
+        let copy = copy.transpose()?;
         if copy.is_none() {
             env.note("warning: the new cluster may still have a copy: repeat this command later");
         }
+        let may_finish = copy.is_none() || can_finish.get();
+        let copy = copy.flatten().filter(|copy| !has_left(copy));
         match env.retry_step(async || self.old.tenant(name).await).await? {
-            None => Err(self.no_tenant()),
-            Some(tenant) if has_left(&tenant) => Err(Stop::Fail(format!(
-                "tenant {name} has moved, so the old cluster never serves it again. Unless the new \
-                 one does, run {}",
-                self.command.with_flags("--cut-over")
-            ))),
+            None if has_discarded.get() => env.report(format_args!(
+                "The old cluster has no tenant {name}. Its copy in the new one was deleted"
+            )),
+            None => Err(match copy {
+                Some(copy) => {
+                    self.note_suspension(copy.is_suspended);
+                    Stop::Fail(format!(
+                        "nothing was rolled back: the old cluster has no tenant {name}, and the \
+                         new one serves it"
+                    ))
+                }
+                None => self.no_tenant(),
+            }),
+            Some(tenant) if has_left(&tenant) => {
+                let state = match copy.filter(|copy| copy.id == tenant.id) {
+                    Some(copy) => {
+                        self.note_suspension(copy.is_suspended);
+                        "The new one does".to_owned()
+                    }
+                    None if may_finish => format!(
+                        "Unless the new one does, run {}",
+                        self.command.with_flags("--cut-over")
+                    ),
+                    None => format!("Nor does the one at --to. {LOST_COPY}"),
+                };
+                Err(Stop::Fail(format!(
+                    "tenant {name} has moved, so the old cluster never serves it again. {state}"
+                )))
+            }
             Some(tenant) => {
-                (copy.iter().flatten()).try_for_each(|copy| check_is_unique(&tenant, copy))?;
+                (copy.iter()).try_for_each(|copy| check_is_unique(&tenant, copy))?;
+                self.note_suspension(tenant.is_suspended);
                 env.report(format_args!("The old cluster keeps tenant {name}"))
             }
+        }
+    }
+
+    fn note_suspension(&self, is_suspended: bool) {
+        if is_suspended {
+            self.env.note("the tenant stays suspended");
         }
     }
 
@@ -334,6 +377,10 @@ impl Move<'_> {
                     self.new.end(Action::Abort, job.id).await?;
                 }
                 let verdict = self.verdict(job).await?;
+                if job.outcome() == Outcome::Done && verdict != Outcome::Done {
+                    self.check_lost_commit(job).await?;
+                    has_moved = true;
+                }
                 // Otherwise the copy must be completed first.
                 if (verdict, job.step()) != (Outcome::Done, Step::Copying) {
                     self.deliver(job.id, verdict).await?;
@@ -345,13 +392,43 @@ impl Move<'_> {
         outgoing.retain(|job| incoming.iter().all(|other| other.id != job.id));
         if !outgoing.is_empty()
             && let Some(copy) = self.new.tenant(self.name).await?
-            && outgoing.iter().any(|job| job.id == copy.instance)
+            && let Some(job) = outgoing.iter().find(|job| job.id == copy.instance)
         {
+            if job.outcome() != Outcome::Done {
+                self.check_lost_commit(job).await?;
+            }
             let acknowledgement = request(Action::Acknowledge, copy.instance);
             self.old.change(acknowledgement).await?;
             has_moved = true;
         }
         Ok(has_moved)
+    }
+
+    /// For a job that is done only in the target. Fails while the source has the tenant that the
+    /// job has copied: its verdict is the only trace of the move there, and must stay.
+    async fn check_lost_commit(&self, job: &Job) -> Result<(), Stop> {
+        let (name, id) = (self.name, job.id);
+        let is_outdated = |tenant: &Tenant| tenant.instance == job.instance && !has_left(tenant);
+        let Some(tenant) = self.old.tenant(name).await?.filter(is_outdated) else {
+            return Ok(());
+        };
+        let copy = self.new.tenant(name).await?;
+        let is_served = copy.is_some_and(|copy| copy.id == tenant.id && !has_left(&copy));
+        let advice = if is_served && tenant.is_suspended {
+            format!(
+                "The new cluster serves it, so never resume it in the old one. Delete it there \
+                 with `quoratectl tenant delete {name} --force`, and repeat this command"
+            )
+        } else {
+            format!(
+                "Keep the tenant only in the cluster that clients have used last, and delete it in \
+                 all others. Then run `quoratectl job finish {id:016x} --force` in the old one"
+            )
+        };
+        Err(Stop::Fail(format!(
+            "job {id:016x} has moved tenant {name}, but the old cluster has no commit of it. \
+             {advice}"
+        )))
     }
 
     /// Cancels the source's side of a job of the target, unless it has ended. Returns its outcome.
@@ -407,6 +484,8 @@ impl Move<'_> {
     async fn movable_tenant(&self) -> Result<Option<Tenant>, Stop> {
         let (name, has_moved) = (self.name, self.settle().await?);
         let copy = self.new.tenant(name).await?;
+        self.is_suspended
+            .set(copy.as_ref().is_some_and(|copy| copy.is_suspended));
         let Some(tenant) = self.old.tenant(name).await? else {
             let has_arrived = has_moved && copy.is_some_and(|copy| !has_left(&copy));
             return has_arrived.then_some(None).ok_or_else(|| self.no_tenant());
@@ -442,6 +521,7 @@ impl Move<'_> {
             let refusal = Refusal::OtherInstance(current.name);
             return Err(Stop::Fail(refusal.to_string()));
         }
+        self.is_suspended.set(current.is_suspended);
         Ok(current)
     }
 

@@ -94,7 +94,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
 
 async fn wait(context: &Context, mut job: inspect::Job) -> Result<(), Failure> {
     let mut last_line = String::new();
-    while job.outcome() == Outcome::Running && job.step() != Step::Aborted {
+    while is_pending(&job) {
         let line = describe(&job);
         if line != last_line {
             note!("{line}");
@@ -112,6 +112,15 @@ async fn wait(context: &Context, mut job: inspect::Job) -> Result<(), Failure> {
         return Err(Failure::error(describe(&job)));
     }
     context.print.response(&job, |out| out.line(describe(&job)))
+}
+
+/// A committed move has succeeded only once the new cluster serves the tenant.
+fn is_pending(job: &inspect::Job) -> bool {
+    match job.step() {
+        Step::Copying | Step::Prepared | Step::Holding => true,
+        Step::Delivering => job.outcome() == Outcome::Done,
+        Step::Aborted | Step::Finished => false,
+    }
 }
 
 /// Each action is safe to repeat.
@@ -218,14 +227,16 @@ pub(super) fn next_step(job: &inspect::Job) -> Option<String> {
              serve the copy with `quoratectl job finish {id} --force`, or delete it with \
              `quoratectl job cancel {id} --force`"
         )),
+        Step::Delivering if job.outcome() == Outcome::Done => Some(format!(
+            "deliver the verdict with `{command}`: until then, the tenant may not be served. If \
+             the new cluster is lost for good, nobody serves it: rescue its data with `quoratectl \
+             tenant clone {} NEW`, and then run `quoratectl job finish {id} --force`",
+            job.tenant
+        )),
         Step::Delivering => Some(format!(
-            "deliver the verdict with `{command}`{}. If the new cluster is lost for good, run \
-             `quoratectl job finish {id} --force`",
-            if job.outcome() == Outcome::Done {
-                ": until then, the tenant may not be served"
-            } else {
-                ", which also tries again, or with --abort instead of --cut-over"
-            }
+            "deliver the verdict with `{command}`, which also tries again, or with --abort instead \
+             of --cut-over. If the new cluster is lost for good, run `quoratectl job finish {id} \
+             --force`"
         )),
         Step::Copying | Step::Aborted | Step::Holding | Step::Finished => None,
     }

@@ -13,8 +13,11 @@ use quorate_cli::failure::Failure;
 use quorate_cli::note;
 use quorate_client::Reason;
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
+use quorate_proto::inspect::job::Step;
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{self, ChangeTenantRequest, ChangeTenantResponse, TenantsRequest};
+use quorate_proto::inspect::{
+    self, ChangeTenantRequest, ChangeTenantResponse, JobsRequest, TenantsRequest,
+};
 use quorate_proto::size::size;
 use quorate_store::tenant::Limit;
 
@@ -62,7 +65,7 @@ pub(crate) enum Tenant {
     /// Delete a tenant with all its keys, and close its connections.
     Delete {
         name: String,
-        /// Delete it although it has keys.
+        /// Delete it although it has keys, or although its move is unfinished.
         #[arg(long)]
         force: bool,
     },
@@ -214,6 +217,7 @@ async fn delete(context: &Context, name: String, force: bool) -> Result<(), Fail
             name,
             keys,
             status,
+            job,
             ..
         },
         _,
@@ -222,6 +226,16 @@ async fn delete(context: &Context, name: String, force: bool) -> Result<(), Fail
         return Err(Failure::error(format!(
             "tenant {name} has {keys} keys: to delete it with all of them, add --force"
         )));
+    }
+    if !force && status == Status::Moved as i32 {
+        let tenant = String::new();
+        let jobs = context.inspect(JobsRequest { id: job, tenant }).await?.jobs;
+        if jobs.iter().any(|job| job.step() == Step::Delivering) {
+            return Err(Failure::error(format!(
+                "the new cluster has not confirmed the move of tenant {name}, so this may be its \
+                 only copy: see `quoratectl job list`. To delete it anyway, add --force"
+            )));
+        }
     }
     let text = format!("Tenant {name} deleted");
     let request = ChangeTenantRequest {

@@ -2,37 +2,51 @@
 
 use quorate_cli::failure::Failure;
 use quorate_client::{Client, Reason};
+use quorate_proto::inspect::job::{Kind, Outcome};
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{Tenant, TenantsRequest};
+use quorate_proto::inspect::{Job, JobsRequest, Tenant, TenantsRequest};
+use quorate_store::job::JobId;
 use quorate_store::tenant::Limit;
 
 use super::checks::{Finding, MIN_FREE_QUOTA, finding};
 
 /// Finds nothing in an etcd, or if the client is not the operator.
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
-    let tenants = match client.read(TenantsRequest::default()).await {
-        Ok(response) => response.tenants,
+    let read = async {
+        let tenants = client.read(TenantsRequest::default()).await?.tenants;
+        let mut jobs = Vec::new();
+        if tenants.iter().any(|tenant| tenant.is_suspended) {
+            jobs = client.read(JobsRequest::default()).await?.jobs;
+        }
+        Ok::<_, quorate_client::Error>((tenants, jobs))
+    };
+    let (tenants, jobs) = match read.await {
+        Ok(state) => state,
         Err(error) if error.is_temporary() || error.reason() == Some(Reason::InvalidToken) => {
             let problem = format!("they were not checked: {}", Failure::from(error).text);
             let action = "solve the other problems, or raise --command-timeout, and run this again";
             return vec![finding("tenants", problem, action)];
         }
-        Err(_) => Vec::new(),
+        Err(_) => return Vec::new(),
     };
     Vec::from_iter(tenants.iter().filter_map(|tenant| {
-        let (problem, action) = problem(tenant)?;
+        let (problem, action) = problem(tenant, &jobs)?;
         let problem = format!("{} {problem}", tenant.name);
         Some(finding("tenants", problem, action))
     }))
 }
 
 /// The most urgent problem of a tenant, and what to do about it.
-fn problem(tenant: &Tenant) -> Option<(String, String)> {
+fn problem(tenant: &Tenant, jobs: &[Job]) -> Option<(String, String)> {
     let name = &tenant.name;
     let (problem, action) = match tenant.status() {
         Status::Moved => (
             "has moved to another cluster, and still takes space here",
-            format!("once it is served there, run `quoratectl tenant delete {name}`"),
+            format!(
+                "once it is served there, run `quoratectl tenant delete {name}`. If that cluster \
+                 is lost, nobody serves it: rescue its data with `quoratectl tenant clone {name} \
+                 NEW`"
+            ),
         ),
         _ if tenant.is_mirror => (
             "is an unfinished copy of etcd, or has returned there",
@@ -40,7 +54,7 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
         ),
         _ if tenant.is_suspended => (
             "is suspended, so its clients are refused",
-            format!("run `quoratectl tenant set {name} --suspended=false`"),
+            resume(tenant, jobs),
         ),
         _ if tenant.is_corrupt => (
             "has the alarm CORRUPT from one of its clients, so writes are refused",
@@ -56,6 +70,23 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
         Status::Active | Status::Suspended | Status::Unchanged => return nearly_full(tenant),
     };
     Some((problem.to_owned(), action))
+}
+
+/// A restore or recovery suspends a held tenant, because it may have lost the commit of the move.
+fn resume(tenant: &Tenant, jobs: &[Job]) -> String {
+    let name = &tenant.name;
+    let resume = format!("run `quoratectl tenant set {name} --suspended=false`");
+    let is_move = |job: &&Job| job.kind() == Kind::MoveOut && job.tenant_id == tenant.id;
+    let last_move = jobs.iter().rfind(is_move);
+    match last_move.filter(|job| job.outcome() != Outcome::Done) {
+        Some(job) => format!(
+            "first check the other cluster of job {}, since a restore or recovery may have lost \
+             the commit of that move. If the tenant has arrived there, delete it here, and never \
+             resume it. Only otherwise, {resume}",
+            JobId(job.id)
+        ),
+        None => resume,
+    }
 }
 
 fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {

@@ -323,8 +323,13 @@ fn a_prepared_copy_ends_only_on_the_verdict_of_its_source() {
     );
     let wrong_target = run(&mut migrate([&old, &other], "--from-tenant=a --cut-over"));
     assert_fails(wrong_target, "has moved already");
-    ctl(&old, "tenant delete a").success();
+    assert_fails(ctl(&old, "doctor"), "nobody serves it");
+    assert_fails(ctl(&old, "tenant delete a"), "may be its only copy");
+    let mut waiter = spawn_ctl(&old.url(), &format!("job wait {}", unfinished_id(&old)));
+    waiter.wait_for_log("done, undelivered");
+    ctl(&old, "tenant delete a --force").success();
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    assert!(waiter.wait().success().trim_end().ends_with("done"));
     assert_eq!(target.get("k").as_deref(), Some("second"));
     assert!(unfinished(&old).is_empty() && unfinished(&new).is_empty());
 }
@@ -344,4 +349,45 @@ fn the_operator_decides_for_a_cluster_that_is_lost() {
     assert_fails(ctl(&new, &format!("job finish {id}")), "--force");
     ctl(&new, &format!("job finish {id} --force")).success();
     assert_eq!(Client(&new, "a").get("k").as_deref(), Some("v"));
+}
+
+/// MOVE-1
+#[test]
+fn a_source_that_has_lost_its_commit_keeps_the_verdict_until_its_tenant_is_deleted() {
+    let (old, new) = (start(&["a"], &[]), start(&[], &[]));
+    let id = prepare_move(&old, &new, false);
+    ctl(&new, &format!("job finish {id} --force")).success();
+    // As after a restore to the hold, and its expiry.
+    ctl(&old, "tenant set a --suspended").success();
+    let advice = format!("first check the other cluster of job {id}");
+    assert_fails(ctl(&old, "doctor"), &advice);
+    let repeat = |flag| run(migrate([&old, &new], "--from-tenant=a").arg(flag));
+    for flag in ["--cut-over", "--abort"] {
+        assert_fails(repeat(flag), "never resume it");
+        assert_eq!(unfinished_id(&old), id);
+    }
+    ctl(&old, "tenant delete a --force").success();
+    repeat("--cut-over").success();
+    assert!(unfinished(&old).is_empty());
+    assert_fails(repeat("--abort"), "the new one serves it");
+}
+
+#[test]
+fn an_abort_reports_what_has_become_of_the_copy() {
+    let (old, new) = (start(&["a"], &[]), start(&[], &[]));
+    let abort = || run(&mut migrate([&old, &new], "--from-tenant=a --abort"));
+    let id = prepare_move(&old, &new, true);
+    ctl(&new, &format!("job cancel {id} --force")).success();
+    let error = abort().failure();
+    assert!(error.contains("tenant clone"), "{error}");
+    assert!(!error.contains("may still have a copy"), "{error}");
+    ctl(&old, &format!("job finish {id} --force")).success();
+    assert_fails(abort(), "Nor does the one at --to");
+
+    ctl(&old, "tenant delete a").success();
+    ctl(&old, "tenant create a").success();
+    let id = prepare_move(&old, &new, false);
+    ctl(&old, &format!("job cancel {id}")).success();
+    ctl(&old, "tenant delete a").success();
+    assert!(abort().success().contains("in the new one was deleted"));
 }

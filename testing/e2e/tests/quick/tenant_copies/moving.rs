@@ -294,6 +294,23 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
 }
 
 #[test]
+fn a_time_when_the_tenant_was_elsewhere_is_restored_only_by_force() {
+    let [old, new] = [&["a"][..], &[]].map(|tenants| start(tenants, &[]));
+    Client(&old, "a").put("k", "v");
+    ctl(&old, "tenant set a --suspended").success();
+    let move_tenant = |clusters| run(&mut migrate(clusters, "--from-tenant=a --cut-over"));
+    let text = move_tenant([&old, &new]).success();
+    assert!(text.contains("stays suspended"), "{text}");
+    let (away, backup) = (now(), path(&old, "backup"));
+    ctl(&old, "tenant delete a").success();
+    move_tenant([&new, &old]).success();
+    wait_for_backup(&old);
+    let restore = format!("tenant restore a --from-backup {backup} --at={away}");
+    assert_fails(ctl(&old, &restore), "was served by another cluster");
+    ctl(&old, &format!("{restore} --force")).success();
+}
+
+#[test]
 fn a_migration_does_not_continue_in_a_later_tenant_of_the_same_name() {
     let [old, new] = [&[][..], &["a"]].map(|tenants| start(tenants, &[]));
     old.put("secret", "1");
