@@ -41,8 +41,8 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Restore even from another tenant's snapshot, from a backup that may lack later writes, from a
-    /// time when another cluster served it, or no keys into an empty tenant. A deleted tenant may
+    /// Restore even from another tenant's snapshot, from a backup that may lack later writes, from
+    /// a time when another cluster served it, or no keys into an empty tenant. A deleted tenant may
     /// be live elsewhere (risk of split brain).
     #[arg(long)]
     force: bool,
