@@ -146,8 +146,8 @@ pub(crate) async fn check_disable(node: &Node) -> Result<(), Exposure> {
     let protects_tenants = |store: &Store| store.tenant_count() > 0 && store.auth().is_enabled();
     // If this fails, so will the change. A tenant may have been created through another member.
     let _ = node.reader().read_index().await;
-    match node.reader().view(protects_tenants).await {
-        true => check_client_listeners(node).await,
-        false => Ok(()),
+    if node.reader().view(protects_tenants).await {
+        check_client_listeners(node).await?;
     }
+    Ok(())
 }

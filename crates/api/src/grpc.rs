@@ -21,10 +21,10 @@ mod listing;
 mod maintenance;
 mod messages;
 mod operator;
-mod own;
 mod policy;
 mod range_stream;
 mod recipes;
+mod resources;
 mod response;
 mod rows;
 mod service;
@@ -85,15 +85,15 @@ pub struct Api {
     pub(crate) is_untrusted: bool,
     /// The limits of a tenant's connection. The operator has none.
     pub(crate) account: Option<Arc<Account>>,
-    pub(crate) own: Arc<own::Own>,
-    tenants: Arc<own::Tenants>,
+    pub(crate) resources: Arc<resources::Resources>,
+    tenants: Arc<resources::Tenants>,
 }
 
 impl Api {
     /// The same API for clients of a tenant. `node` serves its store.
     pub(crate) fn for_tenant(&self, node: Node, selection: Selection, is_untrusted: bool) -> Self {
         Self {
-            own: self.tenants.get(&node, &self.own),
+            resources: self.tenants.get(&node, &self.resources),
             node,
             selection,
             is_untrusted,

@@ -46,7 +46,7 @@ impl Api {
             Names | Usage | Writes | History | Undo => {
                 // A refusal waits for the leader, and would keep the permit meanwhile.
                 self.permit(requester, |_, _| true).await?;
-                Some(self.own.collecting.acquire().await)
+                Some(self.resources.collecting.acquire().await)
             }
             _ => None,
         };
@@ -56,7 +56,7 @@ impl Api {
             InspectMethod::Writes => self.writes(requester, decode(message)?).await?,
             InspectMethod::History => self.history(requester, decode(message)?).await?,
             InspectMethod::Decode => {
-                let mut response = self.own.decoder.decode(decode(message)?).await?;
+                let mut response = self.resources.decoder.decode(decode(message)?).await?;
                 response.header = self.latest_header();
                 framed(&response)
             }

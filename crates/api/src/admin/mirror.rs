@@ -35,14 +35,11 @@ impl Api {
             MirrorMethod::End => convert::end(decode(message)?),
             MirrorMethod::Freeze => Ok(Change::Freeze),
             MirrorMethod::ResumeExpiry => Ok(Change::ResumeExpiry),
-            MirrorMethod::SetUsers => {
-                let request = decode(message)?;
-                if is_tenant(&self.node) {
-                    convert::check_users_of_tenant(&request)
-                        .map_err(|refusal| status::tenant(&refusal.into()))?;
-                }
-                Ok(convert::users(request))
+            MirrorMethod::SetUsers if is_tenant(&self.node) => {
+                let users = convert::users_of_tenant(decode(message)?);
+                Ok(users.map_err(|refusal| status::tenant(&refusal.into()))?)
             }
+            MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
                 self.linearize().await?;
@@ -74,10 +71,10 @@ impl Api {
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still
     /// comes too early.
     async fn await_turn(&self, batch: &Batch) {
-        let mut proposed = self.own.mirror_proposed.subscribe();
+        let mut proposed = self.resources.mirror_proposed.subscribe();
         let is_next = |last: &Revision| *last == batch.after || self.revision() >= batch.after;
         let _ = timeout(ORDER_TIMEOUT, proposed.wait_for(is_next)).await;
-        self.own.mirror_proposed.send_replace(batch.revision);
+        self.resources.mirror_proposed.send_replace(batch.revision);
     }
 
     async fn mirror_status(&self, with_leases: bool) -> Bytes {

@@ -135,10 +135,10 @@ impl Requests {
         if !(is_limited && is_long) {
             return decode().map(Next::Value);
         }
-        // The thread keeps `own`, or a client that reconnects would get a new lock.
-        let own = self.api.own.clone();
-        let decoded = run_in_turn(own.decoding.clone(), move || {
-            let _own = own;
+        // The thread keeps them, or a client that reconnects would get a new lock.
+        let resources = self.api.resources.clone();
+        let decoded = run_in_turn(resources.decoding.clone(), move || {
+            let _resources = resources;
             decode()
         });
         decoded.await?.map(Next::Value)

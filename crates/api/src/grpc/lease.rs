@@ -57,7 +57,7 @@ impl Api {
     ) -> Result<LeaseGrantResponse, Status> {
         let bytes = request.encoded_len();
         let id = match request.id {
-            0 => self.own.lease_ids.next(),
+            0 => self.resources.lease_ids.next(),
             id => id,
         };
         let ttl_s = request.ttl.max(self.minimum_ttl_s());
@@ -154,7 +154,7 @@ impl Api {
         self.permit(requester, |_, _| true).await?;
         // The list is kept while the permissions are checked.
         let _permit = match self.account.is_some() && self.node.logins().identities().is_enabled() {
-            true => Some(self.own.collecting.acquire().await),
+            true => Some(self.resources.collecting.acquire().await),
             false => None,
         };
         let leases = self.node.leases().leases_by_end();

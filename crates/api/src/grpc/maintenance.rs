@@ -49,7 +49,8 @@ impl Api {
             }
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
-                let found = hash::keys(self.node.reader(), &self.own.hashes, revision).await?;
+                let found =
+                    hash::keys(self.node.reader(), &self.resources.hashes, revision).await?;
                 // Clients before etcd 3.6 learn only from the header which revision was hashed.
                 let header = match revision {
                     0 => Some(self.header(found.revision)),

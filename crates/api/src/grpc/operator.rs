@@ -44,7 +44,7 @@ impl Api {
     /// Names a member that serves such clients, or does not respond.
     pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
         self.linearize().await?;
-        let checked = exposure::check_create(&self.node, &self.own.exposure_check).await;
+        let checked = exposure::check_create(&self.node, &self.resources.exposure_check).await;
         checked.map_err(|error| match error {
             // The member may be restarting. With this code, clients know that they can retry.
             exposure::Exposure::Unknown(_) => Status::aborted(error.to_string()),

@@ -22,8 +22,8 @@ use tonic::{Code, Status};
 
 use super::admission::Admitted;
 use super::messages::{self, Messages, Responses};
-use super::own::Own;
 use super::policy::{Permission, Policy};
+use super::resources::Resources;
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
 use super::{Api, health, limits, status};
@@ -48,7 +48,7 @@ impl Api {
     pub fn new(node: Node, progress_interval: Duration) -> Self {
         Self {
             receive_bytes: limits::receive_bytes(node.config()),
-            own: Arc::new(Own::new(&node)),
+            resources: Arc::new(Resources::new(&node)),
             tenants: Arc::default(),
             node,
             source: Source::Grpc,

@@ -76,7 +76,7 @@ pub(super) fn stream(
     api: &Api,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
-    let Some(permit) = api.own.snapshots.try_acquire() else {
+    let Some(permit) = api.resources.snapshots.try_acquire() else {
         api.node.scope().count_error(Unavailable::TooManyRequests);
         let status = status::unavailable(Unavailable::TooManyRequests);
         entry.finish(Outcome::Refused(status.message()));
@@ -85,7 +85,7 @@ pub(super) fn stream(
     let (sender, mut blobs) = mpsc::channel(WAITING);
     let (end, ended) = oneshot::channel();
     // The thread outlives a client that disconnects, and the limit of its tenant must, too.
-    let permit = (permit, api.own.clone());
+    let permit = (permit, api.resources.clone());
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
     let state = node.state().state_number();

@@ -118,14 +118,17 @@ pub fn users(request: SetUsersRequest) -> Change {
     Change::Users(Auth::imported(is_enabled, 0, roles, users).into())
 }
 
-/// Checks the size of a tenant's users before [`users`], which copies the permissions of a role for
-/// each of its users. A request of a few megabytes could otherwise fill the memory.
+/// [`users`] for a tenant. Checks their size before the permissions of a role are copied for each
+/// of its users: a request of a few megabytes could otherwise fill the memory.
 ///
 /// # Errors
 /// [`import::Refusal::TooManyUsers`].
-pub fn check_users_of_tenant(request: &SetUsersRequest) -> Result<(), import::Refusal> {
-    let (roles, users) = roles_and_users(request.clone());
-    check_copied_size(&roles, &users)
+pub fn users_of_tenant(request: SetUsersRequest) -> Result<Change, import::Refusal> {
+    let is_enabled = request.is_enabled;
+    let (roles, users) = roles_and_users(request);
+    check_copied_size(&roles, &users)?;
+    let auth = Auth::imported(is_enabled, 0, roles, users);
+    Ok(Change::Users(auth.into()))
 }
 
 fn roles_and_users(request: SetUsersRequest) -> (BTreeMap<String, Role>, BTreeMap<String, User>) {

@@ -46,7 +46,7 @@ impl Api {
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
         self.permit_read(requester, &below(&request.prefix)).await?;
-        let permit = self.own.decoder.admit()?;
+        let permit = self.resources.decoder.admit()?;
         let (mut changes, mut has_more) = (Changes::new(&request), true);
         while has_more {
             let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
@@ -72,7 +72,7 @@ impl Api {
         let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_stale = !self.try_linearize().await?;
         self.permit_read(requester, &recovery.range()).await?;
-        let permit = self.own.decoder.admit_recovery().await;
+        let permit = self.resources.decoder.admit_recovery().await;
         let (reader, at) = (self.node.reader(), Moment::from_wire(request.at));
         let pinned = reader.read(|store, values| {
             let revision = at.map_or(Some(store.revision()), |at| {
@@ -138,7 +138,7 @@ mod tests {
             let member = Member::start().await;
             let api = Api::new(member.node.clone(), Duration::from_secs(600));
             let (release, released) = std::sync::mpsc::channel::<()>();
-            let permit = api.own.decoder.admit().unwrap();
+            let permit = api.resources.decoder.admit().unwrap();
             assert!(permit.run(move || released.recv()).now_or_never().is_none());
             drop(permit);
 

@@ -29,14 +29,14 @@ impl Api {
         };
         let mut tenants = Vec::new();
         while tenants.len() < count {
-            let step =
-                self.node.reader().view_in_turn(|default| {
-                    let stores = default.stores(next).take(count.min(STEP_TENANTS));
-                    Vec::from_iter(stores.map(|(id, store)| {
-                        (id, describe(default, store, self.node.state().load(id)))
-                    }))
-                });
-            let step = step.await;
+            let step = self.node.reader().view_in_turn(|default| {
+                let stores = default.stores(next).take(count.min(STEP_TENANTS));
+                let load = |id| self.node.state().load(id);
+                stores
+                    .map(|(id, store)| (id, describe(default, store, load(id))))
+                    .collect()
+            });
+            let step: Vec<_> = step.await;
             let Some((last, _)) = step.last() else {
                 break;
             };
@@ -104,9 +104,11 @@ impl Api {
     }
 
     async fn has_had_tenants(&self) -> Result<bool, Status> {
-        if !self.view(Store::has_had_tenants).await {
-            self.linearize().await?;
+        if self.view(Store::has_had_tenants).await {
+            return Ok(true);
         }
+        // The first tenant may have been created through another member just now.
+        self.linearize().await?;
         Ok(self.view(Store::has_had_tenants).await)
     }
 

@@ -68,7 +68,8 @@ impl WatchBody {
     ) -> Self {
         let limits = Limits::new(limits::receive_bytes(api.node.config()));
         let hubs = api.node.watches().clone();
-        let reservation = (api.account.as_ref()).map(|_| Reservation::new(&api.own.unread_events));
+        let reservation =
+            (api.account.as_ref()).map(|_| Reservation::new(&api.resources.unread_events));
         Self {
             stream: WatchStream::new(hubs, limits, quorate_net::connection_id()),
             _open: api.node.metrics().watch_streams.open(),
@@ -182,7 +183,7 @@ impl<'a> Encoder<'a> {
         Self {
             identities: api.node.logins().identities(),
             caller,
-            cache: &api.own.recent_events,
+            cache: &api.resources.recent_events,
             header: api.header(Revision::ZERO),
             out,
         }

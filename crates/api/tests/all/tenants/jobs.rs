@@ -48,9 +48,9 @@ fn only_the_operator_reaches_the_store_of_a_job_and_only_while_it_runs() {
         assert_reason(worker.put("x").await, Reason::JobEnded);
         assert_refused(default.with("quorate-job", "1f").get().await, ANONYMOUS);
         let neighbour = Client::connect(&member, "a.etcd.test").await;
-        let stranger = neighbour.with("quorate-job", "1f");
-        assert_refused(stranger.get().await, "belongs to a tenant");
-        assert_eq!(stranger.http("GET", "/v2/keys", "").await.0, 400);
+        let tenant_client = neighbour.with("quorate-job", "1f");
+        assert_refused(tenant_client.get().await, "belongs to a tenant");
+        assert_eq!(tenant_client.http("GET", "/v2/keys", "").await.0, 400);
         assert_refused(worker.in_tenant("a").get().await, "more than once");
         assert_refused(operator.with("quorate-job", "x").get().await, "hexadecimal");
         let unknown = operator.with("quorate-job", "2");
@@ -77,7 +77,7 @@ fn only_the_operator_reaches_the_store_of_a_job_and_only_while_it_runs() {
 }
 
 #[test]
-fn held_tenant_reads_as_suspended_with_its_job_until_that_is_cancelled() {
+fn tenant_is_reported_as_suspended_by_its_job_until_the_job_is_cancelled() {
     block_on(async {
         let member = start().await;
         let operator = Client::connect(&member, "localhost").await;

@@ -27,8 +27,8 @@ const MAX_TENANT_SNAPSHOTS: usize = 2;
 const MAX_COLLECTING: usize = 16;
 const MAX_TENANT_COLLECTING: usize = 2;
 
-/// The part of the API that belongs to one store.
-pub(crate) struct Own {
+/// The caches, lease ids and permits of one store.
+pub(crate) struct Resources {
     pub(super) lease_ids: lease::Ids,
     pub(super) hashes: HashCache,
     pub(super) recent_events: EventCache,
@@ -45,7 +45,7 @@ pub(crate) struct Own {
     pub(super) exposure_check: LastCheck,
 }
 
-impl Own {
+impl Resources {
     pub(super) fn new(node: &Node) -> Self {
         Self {
             lease_ids: lease::Ids::new(node.member_id()),
@@ -62,30 +62,30 @@ impl Own {
     }
 }
 
-/// The parts of the tenants that are in use. A restore gives a store to another tenant, so the key
+/// The resources of the tenants that are in use. A restore gives a store to another tenant, so the key
 /// has both.
 #[derive(Default)]
-pub(super) struct Tenants(Mutex<BTreeMap<(StoreId, u64), Weak<Own>>>);
+pub(super) struct Tenants(Mutex<BTreeMap<(StoreId, u64), Weak<Resources>>>);
 
 impl Tenants {
-    /// Returns the part of `node`'s tenant. A new one shares the permits of `default`.
-    pub(super) fn get(&self, node: &Node, default: &Own) -> Arc<Own> {
+    /// Returns the resources of `node`'s tenant. New ones share the permits of `default`.
+    pub(super) fn get(&self, node: &Node, default: &Resources) -> Arc<Resources> {
         let key = (node.scope().store(), node.cluster_id());
-        let mut parts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = parts.get(&key).and_then(Weak::upgrade) {
-            return own;
+        let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(resources) = tenants.get(&key).and_then(Weak::upgrade) {
+            return resources;
         }
-        let own = Arc::new(Own {
+        let resources = Arc::new(Resources {
             snapshots: default.snapshots.for_tenant(MAX_TENANT_SNAPSHOTS),
             collecting: Semaphore::new(MAX_TENANT_COLLECTING),
             decoder: default.decoder.for_tenant(),
-            ..Own::new(node)
+            ..Resources::new(node)
         });
-        let is_new = parts.insert(key, Arc::downgrade(&own)).is_none();
+        let is_new = tenants.insert(key, Arc::downgrade(&resources)).is_none();
         // Removes unused entries only now and then, because that visits all.
-        if is_new && parts.len().is_power_of_two() {
-            parts.retain(|_, own| own.strong_count() > 0);
+        if is_new && tenants.len().is_power_of_two() {
+            tenants.retain(|_, resources| resources.strong_count() > 0);
         }
-        own
+        resources
     }
 }
