@@ -1,13 +1,9 @@
-//! What operators use: monitoring and debugging over HTTP, and the gRPC services Inspect and
-//! Mirror, which etcd does not have.
+//! What operators use: monitoring and debugging over HTTP.
 
 mod debug;
 mod health;
-mod inspect;
 mod metrics;
-mod mirror;
 mod process;
-mod undo;
 
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};

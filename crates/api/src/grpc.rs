@@ -1,4 +1,5 @@
-//! etcd's v3 API over gRPC, on the same store as the v2 API.
+//! etcd's v3 API over gRPC, on the same store as the v2 API, and the services Inspect and Mirror,
+//! which etcd does not have.
 //!
 //! Decodes each request into a command or a read, and encodes the response or etcd's error text.
 //! `quorate_store` defines what a command does, and [`Node`] executes it. Keeps only caches and the
@@ -14,12 +15,14 @@ pub(crate) mod encode;
 mod event;
 mod hash;
 mod health;
+mod inspect;
 mod kv;
 mod lease;
 pub(crate) mod limits;
 mod listing;
 mod maintenance;
 mod messages;
+mod mirror;
 mod operator;
 mod policy;
 mod range_stream;

@@ -14,6 +14,7 @@ mod names;
 mod prefixes;
 mod recorder;
 mod tenants;
+mod undo;
 
 use bytes::Bytes;
 use quorate_net::CONNECTION;
@@ -22,7 +23,7 @@ use quorate_proto::inspect::{
     ActivityRequest, ActivityResponse, ClientsRequest, ClientsResponse, CloseClientRequest,
     CloseClientResponse, WatchesRequest, WatchesResponse,
 };
-pub(super) use quorate_proto::list::limit;
+use quorate_proto::list::limit;
 use quorate_proto::method::InspectMethod;
 use quorate_store::Requester;
 use tonic::Status;

@@ -24,7 +24,7 @@ use quorate_store::{
 };
 use tonic::{Code, Status};
 
-use super::inspect::limit;
+use super::limit;
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, encode, status};
 use scope::{Difference, Scope};
