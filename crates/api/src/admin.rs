@@ -8,12 +8,13 @@ mod process;
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::limits::Role;
-use quorate_node::Node;
+use quorate_node::{Node, StoreHandle};
 
+use crate::Config;
+use crate::tenant::OPERATOR_ONLY;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::web::response::json_only;
 use crate::web::{method_not_allowed, not_found, text_response};
-use crate::{Config, tenant};
 
 /// Serves a request to a client port that belongs to no API. `path` is unescaped and clean.
 pub(crate) async fn respond(
@@ -23,13 +24,6 @@ pub(crate) async fn respond(
     request: &mut Request<Body>,
 ) -> Response<Body> {
     match path {
-        b"/metrics" | b"/debug/vars" | b"/config/local/log" if tenant::is_tenant(node) => {
-            text_response(
-                StatusCode::FORBIDDEN,
-                format!("{}\n", tenant::OPERATOR_ONLY),
-            )
-        }
-        _ if tenant::is_tenant(node) && !is_probe(path) => not_found(),
         b"/version" => version(request.method()),
         b"/debug/vars" => debug::vars(node, request).await,
         b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
@@ -44,6 +38,22 @@ pub(crate) async fn respond(
             )
             .await
         }
+    }
+}
+
+/// The same for the client of a tenant, which gets only the version and the probes.
+pub(crate) async fn respond_in_tenant(
+    node: &StoreHandle,
+    path: &[u8],
+    method: &Method,
+    query: Option<&str>,
+) -> Response<Body> {
+    match path {
+        b"/metrics" | b"/debug/vars" | b"/config/local/log" => {
+            text_response(StatusCode::FORBIDDEN, format!("{OPERATOR_ONLY}\n"))
+        }
+        b"/version" => version(method),
+        _ => probe(node, method, &String::from_utf8_lossy(path), query).await,
     }
 }
 
@@ -65,6 +75,17 @@ pub(crate) async fn monitor(
 ) -> Response<Body> {
     match path {
         "/metrics" => metrics::respond(node, config, port).await,
+        _ => probe(node, method, path, query).await,
+    }
+}
+
+async fn probe(
+    node: &StoreHandle,
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+) -> Response<Body> {
+    match path {
         "/health" => health::health(node, method, query).await,
         path if path.starts_with("/livez") || path.starts_with("/readyz") => {
             health::probe(node, method, path, query).await

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_net::CONNECTION;
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 use quorate_node::audit::{Client, Verdict};
 use quorate_store::Requester;
 
@@ -60,7 +60,7 @@ pub(crate) struct AuditEntry {
     /// Whether the event gets a line in the server's log.
     is_security_event: bool,
     /// Present if it gets a line in this member's audit log.
-    audited: Option<(Node, Client)>,
+    audited: Option<(StoreHandle, Client)>,
     is_finished: bool,
 }
 
@@ -86,7 +86,7 @@ impl AuditEntry {
     }
 
     /// Also adds the event to the audit log, if `node` has one.
-    pub(crate) fn with_audit_log(mut self, node: &Node) -> Self {
+    pub(crate) fn with_audit_log(mut self, node: &StoreHandle) -> Self {
         self.note_operator(node);
         if node.process().audit_log().is_some() {
             let client = (node.proposer()).audit_client(self.source.name(), &Requester::Anonymous);
@@ -96,7 +96,7 @@ impl AuditEntry {
     }
 
     /// Sets the tenant and the user, if `node` serves the operator in a tenant.
-    pub(crate) fn note_operator(&mut self, node: &Node) {
+    pub(crate) fn note_operator(&mut self, node: &StoreHandle) {
         if let Some(user) = node.logins().identities().operator() {
             self.set_claimed_user(user.map_or("anonymous", |name| name));
             self.tenant = node.scope().tenant().map(|it| it.name.as_str().into());
@@ -105,7 +105,7 @@ impl AuditEntry {
     }
 
     /// Adds the event only to the audit log.
-    pub(crate) fn only_audit_log(mut self, node: &Node) -> Self {
+    pub(crate) fn only_audit_log(mut self, node: &StoreHandle) -> Self {
         self.is_security_event = false;
         self.with_audit_log(node)
     }

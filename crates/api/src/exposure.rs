@@ -117,8 +117,7 @@ async fn check_client_listeners(node: &Node) -> Result<(), Exposure> {
 /// The name of each member, and its listeners on the network that require no certificate; `None` if
 /// the member does not respond.
 async fn open_listeners(node: &Node) -> Vec<(String, Option<Vec<Listener>>)> {
-    let all = |store: &Store| Vec::from_iter(store.members().values().cloned());
-    let members = node.reader().view_cluster(all).await;
+    let members = node.member_list().await;
     // One that has never started has no listeners yet.
     let has_started =
         |member: &MemberInfo| !member.name.is_empty() || member.id == node.member_id();
@@ -141,8 +140,12 @@ async fn open_listeners(node: &Node) -> Vec<(String, Option<Vec<Listener>>)> {
     join_all(reports).await
 }
 
-/// Checks that the authentication of `node`'s store may be disabled.
-pub(crate) async fn check_disable(node: &Node) -> Result<(), Exposure> {
+/// Checks that the authentication of a store may be disabled. A tenant, which has no `cluster`,
+/// may always do that.
+pub(crate) async fn check_disable(cluster: Option<&Node>) -> Result<(), Exposure> {
+    let Some(node) = cluster else {
+        return Ok(());
+    };
     let protects_tenants = |store: &Store| store.tenant_count() > 0 && store.auth().is_enabled();
     // If this fails, so will the change. A tenant may have been created through another member.
     let _ = node.reader().read_index().await;

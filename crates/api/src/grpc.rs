@@ -2,8 +2,8 @@
 //! which etcd does not have.
 //!
 //! Decodes each request into a command or a read, and encodes the response or etcd's error text.
-//! `quorate_store` defines what a command does, and [`Node`] executes it. Keeps only caches and the
-//! state of open streams.
+//! `quorate_store` defines what a command does, and a [`StoreHandle`] executes it. Keeps only
+//! caches and the state of open streams.
 //!
 //! Source: docs/spec/v3-api.md §1, §2.
 
@@ -37,6 +37,7 @@ pub(crate) mod unary;
 mod users;
 mod watch;
 
+use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -47,9 +48,11 @@ use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
 use tonic::Status;
 
 use crate::audit::Source;
+use crate::exposure::LastCheck;
 use crate::tenant::Selection;
-use quorate_node::{Account, Node, RangeLimits, Unavailable};
+use quorate_node::{Account, Node, RangeLimits, StoreHandle, Unavailable};
 
+pub use cluster::ClusterApi;
 pub(crate) use maintenance::EMPTY_BYTES;
 pub(crate) use policy::Effect;
 pub use policy::{Permission, Policy, Tenancy};
@@ -68,10 +71,47 @@ pub(crate) fn descriptor(method: Method) -> MethodDescriptor {
     found.expect("the methods are generated from these descriptors")
 }
 
-/// Implements all v3 services, for the clients of one store.
+/// Admits the v3 calls of one connection, and routes each to its handler.
+///
+/// The handlers of a store get only its [`StoreApi`]. Those of the cluster get a [`ClusterApi`],
+/// which cannot be made for a tenant.
 #[derive(Clone)]
 pub struct Api {
-    pub(crate) node: Node,
+    pub(crate) store: StoreApi,
+    /// Present only in the default store.
+    pub(crate) cluster: Option<ClusterHandle>,
+}
+
+impl Api {
+    /// The member with its cluster; `None` in a tenant.
+    pub(crate) fn cluster_node(&self) -> Option<&Node> {
+        self.cluster.as_ref().map(|cluster| &cluster.node)
+    }
+}
+
+impl Deref for Api {
+    type Target = StoreApi;
+
+    fn deref(&self) -> &StoreApi {
+        &self.store
+    }
+}
+
+/// What only the operator's calls may use.
+#[derive(Clone)]
+pub(crate) struct ClusterHandle {
+    node: Node,
+    /// The domain below which host names select tenants.
+    pub(crate) tenant_domain: Option<crate::TenantDomain>,
+    exposure_check: Arc<LastCheck>,
+    tenants: Arc<resources::Tenants>,
+}
+
+/// One store, for the calls of one connection. Has the handlers of keys, watches and leases, and
+/// what those of the other services share.
+#[derive(Clone)]
+pub struct StoreApi {
+    pub(crate) node: StoreHandle,
     /// How the calls have reached this member, for the log.
     source: Source,
     /// Maximum request size, in bytes.
@@ -79,8 +119,6 @@ pub struct Api {
     progress_interval: Duration,
     /// Limits of a range response that is sent as a whole. Larger ones are sent in pieces.
     range_limits: RangeLimits,
-    /// The domain below which host names select tenants.
-    pub(crate) tenant_domain: Option<crate::TenantDomain>,
     /// How the clients have selected the store.
     pub(crate) selection: Selection,
     /// Whether their connection proves no right to use it: they have selected a tenant only by its
@@ -89,21 +127,9 @@ pub struct Api {
     /// The limits of a tenant's connection. The operator has none.
     pub(crate) account: Option<Arc<Account>>,
     pub(crate) resources: Arc<resources::Resources>,
-    tenants: Arc<resources::Tenants>,
 }
 
-impl Api {
-    /// The same API for clients of a tenant. `node` serves its store.
-    pub(crate) fn for_tenant(&self, node: Node, selection: Selection, is_untrusted: bool) -> Self {
-        Self {
-            resources: self.tenants.get(&node, &self.resources),
-            node,
-            selection,
-            is_untrusted,
-            ..self.clone()
-        }
-    }
-
+impl StoreApi {
     /// Whether clients without a user are refused, even while authentication is disabled.
     pub(crate) fn needs_login(&self) -> bool {
         self.is_untrusted && !self.node.logins().identities().is_open()

@@ -1,7 +1,8 @@
 //! The APIs that clients see: etcd's v2 and v3, v3 as JSON, and the monitoring endpoints.
 //!
-//! [`Router`] selects the API that serves a request. Each API converts requests for
-//! [`quorate_node::Node`] and its results back; they keep no state that other members need.
+//! [`Router`] selects the API that serves a request. Each API converts requests for a
+//! [`quorate_node::StoreHandle`] and its results back; they keep no state that other members need.
+//! Only the operator's requests get the [`quorate_node::Node`], which reaches the cluster.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 

@@ -62,7 +62,9 @@ impl Router {
         if role != Role::Client {
             config.tenant_domain = None;
         }
-        grpc.tenant_domain.clone_from(&config.tenant_domain);
+        if let Some(cluster) = &mut grpc.cluster {
+            cluster.tenant_domain.clone_from(&config.tenant_domain);
+        }
         let config = Arc::new(config);
         Self {
             role,
@@ -82,7 +84,8 @@ impl Router {
 
     /// Serves a request that a web page may have sent.
     async fn respond_http(&self, target: &Target, request: Request<Body>) -> Response<Body> {
-        let node = &target.grpc.node;
+        // Only for the other ports, which serve no tenants.
+        let node = self.selector.node();
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {
             return peers::respond(node, request).await;
         }
@@ -140,6 +143,7 @@ impl Router {
         request: &mut Request<Body>,
     ) -> Response<Body> {
         let (api, config) = (&target.grpc, &*self.config);
+        let cluster = api.cluster_node();
         let route = Route::of(config, request.method(), path);
         if matches!(route, Route::V2 | Route::Admin)
             && let Some(refusal) = refuse_without_policy(api, path, request).await
@@ -150,12 +154,18 @@ impl Router {
             Route::Options => Response::new(Body::empty()),
             Route::Asterisk => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
             Route::Redirect => web::redirect(&path::clean(path), request),
-            Route::V2 => v2::respond(&api.node, &api.selection, path, request).await,
+            Route::V2 => v2::respond(&api.node, cluster, &api.selection, path, request).await,
             Route::Gateway => {
                 let gateway = target.gateway();
                 gateway.respond(path, request, Source::Gateway).await
             }
-            Route::Admin => admin::respond(&api.node, config, path, request).await,
+            Route::Admin => match cluster {
+                Some(node) => admin::respond(node, config, path, request).await,
+                None => {
+                    let (method, query) = (request.method(), request.uri().query());
+                    admin::respond_in_tenant(&api.node, path, method, query).await
+                }
+            },
         }
     }
 }
@@ -171,7 +181,7 @@ async fn refuse_without_policy(
                     use the tenant's host name or certificate\n";
         return Some(web::text_response(StatusCode::BAD_REQUEST, text));
     }
-    if api.node.scope().tenant_id().is_some() || !api.needs_login() || admin::is_probe(path) {
+    if api.cluster.is_none() || !api.needs_login() || admin::is_probe(path) {
         return None;
     }
     if !api.node.logins().identities().is_enabled() {

@@ -10,9 +10,9 @@
 use std::sync::Arc;
 
 use quorate_net::Url;
-use quorate_node::{Node, describe};
+use quorate_node::StoreHandle;
+use quorate_store::MemberInfo;
 use quorate_store::tenant::Refusal;
-use quorate_store::{Alarm, MemberInfo, Revision, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::domain::TenantDomain;
@@ -52,9 +52,8 @@ pub(crate) enum Selection {
 impl Selection {
     /// The members. Clients replace their endpoints with the client URLs, so a tenant gets only
     /// URLs that select it again. It gets no peer URLs.
-    pub(crate) async fn members(&self, node: &Node) -> Vec<MemberInfo> {
-        let all = |store: &Store| Vec::from_iter(store.members().values().cloned());
-        let mut members = node.reader().view_cluster(all).await;
+    pub(crate) async fn members(&self, node: &StoreHandle) -> Vec<MemberInfo> {
+        let mut members = node.member_list().await;
         if matches!(self, Self::Default | Self::Operator) {
             return members;
         }
@@ -88,36 +87,8 @@ impl Selection {
 }
 
 /// Whether `node` serves a tenant, and not the default store.
-pub(crate) fn is_tenant(node: &Node) -> bool {
+pub(crate) fn is_tenant(node: &StoreHandle) -> bool {
     node.scope().tenant_id().is_some()
-}
-
-/// The alarms that concern a store, in order: its own, and those of the cluster.
-pub(crate) async fn alarms(node: &Node) -> Vec<Alarm> {
-    let raised = node.reader().view_cluster(|default| {
-        let own = default.get(node.scope().store()).into_iter();
-        let own = own.flat_map(|it| it.alarms().keys());
-        std::collections::BTreeSet::from_iter(own.chain(default.cluster_alarms()).copied())
-    });
-    Vec::from_iter(raised.await)
-}
-
-/// An index of the log for a client. It counts the writes of all stores, so a tenant gets its
-/// `revision` instead (VIEW-1). That also grows, and shows whether a member lags.
-pub(crate) fn log_index(node: &Node, index: u64, revision: Revision) -> u64 {
-    match is_tenant(node) {
-        true => revision.get(),
-        false => index,
-    }
-}
-
-/// Why this member is in quarantine, if it is. The details have an index of the log (VIEW-1).
-pub(crate) fn quarantine(node: &Node) -> Option<String> {
-    let reason = node.state().quarantine()?;
-    Some(match is_tenant(node) {
-        true => "its state is being rebuilt".to_owned(),
-        false => describe(reason),
-    })
 }
 
 /// The permits of a member that one store may use. The default store may use all.

@@ -28,7 +28,7 @@ mod watch;
 use axum_core::body::Body;
 use http::header::HeaderValue;
 use http::{Request, Response};
-use quorate_node::Node;
+use quorate_node::{Node, StoreHandle};
 
 use crate::tenant::Selection;
 use crate::web::not_found;
@@ -84,9 +84,11 @@ pub(crate) fn refused(
     crate::web::response::json_only(status, body)
 }
 
-/// Serves a request to one of this API's paths. `path` is unescaped and clean.
+/// Serves a request to one of this API's paths. `path` is unescaped and clean. The client of a
+/// tenant has no `cluster`.
 pub(crate) async fn respond(
-    node: &Node,
+    node: &StoreHandle,
+    cluster: Option<&Node>,
     selection: &Selection,
     path: &[u8],
     request: &mut Request<Body>,
@@ -96,14 +98,15 @@ pub(crate) async fn respond(
     let status = Response::status;
     trace::run(
         span,
-        move || dispatch(node, selection, path, request),
+        move || dispatch(node, cluster, selection, path, request),
         status,
     )
     .await
 }
 
 async fn dispatch(
-    node: &Node,
+    node: &StoreHandle,
+    cluster: Option<&Node>,
     selection: &Selection,
     path: &[u8],
     request: &mut Request<Body>,
@@ -115,16 +118,16 @@ async fn dispatch(
         return keys::handle(node, &key, request).await;
     }
     if let Some(path) = path.strip_prefix(b"/v2/auth/") {
-        let response = users::handle(node, path, request).await;
+        let response = users::handle(node, cluster, path, request).await;
         return response.unwrap_or_else(not_found);
     }
     match path {
         b"/new" => discovery::new(node, request).await,
         b"/v2/machines" => members::machines(node, selection, request.method()).await,
         _ if below(path, b"/v2/members").is_some() => {
-            members::members(node, selection, path, request).await
+            members::members(node, cluster, selection, path, request).await
         }
-        _ if path.starts_with(b"/v2/stats/") => stats::stats(node, request.method(), path),
+        _ if path.starts_with(b"/v2/stats/") => stats::stats(node, cluster, request.method(), path),
         _ => not_found(),
     }
 }

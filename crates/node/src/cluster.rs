@@ -60,55 +60,6 @@ impl Cluster {
         self.member.with(|member| member.consensus().status())
     }
 
-    /// Waits until the quorum does not need this member. The caller limits the wait.
-    pub async fn wait_until_dispensable(&self) {
-        self.inbox.step(Input::Stopping);
-        while !self.member.with(|member| member.consensus().may_stop()) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    }
-
-    /// Waits until no write of this member's clients is in flight, for at most an election timeout.
-    pub async fn finish_writes(&self) {
-        let deadline = Instant::now() + self.process.config().election_timeout;
-        while self.inbox.lock().waiters.len() > 0 && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    }
-
-    /// Transfers leadership if this member is the leader and another one can take over, so that the
-    /// cluster need not wait for an election timeout when this member stops.
-    pub async fn hand_over(&self) {
-        if !self.with_member(|member, now| member.consensus().successors(now).is_empty()) {
-            self.inbox.step(Input::HandOver);
-            let own = self.process.member_id();
-            let is_over = |leader| leader != Some(own);
-            self.wait_for_leader(is_over, self.process.config().election_timeout)
-                .await;
-        }
-    }
-
-    /// Transfers leadership from this member to another one. Returns whether that succeeded in
-    /// time.
-    pub async fn transfer(&self, member: u64, within: Duration) -> bool {
-        self.inbox.step(Input::Transfer { member });
-        self.wait_for_leader(|leader| leader == Some(member), within)
-            .await
-    }
-
-    async fn wait_for_leader(&self, is_it: impl Fn(Option<u64>) -> bool, within: Duration) -> bool {
-        let deadline = Instant::now() + within;
-        while Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-            if is_it(self.status().leader) {
-                // Count the change before the client learns of it, not at the next tick.
-                self.note_leader();
-                return true;
-            }
-        }
-        false
-    }
-
     /// Refuses a request that would wait in vain, because this member is stalled.
     ///
     /// # Errors
@@ -149,5 +100,62 @@ impl Cluster {
     /// knows.
     pub fn has_never_had_leader(&self) -> bool {
         self.with_member(|member, _| handshake::has_never_had_leader(member.consensus()))
+    }
+}
+
+/// Transfers leadership, and prepares this member's stop.
+pub struct Handover<'a>(pub(crate) &'a Cluster);
+
+impl Handover<'_> {
+    /// Waits until the quorum does not need this member. The caller limits the wait.
+    pub async fn wait_until_dispensable(self) {
+        self.0.inbox.step(Input::Stopping);
+        while !self.0.member.with(|member| member.consensus().may_stop()) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    /// Waits until no write of this member's clients is in flight, for at most an election timeout.
+    pub async fn finish_writes(self) {
+        let deadline = Instant::now() + self.0.process.config().election_timeout;
+        while self.0.inbox.lock().waiters.len() > 0 && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    /// Transfers leadership if this member is the leader and another one can take over, so that the
+    /// cluster need not wait for an election timeout when this member stops.
+    pub async fn hand_over(self) {
+        if !self
+            .0
+            .with_member(|member, now| member.consensus().successors(now).is_empty())
+        {
+            self.0.inbox.step(Input::HandOver);
+            let own = self.0.process.member_id();
+            let is_over = |leader| leader != Some(own);
+            self.wait_for_leader(is_over, self.0.process.config().election_timeout)
+                .await;
+        }
+    }
+
+    /// Transfers leadership from this member to another one. Returns whether that succeeded in
+    /// time.
+    pub async fn transfer(self, member: u64, within: Duration) -> bool {
+        self.0.inbox.step(Input::Transfer { member });
+        self.wait_for_leader(|leader| leader == Some(member), within)
+            .await
+    }
+
+    async fn wait_for_leader(&self, is_it: impl Fn(Option<u64>) -> bool, within: Duration) -> bool {
+        let deadline = Instant::now() + within;
+        while Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            if is_it(self.0.status().leader) {
+                // Count the change before the client learns of it, not at the next tick.
+                self.0.note_leader();
+                return true;
+            }
+        }
+        false
     }
 }

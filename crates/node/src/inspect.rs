@@ -138,8 +138,14 @@ impl Inspector {
         status.expect("reading the status does not panic")
     }
 
-    /// The status of another member; `None` if it does not answer within a second.
-    pub async fn status_of(&self, member: u64) -> Option<PeerStatus> {
+    /// The status of any member; `None` if it does not answer within a second.
+    pub async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
+        if member == self.process.member_id() {
+            return Some(PeerStatus {
+                status: Some(self.own_status().await),
+                clock_ahead_ms: 0,
+            });
+        }
         if !self.links.is_up(member) {
             return None;
         }

@@ -16,7 +16,8 @@
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
-//! [`Running::start`] creates them, and [`Node`] hands them out.
+//! [`Running::start`] creates them, and [`Node`] hands them out. Requests get only those of
+//! one store, in a [`StoreHandle`].
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
@@ -33,6 +34,7 @@ pub mod data_dir;
 pub mod disk;
 mod driver;
 mod error;
+mod handle;
 mod inbox;
 mod inspect;
 mod lanes;
@@ -70,15 +72,16 @@ pub use activity::{Activity, NoAnswer};
 pub use backup::Backups;
 pub use budget::MemoryBudget;
 pub use clients::Clients;
-pub use cluster::Cluster;
+pub use cluster::{Cluster, Handover};
 pub use config::Config;
 pub use error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TimeoutCause, Unavailable};
+pub use handle::{Access, StoreHandle};
 pub use inbox::MAX_WAITING;
 pub use inspect::{Background, Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
-pub use node::{Access, Node};
+pub use node::Node;
 pub use open::{ForceError, MemberDir, OpenError, Plan, Running, common_command_bytes};
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};

@@ -13,14 +13,11 @@ use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::random::random;
 use crate::reader::Reader;
-use crate::state::State;
 use quorate_net::Url;
 
-/// This member's role, and changes of the members.
-#[derive(Clone)]
+/// Changes the members.
 pub struct Members {
     pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) admission: Arc<Admission>,
@@ -100,17 +97,6 @@ impl Members {
                 Err(error) => return Verdict::Refused(error.to_string()),
             }
         }
-    }
-
-    /// Whether this member is a learner, which serves only some requests. A joining voter and a
-    /// replica serve all.
-    pub fn is_learner(&self) -> bool {
-        self.state.role.load(Ordering::Relaxed) == Role::Learner as u8
-    }
-
-    /// Whether this member is a replica. Its watches end when it has lost the leader.
-    pub fn is_replica(&self) -> bool {
-        self.state.role.load(Ordering::Relaxed) == Role::Replica as u8
     }
 
     /// Changes the cluster's members on behalf of a client.

@@ -7,14 +7,14 @@
 //! |---|---|
 //! | the latest revision | [`Reader::revision`] |
 //! | users, leases, alarms | [`Reader::view`] |
-//! | members, tenants | [`Reader::view_cluster`] |
+//! | members, tenants | [`crate::Node::view_cluster`] |
 //! | a few keys with their values | [`Reader::read`] |
 //! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |
 //! | one revision in several steps | [`Reader::pin`] |
 //! | all versions of all keys | [`Reader::scan_history`], [`Reader::hold`] |
 //!
 //! A reader belongs to one store. Once that is closed, its reads never complete: there is nothing
-//! that they could return. The caller drops them when [`crate::Node::closed`] resolves.
+//! that they could return. The caller drops them when [`crate::StoreHandle::closed`] resolves.
 //!
 //! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
 //!

@@ -127,6 +127,10 @@ impl State {
         Some(())
     }
 
+    pub(crate) fn has_role(&self, role: Role) -> bool {
+        self.role.load(Ordering::Relaxed) == role as u8
+    }
+
     /// Why this member's state is quarantined, if it is.
     pub fn quarantine(&self) -> Option<Quarantine> {
         self.gate.reason()

@@ -279,13 +279,13 @@ impl Server<'_> {
         };
         // The member may have ended for another reason while it waited for the quorum.
         let end = end.map(|end| if is_stopping { End::Stopped } else { end });
-        node.cluster().hand_over().await;
+        node.handover().hand_over().await;
         if !matches!(end, Ok(End::Expelled | End::Recover)) {
             shutdown::enter(Phase::Stopping);
             systemd::notify_stopping();
         }
         ports.stopping.send_replace(true);
-        node.cluster().finish_writes().await;
+        node.handover().finish_writes().await;
         running.stop().await;
         ports.drain().await;
         // Last, so that the requests that the stop has failed have their lines.
@@ -309,7 +309,7 @@ async fn wait_for_quorum(node: &Node, limit: Duration) {
         std::future::pending().await
     };
     tokio::select! {
-        () = node.cluster().wait_until_dispensable() => {}
+        () = node.handover().wait_until_dispensable() => {}
         () = tokio::time::sleep(limit) => tracing::warn!("stopping, although the cluster may lose its quorum"),
         () = shutdown::reached(Phase::Stopping) => {}
         () = waiting => {}

@@ -2,6 +2,7 @@
 //!
 //! Source: docs/spec/v3-api.md §3.4.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum_core::body::Body;
@@ -9,24 +10,27 @@ use axum_core::response::IntoResponse;
 use http::{Method, Response, StatusCode};
 use quorate_store::{Alarm, AlarmKind, Store};
 
-use crate::tenant;
 use crate::web::form::Form;
 use crate::web::{NOSNIFF, json, method_not_allowed, not_found, text_response};
 use quorate_node::metrics::CHECKS;
-use quorate_node::{Node, Unavailable};
+use quorate_node::{StoreHandle, Unavailable};
 
 /// Timeout of a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers `/health`. `?serializable=true` checks only this member; `?exclude=` names an alarm to
 /// ignore, and may be repeated.
-pub(super) async fn health(node: &Node, method: &Method, query: Option<&str>) -> Response<Body> {
+pub(super) async fn health(
+    node: &StoreHandle,
+    method: &Method,
+    query: Option<&str>,
+) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
     let form = form(query);
-    let alarm = alarm(&tenant::alarms(node).await, &form);
-    let health_error = match (tenant::quarantine(node), alarm) {
+    let alarm = alarm(&node.alarms().await, &form);
+    let health_error = match (node.quarantine(), alarm) {
         (Some(cause), _) => Err(format!("QUARANTINE {cause}")),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
         (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
@@ -50,7 +54,7 @@ fn form(query: Option<&str>) -> Form {
 }
 
 /// Returns the first raised alarm that is not excluded.
-fn alarm(alarms: &[Alarm], form: &Form) -> Option<&'static str> {
+fn alarm(alarms: &BTreeSet<Alarm>, form: &Form) -> Option<&'static str> {
     let mut names = alarms.iter().map(|alarm| match alarm.kind {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
@@ -59,7 +63,7 @@ fn alarm(alarms: &[Alarm], form: &Form) -> Option<&'static str> {
 }
 
 /// Checks that a read works: a local one if `is_local`, else a linearizable one.
-async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
+async fn health_error(node: &StoreHandle, is_local: bool) -> Result<(), String> {
     let read = if is_local {
         local_read(node).await
     } else if node.cluster().status().leader.is_none() {
@@ -71,14 +75,14 @@ async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
 }
 
 /// Checks that the store can be read, and has all keys.
-async fn local_read(node: &Node) -> Result<(), String> {
+async fn local_read(node: &StoreHandle) -> Result<(), String> {
     match node.reader().view(Store::is_incomplete).await {
         true => Err(Unavailable::Incomplete.to_string()),
         false => Ok(()),
     }
 }
 
-async fn linearizable_read(node: &Node) -> Result<(), String> {
+async fn linearizable_read(node: &StoreHandle) -> Result<(), String> {
     // Reads do not wait for the disk, but a member whose disk hangs will not serve them for long.
     if node.cluster().status().is_disk_hung {
         return Err("the disk does not finish writing the log".to_owned());
@@ -94,7 +98,7 @@ async fn linearizable_read(node: &Node) -> Result<(), String> {
 ///
 /// `?exclude=` names a check to skip, and may be repeated; `?verbose` shows each check.
 pub(super) async fn probe(
-    node: &Node,
+    node: &StoreHandle,
     method: &Method,
     path: &str,
     query: Option<&str>,
@@ -148,25 +152,20 @@ pub(super) async fn probe(
 }
 
 /// Runs one check.
-async fn run(node: &Node, check: &str) -> Result<(), String> {
+async fn run(node: &StoreHandle, check: &str) -> Result<(), String> {
     let is_corrupt = |alarm: &Alarm| alarm.kind == AlarmKind::Corrupt;
-    let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
     match check {
-        "data_corruption" => match tenant::quarantine(node) {
+        "data_corruption" => match node.quarantine() {
             Some(reason) => Err(format!("in quarantine: {reason}")),
-            None if tenant::alarms(node).await.iter().any(is_corrupt) => {
+            None if node.alarms().await.iter().any(is_corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             None => Ok(()),
         },
         "serializable_read" => local_read(node).await,
         "linearizable_read" => linearizable_read(node).await,
-        "non_learner" => {
-            match node.members().is_replica() || node.reader().view_cluster(is_voter).await {
-                true => Ok(()),
-                false => Err("not supported for learner".to_owned()),
-            }
-        }
+        "non_learner" if node.is_replica() || node.is_voter().await => Ok(()),
+        "non_learner" => Err("not supported for learner".to_owned()),
         other => unreachable!("{other} is none of the checks"),
     }
 }

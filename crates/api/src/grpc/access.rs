@@ -11,11 +11,11 @@ use quorate_store::auth::{Refusal, Rights};
 use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
-use super::{Api, status};
+use super::{StoreApi, status};
 use quorate_node::auth::Caller;
 use quorate_node::{IdentifyError, Unavailable};
 
-impl Api {
+impl StoreApi {
     /// Returns the user who makes a call.
     pub(crate) async fn requester(&self, caller: &Caller) -> Result<Requester, Status> {
         let requester = if caller.has_token() || self.node.logins().identities().is_enabled() {

@@ -43,7 +43,7 @@ impl Api {
         if self.is_untrusted || !matches!(self.selection, Selection::Default) {
             self.admit_beside_tenants(method)?;
         }
-        if !policy.on_learner && node.members().is_learner() {
+        if !policy.on_learner && node.is_learner() {
             return Err(status::not_for_learner());
         }
         let state = match policy.requires {

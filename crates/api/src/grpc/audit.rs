@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::policy::{Effect, Policy};
 use super::response::UnaryResponse;
 use super::unary::PREFIX_BYTES;
-use super::{Api, descriptor};
+use super::{Api, StoreApi, descriptor};
 use crate::audit::{AuditEntry, Outcome, Source};
 
 /// The fields that are logged. None of them can contain a value or a password.
@@ -106,16 +106,6 @@ impl Api {
         response
     }
 
-    /// Sets the user of a call before it is executed, because the call may end the login.
-    pub(super) async fn begin_audit(&self, mut entry: AuditEntry, caller: &Caller) -> AuditEntry {
-        entry.note_operator(&self.node);
-        // Another member may have processed the login just now. The call itself reports an error.
-        if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
-            self.identify(&mut entry, caller).await;
-        }
-        entry
-    }
-
     /// Logs a call that was refused before its message was read.
     pub(super) async fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
         let (policy, entry) = (Policy::of(method), || {
@@ -147,6 +137,18 @@ impl Api {
             describe_request(&mut entry, method, message);
             entry.finish(Outcome::Refused(status.message()));
         }
+    }
+}
+
+impl StoreApi {
+    /// Sets the user of a call before it is executed, because the call may end the login.
+    pub(super) async fn begin_audit(&self, mut entry: AuditEntry, caller: &Caller) -> AuditEntry {
+        entry.note_operator(&self.node);
+        // Another member may have processed the login just now. The call itself reports an error.
+        if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
+            self.identify(&mut entry, caller).await;
+        }
+        entry
     }
 
     /// Sets the user of an entry from this member's state. Returns false for an unknown token.

@@ -8,15 +8,28 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use quorate_proto::method::ClusterMethod;
-use quorate_store::{MemberChange, Requester, Revision, Role};
+use quorate_store::{MemberChange, Requester, Revision, Role, Store};
 use tonic::Status;
 
 use super::unary::{decode, framed};
-use super::{Api, status};
+use super::{Api, ClusterHandle, StoreApi, status};
 use crate::MAX_LIST_ITEMS;
+use crate::tenant::OPERATOR_ONLY;
 use quorate_net::Url;
+use quorate_node::Node;
 
 impl Api {
+    /// The handlers of the cluster.
+    ///
+    /// # Errors
+    /// If this API serves a tenant.
+    pub fn cluster_api(&self) -> Result<ClusterApi<'_>, Status> {
+        let cluster = self.cluster.as_ref();
+        let cluster = cluster.ok_or_else(|| status::tenant(&OPERATOR_ONLY))?;
+        let (api, node) = (&self.store, &cluster.node);
+        Ok(ClusterApi { api, node, cluster })
+    }
+
     /// Executes a call of the Cluster service.
     pub(super) async fn cluster(
         &self,
@@ -24,6 +37,7 @@ impl Api {
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
+        let cluster = self.cluster_api();
         let (id, change) = match method {
             ClusterMethod::MemberList => {
                 let MemberListRequest { linearizable } = decode(message)?;
@@ -32,7 +46,9 @@ impl Api {
                 }
                 return Ok(framed(&self.members().await));
             }
-            ClusterMethod::MemberAdd => return self.add_member(requester, decode(message)?).await,
+            ClusterMethod::MemberAdd => {
+                return cluster?.add_member(requester, decode(message)?).await;
+            }
             ClusterMethod::MemberRemove => {
                 let MemberRemoveRequest { id } = decode(message)?;
                 (id, MemberChange::Remove)
@@ -49,7 +65,7 @@ impl Api {
             }
         };
         let is_removal = change == MemberChange::Remove;
-        self.change_members(requester, id, change).await?;
+        cluster?.change_members(requester, id, change).await?;
         if method == ClusterMethod::MemberPromote {
             self.node.metrics().promotions.increment();
         }
@@ -59,7 +75,27 @@ impl Api {
         list.members.retain(|member| !is_removal || member.id != id);
         Ok(framed(&list))
     }
+}
 
+impl StoreApi {
+    async fn members(&self) -> MemberListResponse {
+        let header = Some(self.header(Revision::ZERO));
+        let members = self.selection.members(&self.node).await;
+        let members = members.iter().map(member).collect();
+        MemberListResponse { header, members }
+    }
+}
+
+/// The handlers of the operator's calls: they change the members, the tenants and the jobs, and
+/// inspect the members and their clients.
+pub struct ClusterApi<'a> {
+    /// The default store, which identifies the operator.
+    pub(super) api: &'a StoreApi,
+    pub(crate) node: &'a Node,
+    pub(super) cluster: &'a ClusterHandle,
+}
+
+impl ClusterApi<'_> {
     async fn add_member(
         &self,
         requester: &Requester,
@@ -69,7 +105,7 @@ impl Api {
         let id = self.node.members().new_member_id();
         let change = self.node.members().addition(&urls, request.is_learner);
         self.change_members(requester, id, change).await?;
-        let list = self.members().await;
+        let list = self.api.members().await;
         let (header, mut members) = (list.header, list.members);
         let added = members.iter_mut().find(|member| member.id == id);
         let member = added.map(|added| {
@@ -85,7 +121,7 @@ impl Api {
         }))
     }
 
-    pub(crate) async fn change_members(
+    pub(super) async fn change_members(
         &self,
         requester: &Requester,
         id: u64,
@@ -96,11 +132,26 @@ impl Api {
         changed.map_err(status::refused)
     }
 
-    async fn members(&self) -> MemberListResponse {
-        let header = Some(self.header(Revision::ZERO));
-        let members = self.selection.members(&self.node).await;
-        let members = members.iter().map(member).collect();
-        MemberListResponse { header, members }
+    pub(super) async fn move_leader(&self, target: u64) -> Result<(), Status> {
+        let node = self.node;
+        let own = node.member_id();
+        if node.cluster().status().leader != Some(own) {
+            return Err(Status::failed_precondition("etcdserver: not leader"));
+        }
+        if target == own {
+            return Ok(());
+        }
+        let is_voter = |store: &Store| store.voters().any(|id| id == target);
+        if !node.view_cluster(is_voter).await {
+            let reason = "etcdserver: bad leader transferee";
+            return Err(Status::failed_precondition(reason));
+        }
+        let within = node.config().election_timeout;
+        if !node.handover().transfer(target, within).await {
+            let reason = "etcdserver: request timed out, leader transfer took too long";
+            return Err(Status::unknown(reason));
+        }
+        Ok(())
     }
 }
 

@@ -28,15 +28,20 @@ use quorate_proto::method::InspectMethod;
 use quorate_store::Requester;
 use tonic::Status;
 
-use crate::grpc::Api;
 use crate::grpc::unary::{decode, framed};
+use crate::grpc::{Api, ClusterApi, StoreApi};
 
 /// Number of items in a response.
 const LIMIT: usize = 1_000;
 
+/// The handlers of the Inspect service that concern one store.
+struct InspectApi<'a> {
+    api: &'a StoreApi,
+}
+
 impl Api {
     /// Executes a call of the Inspect service.
-    pub(crate) async fn inspect(
+    pub(super) async fn inspect(
         &self,
         method: InspectMethod,
         requester: &Requester,
@@ -51,42 +56,45 @@ impl Api {
             }
             _ => None,
         };
+        let (store, cluster) = (InspectApi { api: self }, self.cluster_api());
         Ok(match method {
-            InspectMethod::Names => self.names(requester, decode(message)?).await?,
-            InspectMethod::Usage => self.usage(requester, decode(message)?).await?,
-            InspectMethod::Writes => self.writes(requester, decode(message)?).await?,
-            InspectMethod::History => self.history(requester, decode(message)?).await?,
+            InspectMethod::Names => store.names(requester, decode(message)?).await?,
+            InspectMethod::Usage => store.usage(requester, decode(message)?).await?,
+            InspectMethod::Writes => store.writes(requester, decode(message)?).await?,
+            InspectMethod::History => store.history(requester, decode(message)?).await?,
             InspectMethod::Decode => {
                 let mut response = self.resources.decoder.decode(decode(message)?).await?;
                 response.header = self.latest_header();
                 framed(&response)
             }
-            InspectMethod::Changes => self.changes(requester, decode(message)?).await?,
-            InspectMethod::Recover => self.recover(requester, decode(message)?).await?,
-            InspectMethod::Undo => self.undo(requester, decode(message)?).await?,
-            InspectMethod::Members => framed(&self.inspect_members().await),
-            InspectMethod::Resize => framed(&self.resize(requester, decode(message)?).await?),
-            InspectMethod::Backups => framed(&self.backups(decode(message)?).await?),
-            InspectMethod::Tenants => framed(&self.tenants(decode(message)?).await?),
-            InspectMethod::Jobs => framed(&self.jobs(decode(message)?).await?),
+            InspectMethod::Changes => store.changes(requester, decode(message)?).await?,
+            InspectMethod::Recover => store.recover(requester, decode(message)?).await?,
+            InspectMethod::Undo => store.undo(requester, decode(message)?).await?,
+            InspectMethod::Members => framed(&cluster?.inspect_members().await),
+            InspectMethod::Resize => framed(&cluster?.resize(requester, decode(message)?).await?),
+            InspectMethod::Backups => framed(&cluster?.backups(decode(message)?).await?),
+            InspectMethod::Tenants => framed(&cluster?.tenants(decode(message)?).await?),
+            InspectMethod::Jobs => framed(&cluster?.jobs(decode(message)?).await?),
             InspectMethod::ChangeJob => {
-                framed(&self.change_job(requester, decode(message)?).await?)
+                framed(&cluster?.change_job(requester, decode(message)?).await?)
             }
             InspectMethod::ChangeTenant => {
-                framed(&self.change_tenant(requester, decode(message)?).await?)
+                framed(&cluster?.change_tenant(requester, decode(message)?).await?)
             }
-            InspectMethod::Activity => framed(&self.activity(decode(message)?).await),
-            InspectMethod::BackupPeriods => framed(&self.backup_periods().await?),
-            InspectMethod::Clients => framed(&self.clients(&decode(message)?)),
-            InspectMethod::Watches => framed(&self.watches(&decode(message)?)),
-            InspectMethod::CloseClient => self.close_client(decode(message)?).await?,
+            InspectMethod::Activity => framed(&cluster?.activity(decode(message)?).await),
+            InspectMethod::BackupPeriods => framed(&cluster?.backup_periods().await?),
+            InspectMethod::Clients => framed(&cluster?.clients(&decode(message)?)),
+            InspectMethod::Watches => framed(&cluster?.watches(&decode(message)?)),
+            InspectMethod::CloseClient => cluster?.close_client(decode(message)?).await?,
         })
     }
+}
 
+impl ClusterApi<'_> {
     fn clients(&self, request: &ClientsRequest) -> ClientsResponse {
         let (clients, count) = self.node.clients().connections(limit(request.limit, LIMIT));
         ClientsResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             clients,
             count,
         }
@@ -112,14 +120,14 @@ impl Api {
             let reason = format!("member {member:x} has no client {id}: list its clients again");
             return Err(Status::not_found(reason));
         }
-        let header = self.latest_header();
+        let header = self.api.latest_header();
         Ok(framed(&CloseClientResponse { header }))
     }
 
     fn watches(&self, request: &WatchesRequest) -> WatchesResponse {
         let (watches, count) = self.node.clients().watches(limit(request.limit, LIMIT));
         WatchesResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             watches,
             count,
         }
@@ -128,7 +136,7 @@ impl Api {
     async fn activity(&self, request: ActivityRequest) -> ActivityResponse {
         let response = self.node.activity().of_cluster(request).await;
         ActivityResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             ..response
         }
     }

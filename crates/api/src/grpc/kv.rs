@@ -16,10 +16,10 @@ use tonic::Status;
 use super::listing::Listing;
 use super::response::UnaryResponse;
 use super::unary::{decode, framed};
-use super::{Api, encode, limits, rows, status};
+use super::{StoreApi, encode, limits, rows, status};
 use quorate_node::RangeOutput;
 
-impl Api {
+impl StoreApi {
     /// Executes a unary call of the KV service.
     pub(super) async fn kv(
         &self,
@@ -76,7 +76,7 @@ impl Api {
         let serializable = request.serializable;
         let range = convert::range(request).map_err(status::refused)?;
         if !serializable {
-            if self.node.members().is_learner() {
+            if self.node.is_learner() {
                 return Err(status::not_for_learner());
             }
             self.linearize().await?;

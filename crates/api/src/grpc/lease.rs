@@ -17,13 +17,13 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::LeaseMethod;
 use quorate_store::auth::Rights;
-use quorate_store::{AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store};
+use quorate_store::{AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store, mirror};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
 
 use super::messages::{self, Messages, Responses};
 use super::unary::{decode, framed};
-use super::{Api, encode, limits, status};
+use super::{StoreApi, encode, limits, status};
 use quorate_node::auth::Caller;
 use quorate_node::{MAX_RENEWALS, Unavailable};
 
@@ -32,7 +32,7 @@ const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits {
     batches: 4,
 };
 
-impl Api {
+impl StoreApi {
     /// Executes a unary call of the Lease service.
     pub(super) async fn lease(
         &self,
@@ -82,7 +82,7 @@ impl Api {
     ) -> Result<LeaseRevokeResponse, Status> {
         // The alarm is checked here, not by the store: expired leases are revoked by the same
         // command, which must work while the alarm is raised.
-        let alarms = crate::tenant::alarms(&self.node).await;
+        let alarms = self.node.alarms().await;
         if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(status::refused(Refusal::Corrupt));
         }
@@ -253,6 +253,14 @@ impl Api {
     fn minimum_ttl_s(&self) -> i64 {
         let ms = self.node.config().election_timeout.as_millis() * 3 / 2;
         i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
+    }
+
+    /// Refuses a request about leases: their time does not run in a mirror.
+    async fn refuse_in_mirror(&self) -> Result<(), Status> {
+        if self.view(|store| store.mirror().is_some()).await {
+            return Err(status::refused(mirror::Refusal::ReadOnly.into()));
+        }
+        Ok(())
     }
 }
 

@@ -1,5 +1,7 @@
 //! The Maintenance service: status, alarms, checksums, snapshots, and leader transfer.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use http::HeaderValue;
 use quorate_proto::convert;
@@ -16,9 +18,9 @@ use tonic::Status;
 
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
-use super::{Api, encode, hash, snapshot, status};
+use super::{Api, StoreApi, encode, hash, snapshot, status};
 use crate::audit::{AuditEntry, Outcome};
-use crate::{tenant, version};
+use crate::version;
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 
@@ -37,9 +39,10 @@ impl Api {
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
+        let maintenance = MaintenanceApi { api: self };
         Ok(match method {
-            MaintenanceMethod::Alarm => self.alarm(requester, decode(message)?).await?,
-            MaintenanceMethod::Status => framed(&self.status().await),
+            MaintenanceMethod::Alarm => maintenance.alarm(requester, decode(message)?).await?,
+            MaintenanceMethod::Status => framed(&maintenance.status().await),
             // Space is reclaimed automatically.
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
@@ -65,36 +68,47 @@ impl Api {
             }
             MaintenanceMethod::MoveLeader => {
                 let MoveLeaderRequest { target_id } = decode(message)?;
-                self.move_leader(target_id).await?;
+                self.cluster_api()?.move_leader(target_id).await?;
                 // etcd sends no header either.
                 framed(&MoveLeaderResponse { header: None })
             }
-            MaintenanceMethod::Downgrade => framed(&self.downgrade(&decode(message)?)?),
+            MaintenanceMethod::Downgrade => framed(&maintenance.downgrade(&decode(message)?)?),
         })
     }
+}
 
+/// The handlers of the Maintenance service that concern one store.
+pub(super) struct MaintenanceApi<'a> {
+    pub(super) api: &'a StoreApi,
+}
+
+impl MaintenanceApi<'_> {
     async fn status(&self) -> StatusResponse {
-        let node = &self.node;
-        let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
-        let is_learner = !node.reader().view_cluster(is_voter).await;
-        let alarms = tenant::alarms(node).await;
-        self.view(|store| self.status_in(store, &alarms, is_learner))
+        let node = &self.api.node;
+        let (alarms, is_learner) = (node.alarms().await, !node.is_voter().await);
+        self.api
+            .view(|store| self.status_in(store, &alarms, is_learner))
             .await
     }
 
-    fn status_in(&self, store: &Store, alarms: &[Alarm], is_learner: bool) -> StatusResponse {
-        let raft = self.node.cluster().status();
-        let header = self.header(Revision::ZERO);
+    fn status_in(
+        &self,
+        store: &Store,
+        alarms: &BTreeSet<Alarm>,
+        is_learner: bool,
+    ) -> StatusResponse {
+        let raft = self.api.node.cluster().status();
+        let header = self.api.header(Revision::ZERO);
         let no_leader = raft.leader.is_none().then(|| status::NO_LEADER.to_owned());
         let size = encode::count(EMPTY_BYTES + store.live_bytes());
         let incomplete = store.is_incomplete().then_some(Unavailable::Incomplete);
         let incomplete = incomplete.map(|reason| reason.to_string());
-        let errors = [no_leader, tenant::quarantine(&self.node), incomplete];
+        let errors = [no_leader, self.api.node.quarantine(), incomplete];
         let errors = errors.into_iter().flatten();
-        let index = |index| tenant::log_index(&self.node, index, store.revision());
+        let index = |index| self.api.node.log_index(index, store.revision());
         let quota_bytes = match store.tenant() {
             Some(tenant) => tenant.limits.get(Limit::QuotaBytes),
-            None => self.node.config().quota_bytes.unwrap_or(0),
+            None => self.api.node.config().quota_bytes.unwrap_or(0),
         };
         StatusResponse {
             header: Some(encode::at(header, store.revision())),
@@ -118,8 +132,8 @@ impl Api {
         let action = AlarmAction::try_from(request.action);
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
-                self.linearize().await?;
-                let mut raised = tenant::alarms(&self.node).await;
+                self.api.linearize().await?;
+                let mut raised = self.api.node.alarms().await;
                 raised.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 raised.iter().map(convert::alarm).collect()
             }
@@ -135,18 +149,18 @@ impl Api {
                     raise: action == AlarmAction::Activate,
                     by: AlarmBy::Client,
                 };
-                match self.propose(requester, 0, operation).await? {
+                match self.api.propose(requester, 0, operation).await? {
                     (_, Reply::Alarm(affected)) => affected.iter().map(convert::alarm).collect(),
                     (_, other) => return Err(status::mismatch(&other)),
                 }
             }
             // As in etcd, a request without a valid alarm or action does nothing.
             _ => {
-                self.permit_root(requester).await?;
+                self.api.permit_root(requester).await?;
                 Vec::new()
             }
         };
-        let header = self.latest_header();
+        let header = self.api.latest_header();
         Ok(framed(&AlarmResponse { header, alarms }))
     }
 
@@ -154,7 +168,7 @@ impl Api {
     async fn check_alarm_count(&self) -> Result<(), Status> {
         let is_full =
             |store: &Store| store.tenant().is_some() && store.alarms().len() >= MAX_ALARMS;
-        match self.view(is_full).await {
+        match self.api.view(is_full).await {
             true => Err(Status::resource_exhausted(format!(
                 "the tenant has {MAX_ALARMS} alarms already: disarm them first"
             ))),
@@ -168,34 +182,13 @@ impl Api {
         caller: &Caller,
         store: Option<HeaderValue>,
     ) -> Result<Responses, Status> {
-        let entry = AuditEntry::new(self.source, "Snapshot").with_audit_log(&self.node);
-        let entry = self.begin_audit(entry, caller).await;
-        if let Err(status) = snapshot::check_store(self, store).await {
+        let entry = AuditEntry::new(self.api.source, "Snapshot").with_audit_log(&self.api.node);
+        let entry = self.api.begin_audit(entry, caller).await;
+        if let Err(status) = snapshot::check_store(self.api, store).await {
             entry.finish(Outcome::Refused(status.message()));
             return Err(status);
         }
-        Ok(messages::framed(snapshot::stream(self, entry)?))
-    }
-
-    async fn move_leader(&self, target: u64) -> Result<(), Status> {
-        let own = self.node.member_id();
-        if self.node.cluster().status().leader != Some(own) {
-            return Err(Status::failed_precondition("etcdserver: not leader"));
-        }
-        if target == own {
-            return Ok(());
-        }
-        let is_voter = |store: &Store| store.voters().any(|id| id == target);
-        if !self.view(is_voter).await {
-            let reason = "etcdserver: bad leader transferee";
-            return Err(Status::failed_precondition(reason));
-        }
-        let within = self.node.config().election_timeout;
-        if !self.node.cluster().transfer(target, within).await {
-            let reason = "etcdserver: request timed out, leader transfer took too long";
-            return Err(Status::unknown(reason));
-        }
-        Ok(())
+        Ok(messages::framed(snapshot::stream(self.api, entry)?))
     }
 
     /// Refuses every target: no older version can read this version's data.
@@ -204,7 +197,7 @@ impl Api {
             // No downgrade is in progress, which is what the client wants.
             Ok(DowngradeAction::Cancel) => {
                 return Ok(DowngradeResponse {
-                    header: self.latest_header(),
+                    header: self.api.latest_header(),
                     version: version::minor().to_owned(),
                 });
             }

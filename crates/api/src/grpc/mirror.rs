@@ -6,23 +6,28 @@ use bytes::Bytes;
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::StatusRequest;
-use quorate_store::mirror::{Batch, Change, Refusal};
+use quorate_store::mirror::{Batch, Change};
 use quorate_store::{Operation, Revision, Store};
 use tokio::time::timeout;
 use tonic::Status;
 
 use crate::grpc::unary::{decode, framed};
-use crate::grpc::{Api, status};
+use crate::grpc::{StoreApi, status};
 use crate::tenant::is_tenant;
 use quorate_node::auth::Caller;
 
 /// Time that a batch waits for the one before it.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Api {
+/// The handlers of the Mirror service.
+pub(super) struct MirrorApi<'a> {
+    pub(super) api: &'a StoreApi,
+}
+
+impl MirrorApi<'_> {
     /// Executes a call of the Mirror service.
-    pub(crate) async fn mirror(
-        &self,
+    pub(super) async fn mirror(
+        self,
         method: MirrorMethod,
         caller: &Caller,
         message: Bytes,
@@ -35,26 +40,26 @@ impl Api {
             MirrorMethod::End => convert::end(decode(message)?),
             MirrorMethod::Freeze => Ok(Change::Freeze),
             MirrorMethod::ResumeExpiry => Ok(Change::ResumeExpiry),
-            MirrorMethod::SetUsers if is_tenant(&self.node) => {
+            MirrorMethod::SetUsers if is_tenant(&self.api.node) => {
                 let users = convert::users_of_tenant(decode(message)?);
                 Ok(users.map_err(|refusal| status::tenant(&refusal.into()))?)
             }
             MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
-                self.linearize().await?;
+                self.api.linearize().await?;
                 return Ok(self.mirror_status(with_leases).await);
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| status::refused(refusal.into()))?;
-        let requester = self.requester(caller).await?;
+        let requester = self.api.requester(caller).await?;
         let would_stop_tenants = |store: &Store| {
             store.tenant_count() > 0
                 && store.revision() == Revision::FIRST
                 && store.mirror().is_none()
         };
-        if method == MirrorMethod::Begin && self.view(would_stop_tenants).await {
+        if method == MirrorMethod::Begin && self.api.view(would_stop_tenants).await {
             return Err(Status::failed_precondition(
                 "this cluster has tenants, and no member would be ready during a copy into its \
                  default store: create a tenant, and use --to-tenant",
@@ -63,7 +68,8 @@ impl Api {
         if let Change::Write(batch) = &change {
             self.await_turn(batch).await;
         }
-        self.propose(&requester, 0, Operation::Mirror(change))
+        self.api
+            .propose(&requester, 0, Operation::Mirror(change))
             .await?;
         Ok(self.mirror_status(false).await)
     }
@@ -71,23 +77,20 @@ impl Api {
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still
     /// comes too early.
     async fn await_turn(&self, batch: &Batch) {
-        let mut proposed = self.resources.mirror_proposed.subscribe();
-        let is_next = |last: &Revision| *last == batch.after || self.revision() >= batch.after;
+        let mut proposed = self.api.resources.mirror_proposed.subscribe();
+        let is_next = |last: &Revision| *last == batch.after || self.api.revision() >= batch.after;
         let _ = timeout(ORDER_TIMEOUT, proposed.wait_for(is_next)).await;
-        self.resources.mirror_proposed.send_replace(batch.revision);
+        self.api
+            .resources
+            .mirror_proposed
+            .send_replace(batch.revision);
     }
 
     async fn mirror_status(&self, with_leases: bool) -> Bytes {
-        let header = self.header(Revision::ZERO);
-        let status = self.view(|store| convert::status(store, header, with_leases));
+        let header = self.api.header(Revision::ZERO);
+        let status = self
+            .api
+            .view(|store| convert::status(store, header, with_leases));
         framed(&status.await)
-    }
-
-    /// Refuses a request about leases: their time does not run in a mirror.
-    pub(crate) async fn refuse_in_mirror(&self) -> Result<(), Status> {
-        match self.view(|store| store.mirror().is_some()).await {
-            false => Ok(()),
-            true => Err(status::refused(Refusal::ReadOnly.into())),
-        }
     }
 }

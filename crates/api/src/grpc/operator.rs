@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Frame;
 use quorate_net::tls::ClientCertificate;
-use quorate_node::{Access, Unavailable};
+use quorate_node::{Access, StoreHandle, Unavailable};
 use quorate_proto::convert;
 use quorate_proto::method::Method;
 use quorate_store::auth::{ROOT, Refusal};
@@ -27,33 +27,16 @@ use quorate_store::job::{self, JobId};
 use quorate_store::{Requester, Store};
 use tonic::Status;
 
+use super::cluster::ClusterApi;
 use super::policy::{Effect, Permission, Policy, Tenancy};
-use super::{Api, status, unary};
+use super::{Api, StoreApi, status, unary};
 use crate::audit::{AuditEntry, Outcome};
-use crate::exposure;
 use crate::tenant::{self, Selection};
 
 /// How often the rights of the operator are checked during a call.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Api {
-    /// Checks that no unauthenticated client from the network can act as the operator or as a peer,
-    /// on any member. A tenant may be created only then.
-    ///
-    /// # Errors
-    /// Names a member that serves such clients, or does not respond.
-    pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
-        self.linearize().await?;
-        let checked = exposure::check_create(&self.node, &self.resources.exposure_check).await;
-        checked.map_err(|error| match error {
-            // The member may be restarting. With this code, clients know that they can retry.
-            exposure::Exposure::Unknown(_) => Status::aborted(error.to_string()),
-            exposure::Exposure::Listener { .. } | exposure::Exposure::PeerListener { .. } => {
-                Status::failed_precondition(error.to_string())
-            }
-        })
-    }
-
     /// Serves a call that has one of the headers.
     pub(super) async fn serve_operator(
         &self,
@@ -89,12 +72,12 @@ impl Api {
         headers: &HeaderMap,
         certificate: Option<&ClientCertificate>,
     ) -> Result<Option<(Self, Requester)>, Status> {
-        if tenant::is_tenant(&self.node) {
+        let Ok(cluster) = self.cluster_api() else {
             return Err(Status::permission_denied(
                 "the header quorate-tenant (--tenant) is for the operator, and this connection \
                  belongs to a tenant: remove it",
             ));
-        }
+        };
         if !acts_in_tenant(method)? {
             return Ok(None);
         }
@@ -124,45 +107,13 @@ impl Api {
                 return Err(status);
             }
         };
-        let api = self.operator_api(selector, &name).await?;
+        let api = cluster.operator_api(selector, &name).await?;
         // Finding it may have applied entries that have enabled authentication.
         self.permit_root(&operator).await?;
         if let Requester::User { name, .. } = &operator {
             api.node.logins().identities().name_operator(name);
         }
         Ok(Some((api, operator)))
-    }
-
-    /// `name` is the value of the header `selector`.
-    async fn operator_api(&self, selector: &str, name: &str) -> Result<Self, Status> {
-        // Always: through another member, the name may have been given to a new store just now.
-        self.linearize().await?;
-        let (store, access) = if selector == tenant::HEADER {
-            let (name, instance) = name.split_once('/').unwrap_or((name, "0"));
-            let instance = u64::from_str_radix(instance, 16).map_err(|_| {
-                Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
-            })?;
-            let store = self.view(|default| {
-                let store = convert::tenant::find(default, name)?;
-                let tenant = default.get(store).and_then(Store::tenant);
-                if instance != 0 && tenant.is_some_and(|tenant| tenant.instance != instance) {
-                    return Err(job::Refusal::OtherInstance(name.to_owned()).into());
-                }
-                Ok(store)
-            });
-            (store.await, Access::Operator)
-        } else {
-            let job = u64::from_str_radix(name, 16).map(JobId).map_err(|_| {
-                Status::invalid_argument("the header quorate-job is not an id in hexadecimal")
-            })?;
-            let store = self.view(|default| default.job_store(job));
-            (store.await.map_err(Into::into), Access::Job(job))
-        };
-        let node = self
-            .node
-            .for_tenant(store.map_err(status::refused)?, access);
-        let node = node.ok_or_else(|| status::unavailable(Unavailable::TenantClosed))?;
-        Ok(self.for_tenant(node, Selection::Operator, false))
     }
 
     /// Waits until `operator` is no longer root. A token that expires meanwhile does not end a
@@ -185,6 +136,59 @@ impl Api {
                 return status::auth(Refusal::Denied);
             }
         }
+    }
+}
+
+impl ClusterApi<'_> {
+    /// The API for the clients of a tenant. `node` serves its store.
+    pub(crate) fn for_tenant(
+        &self,
+        node: StoreHandle,
+        selection: Selection,
+        is_untrusted: bool,
+    ) -> Api {
+        let store = StoreApi {
+            resources: self.cluster.tenants.get(&node, &self.api.resources),
+            node,
+            selection,
+            is_untrusted,
+            ..self.api.clone()
+        };
+        Api {
+            store,
+            cluster: None,
+        }
+    }
+
+    /// `name` is the value of the header `selector`.
+    async fn operator_api(&self, selector: &str, name: &str) -> Result<Api, Status> {
+        // Always: through another member, the name may have been given to a new store just now.
+        self.api.linearize().await?;
+        let (store, access) = if selector == tenant::HEADER {
+            let (name, instance) = name.split_once('/').unwrap_or((name, "0"));
+            let instance = u64::from_str_radix(instance, 16).map_err(|_| {
+                Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
+            })?;
+            let store = self.node.view_cluster(|default| {
+                let store = convert::tenant::find(default, name)?;
+                let tenant = default.get(store).and_then(Store::tenant);
+                if instance != 0 && tenant.is_some_and(|tenant| tenant.instance != instance) {
+                    return Err(job::Refusal::OtherInstance(name.to_owned()).into());
+                }
+                Ok(store)
+            });
+            (store.await, Access::Operator)
+        } else {
+            let job = u64::from_str_radix(name, 16).map(JobId).map_err(|_| {
+                Status::invalid_argument("the header quorate-job is not an id in hexadecimal")
+            })?;
+            let store = self.node.view_cluster(|default| default.job_store(job));
+            (store.await.map_err(Into::into), Access::Job(job))
+        };
+        let store = store.map_err(status::refused)?;
+        let node = self.node.for_tenant(store, access);
+        let node = node.ok_or_else(|| status::unavailable(Unavailable::TenantClosed))?;
+        Ok(self.for_tenant(node, Selection::Operator, false))
     }
 }
 

@@ -37,7 +37,7 @@ use tonic::Status;
 use super::messages::{self, Responses};
 use super::status::without_code;
 use super::unary::{decode, framed};
-use super::{Api, status};
+use super::{StoreApi, status};
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_stream::Inbox;
@@ -52,10 +52,20 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What the caller holds, with the response's header; `None` if it lost its place in the queue.
 type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
 
-impl Api {
+/// The handlers of locks and elections. Some of their work outlives the call.
+#[derive(Clone)]
+pub(super) struct RecipeApi {
+    api: StoreApi,
+}
+
+impl RecipeApi {
+    pub(super) fn new(api: &StoreApi) -> Self {
+        Self { api: api.clone() }
+    }
+
     /// Executes a call of the Lock service.
     pub(super) async fn lock(
-        &self,
+        self,
         method: LockMethod,
         caller: &Caller,
         message: Bytes,
@@ -84,7 +94,7 @@ impl Api {
 
     /// Executes a unary call of the Election service.
     pub(super) async fn election(
-        &self,
+        self,
         method: ElectionMethod,
         caller: &Caller,
         message: Bytes,
@@ -140,22 +150,22 @@ impl Api {
 
     /// Sends the current leader of an election, and then each new leader or value.
     pub(super) async fn observe(
-        &self,
+        self,
         caller: &Caller,
         request: LeaderRequest,
     ) -> Result<Responses, Status> {
         let caller = self.identified(caller).await?;
-        let start = (self.clone(), caller, request.name, None);
-        let leaders = stream::try_unfold(start, |(api, caller, name, seen)| async move {
-            let (response, seen) = api.next_leader(&caller, &name, seen).await?;
-            Ok(Some((response, (api, caller, name, seen))))
+        let start = (self, caller, request.name, None);
+        let leaders = stream::try_unfold(start, |(recipes, caller, name, seen)| async move {
+            let (response, seen) = recipes.next_leader(&caller, &name, seen).await?;
+            Ok(Some((response, (recipes, caller, name, seen))))
         });
         Ok(messages::framed(leaders))
     }
 
     /// Identifies the user once, for a call that may outlast its token.
     async fn identified(&self, caller: &Caller) -> Result<Caller, Status> {
-        let requester = self.requester(caller).await.map_err(without_code)?;
+        let requester = self.api.requester(caller).await.map_err(without_code)?;
         Ok(caller.identified_as(requester))
     }
 
@@ -170,9 +180,10 @@ impl Api {
             _ => 0,
         });
         let done = async {
-            let requester = self.requester(caller).await?;
+            let requester = self.api.requester(caller).await?;
             let command = txn.command().map_err(status::refused)?;
-            self.transact(&requester, written.sum(), false, command)
+            self.api
+                .transact(&requester, written.sum(), false, command)
                 .await
         };
         let (header, reply) = done.await.map_err(without_code)?;
@@ -184,8 +195,11 @@ impl Api {
             return Ok(lease);
         }
         let (ttl, id) = (LEASE_S, 0);
-        let requester = self.requester(caller).await.map_err(without_code)?;
-        let granted = self.grant(&requester, LeaseGrantRequest { ttl, id }).await;
+        let requester = self.api.requester(caller).await.map_err(without_code)?;
+        let granted = self
+            .api
+            .grant(&requester, LeaseGrantRequest { ttl, id })
+            .await;
         Ok(granted.map_err(without_code)?.id)
     }
 
@@ -201,7 +215,7 @@ impl Api {
         let lease = self.lease_or_new(&caller, lease).await?;
         let (new, mut contender) = (is_new.then_some(lease), contender(lease));
         let (mut sender, receiver) = oneshot::channel();
-        let api = self.clone();
+        let recipes = self.clone();
         spawn_for_client(async move {
             let renewing = async {
                 let Some(lease) = new else {
@@ -210,18 +224,18 @@ impl Api {
                 loop {
                     sleep(RENEW_EVERY).await;
                     // If this fails, the next renewal may succeed.
-                    let _ = api.node.leases().renew(&[lease]).await;
+                    let _ = recipes.api.node.leases().renew(&[lease]).await;
                 }
             };
             let outcome = tokio::select! {
-                outcome = api.contend(&caller, &mut contender, &mut sender) => outcome,
+                outcome = recipes.contend(&caller, &mut contender, &mut sender) => outcome,
                 never = renewing => match never {},
             };
             let is_granted = matches!(outcome, Ok(Some(_)));
             let is_delivered = sender.send(outcome).is_ok();
             let is_abandoned = !is_granted || is_new && !is_delivered;
             if is_abandoned {
-                api.clean_up(caller, &contender, new).await;
+                recipes.clean_up(caller, &contender, new).await;
             }
         });
         let stopped = |_| Err(without_code(status::unavailable(Unavailable::Stopped)));
@@ -242,10 +256,10 @@ impl Api {
 
     /// Refuses a caller that may not enter the contender's queue now.
     async fn permit_contender(&self, caller: &Caller, contender: &Contender) -> Result<(), Status> {
-        let requester = self.requester(caller).await?;
+        let requester = self.api.requester(caller).await?;
         let enter = contender.enter().command().map_err(status::refused)?;
         let may = |store: &Store, _: &Rights| store.permit_read_txn(&requester, &enter).is_ok();
-        self.permit(&requester, may).await
+        self.api.permit(&requester, may).await
     }
 
     /// Leaves the queue. If this fails, the place is released when its lease expires.
@@ -258,8 +272,8 @@ impl Api {
     /// Revokes a lease that only this call knows, with the keys attached to it. If this fails, it
     /// expires.
     async fn end(&self, caller: &Caller, id: i64) {
-        if let Ok(requester) = self.requester(caller).await {
-            let _ = self.revoke(&requester, LeaseRevokeRequest { id }).await;
+        if let Ok(requester) = self.api.requester(caller).await {
+            let _ = self.api.revoke(&requester, LeaseRevokeRequest { id }).await;
         }
     }
 
@@ -298,7 +312,7 @@ impl Api {
             outcome = decided => outcome,
             () = client.closed() => Ok(None),
             // On a stalled member, the key would win the lock without its client learning that.
-            status = self.over(false, true) => Err(without_code(status)),
+            status = self.api.over(false, true) => Err(without_code(status)),
         }
     }
 
@@ -307,7 +321,7 @@ impl Api {
     async fn rights_lost(&self, caller: &Caller, contender: &Contender) -> Status {
         loop {
             sleep(RECHECK_INTERVAL).await;
-            if self.node.logins().identities().is_enabled()
+            if self.api.node.logins().identities().is_enabled()
                 && let Err(status) = self.permit_contender(caller, contender).await
             {
                 return without_code(status);
@@ -329,7 +343,7 @@ impl Api {
             && let Some(row) = self.row(caller, &key, at).await?
         {
             let seen = Some((key, at.next().to_wire()));
-            return Ok((leader_response(self.header(at), row), seen));
+            return Ok((leader_response(self.api.header(at), row), seen));
         }
         loop {
             let (header, response) = self.run_step(caller, &leader(name)).await?;
@@ -347,12 +361,12 @@ impl Api {
 
     /// Returns a key at a revision; `None` also if that revision was compacted.
     async fn row(&self, caller: &Caller, key: &Bytes, at: Revision) -> Result<Option<Row>, Status> {
-        let requester = self.requester(caller).await.map_err(without_code)?;
+        let requester = self.api.requester(caller).await.map_err(without_code)?;
         let range = Range {
             revision: at.to_wire(),
             ..Range::all(point(key))
         };
-        let read = self.node.reader().read(|store, values| {
+        let read = self.api.node.reader().read(|store, values| {
             store.permit_read(&requester, &range.range)?;
             store.range_reply(&range, values)
         });
@@ -366,16 +380,16 @@ impl Api {
     /// Waits for the first change in a range from revision `from` on, and returns its revision;
     /// `None` if `from` was compacted. It counts as a watch of the tenant.
     async fn changed(&self, range: &KeyRange, from: i64) -> Result<Option<Revision>, Status> {
-        (self.admit_watch(range.start.len())).map_err(status::unavailable)?;
+        (self.api.admit_watch(range.start.len())).map_err(status::unavailable)?;
         let Some(mut from) = Revision::from_wire(from) else {
             return Ok(None);
         };
         let bounds = range.bounds().expect("a recipe watches a key or a prefix");
-        let inbox = Inbox::new(&self.node.watches().keys, quorate_net::connection_id());
+        let inbox = Inbox::new(&self.api.node.watches().keys, quorate_net::connection_id());
         let (registration, mut notifications) = (inbox.register(range, 0), Vec::new());
         loop {
             registration.listen();
-            let searched = self.view(|store| {
+            let searched = self.api.view(|store| {
                 if from < store.oldest() {
                     return ControlFlow::Break(None);
                 }

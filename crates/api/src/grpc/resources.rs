@@ -1,12 +1,12 @@
 //! What the API keeps for each store, and shares with no other: caches, lease ids and permits.
 //!
-//! That of a tenant exists only while a connection or a call uses it.
+//! Those of a tenant exist only while a connection or a call uses them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 use quorate_store::{Revision, StoreId};
 use tokio::sync::{Semaphore, watch};
 
@@ -14,7 +14,6 @@ use super::event::EventCache;
 use super::hash::HashCache;
 use super::lease;
 use crate::decoder::Decoder;
-use crate::exposure::LastCheck;
 use crate::tenant::{Share, is_tenant};
 
 /// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a
@@ -41,12 +40,10 @@ pub(crate) struct Resources {
     pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
     /// The last revision of the batch that the Mirror service proposed last.
     pub(crate) mirror_proposed: watch::Sender<Revision>,
-    /// Only the default store uses it.
-    pub(super) exposure_check: LastCheck,
 }
 
 impl Resources {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &StoreHandle) -> Self {
         Self {
             lease_ids: lease::Ids::new(node.member_id()),
             hashes: HashCache::default(),
@@ -57,19 +54,18 @@ impl Resources {
             decoder: Decoder::default(),
             decoding: Arc::default(),
             mirror_proposed: watch::Sender::default(),
-            exposure_check: LastCheck::default(),
         }
     }
 }
 
-/// The resources of the tenants that are in use. A restore gives a store to another tenant, so the key
-/// has both.
+/// The resources of the tenants that are in use. A restore gives a store to another tenant, so the
+/// key has both.
 #[derive(Default)]
 pub(super) struct Tenants(Mutex<BTreeMap<(StoreId, u64), Weak<Resources>>>);
 
 impl Tenants {
     /// Returns the resources of `node`'s tenant. New ones share the permits of `default`.
-    pub(super) fn get(&self, node: &Node, default: &Resources) -> Arc<Resources> {
+    pub(super) fn get(&self, node: &StoreHandle, default: &Resources) -> Arc<Resources> {
         let key = (node.scope().store(), node.cluster_id());
         let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(resources) = tenants.get(&key).and_then(Weak::upgrade) {

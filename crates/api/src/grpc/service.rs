@@ -6,7 +6,7 @@
 //! 1. [`Api::admit`] checks its method and metadata.
 //! 2. [`Api::unary`] receives its message, or [`Api::stream`] opens its streams.
 //! 3. [`Api::authorize`] identifies its user and checks the declared permission.
-//! 4. A `match` without a wildcard selects its handler.
+//! 4. A `match` without a wildcard selects its handler, and gives it the store or the cluster.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -21,17 +21,20 @@ use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
 use super::admission::Admitted;
+use super::maintenance::MaintenanceApi;
 use super::messages::{self, Messages, Responses};
+use super::mirror::MirrorApi;
 use super::policy::{Permission, Policy};
+use super::recipes::RecipeApi;
 use super::resources::Resources;
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
-use super::{Api, health, limits, status};
+use super::{Api, ClusterHandle, StoreApi, health, limits, status};
 use crate::audit::Source;
 use crate::tenant::{self, Selection};
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
-use quorate_node::{Node, Rate, RateLimiter};
+use quorate_node::{Node, Rate, RateLimiter, StoreHandle};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
@@ -46,35 +49,39 @@ impl Api {
     /// Creates the v3 API of a member. `progress_interval` is etcd's
     /// `watch-progress-notify-interval`.
     pub fn new(node: Node, progress_interval: Duration) -> Self {
-        Self {
+        let store = StoreApi {
             receive_bytes: limits::receive_bytes(node.config()),
             resources: Arc::new(Resources::new(&node)),
-            tenants: Arc::default(),
-            node,
+            node: StoreHandle::clone(&node),
             source: Source::Grpc,
-            tenant_domain: None,
             selection: Selection::Default,
             is_untrusted: false,
             account: None,
             progress_interval,
             range_limits: Default::default(),
-        }
+        };
+        let cluster = Some(ClusterHandle {
+            node,
+            tenant_domain: None,
+            exposure_check: Arc::default(),
+            tenants: Arc::default(),
+        });
+        Self { store, cluster }
     }
 
     /// Sets the largest range response, in keys and bytes, that is sent as a whole. Larger ones are
     /// sent in pieces.
     #[must_use]
     pub fn with_unsplit_range_limits(mut self, keys: usize, bytes: usize) -> Self {
-        self.range_limits = quorate_node::RangeLimits { keys, bytes };
+        self.store.range_limits = quorate_node::RangeLimits { keys, bytes };
         self
     }
 
     /// The same API for calls from another source.
     pub(crate) fn with_source(&self, source: Source) -> Self {
-        Self {
-            source,
-            ..self.clone()
-        }
+        let mut api = self.clone();
+        api.store.source = source;
+        api
     }
 
     /// Counts the bytes of a request while it is being received.
@@ -214,10 +221,11 @@ impl Api {
                 return Err(status);
             }
         };
+        let api = &self.store;
         // All but KV are boxed, to keep the future of the frequent calls small.
         let response = match method {
-            UnaryMethod::Kv(method) => return self.kv(method, requester, message).await,
-            UnaryMethod::Lease(method) => self.lease(method, &requester, message).boxed(),
+            UnaryMethod::Kv(method) => return api.kv(method, requester, message).await,
+            UnaryMethod::Lease(method) => api.lease(method, &requester, message).boxed(),
             UnaryMethod::Cluster(method) => self.cluster(method, &requester, message).boxed(),
             UnaryMethod::Maintenance(method) => {
                 self.maintenance(method, &requester, message).boxed()
@@ -225,11 +233,15 @@ impl Api {
             UnaryMethod::Inspect(method) => self.inspect(method, &requester, message).boxed(),
             // These wait before they read or write, and then identify the caller again.
             UnaryMethod::Auth(method) => self.auth(method, caller, message).boxed(),
-            UnaryMethod::Mirror(method) => self.mirror(method, caller, message).boxed(),
-            UnaryMethod::Lock(method) => self.lock(method, caller, message).boxed(),
-            UnaryMethod::Election(method) => self.election(method, caller, message).boxed(),
+            UnaryMethod::Mirror(method) => {
+                MirrorApi { api }.mirror(method, caller, message).boxed()
+            }
+            UnaryMethod::Lock(method) => RecipeApi::new(api).lock(method, caller, message).boxed(),
+            UnaryMethod::Election(method) => RecipeApi::new(api)
+                .election(method, caller, message)
+                .boxed(),
             UnaryMethod::Health(method) => {
-                return self.health(method, message).map(UnaryResponse::Buffered);
+                return api.health(method, message).map(UnaryResponse::Buffered);
             }
         };
         response.await.map(UnaryResponse::Buffered)
@@ -269,12 +281,15 @@ impl Api {
             }
             StreamMethod::MaintenanceSnapshot => {
                 let request = self.request(&caller, body, &call);
-                request.and_then(|()| self.snapshot(&caller, store)).await
+                let maintenance = MaintenanceApi { api: self };
+                request
+                    .and_then(|()| maintenance.snapshot(&caller, store))
+                    .await
             }
             StreamMethod::ElectionObserve => {
                 let request = self.request(&caller, body, &call);
                 request
-                    .and_then(|request| self.observe(&caller, request))
+                    .and_then(|request| RecipeApi::new(self).observe(&caller, request))
                     .and_then(|responses| messages::await_first(responses, &mut over))
                     .await
             }
@@ -294,7 +309,7 @@ impl Api {
         call: &Call<Arc<Metrics>>,
         rate: Rate,
     ) -> Messages<Q> {
-        let (api, caller) = (self.clone(), caller.clone());
+        let (api, caller) = (self.store.clone(), caller.clone());
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
         let mut messages =

@@ -25,10 +25,10 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use super::{Api, status};
+use super::{StoreApi, status};
 use crate::audit::{AuditEntry, Outcome};
 use crate::{tenant, version};
-use quorate_node::{Node, SnapshotSource, Spool, Unavailable};
+use quorate_node::{SnapshotSource, Spool, StoreHandle, Unavailable};
 
 /// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as
 /// it does in etcd.
@@ -43,7 +43,7 @@ const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Checks the header that names the store of a snapshot (SAVE-1). A call that reaches a tenant
 /// has named that tenant, and needs no header.
-pub(super) async fn check_store(api: &Api, header: Option<HeaderValue>) -> Result<(), Status> {
+pub(super) async fn check_store(api: &StoreApi, header: Option<HeaderValue>) -> Result<(), Status> {
     let Some(store) = header else {
         if api.view(Store::tenant_count).await == 0 {
             return Ok(());
@@ -73,7 +73,7 @@ pub(super) async fn check_store(api: &Api, header: Option<HeaderValue>) -> Resul
 /// # Errors
 /// If too many are in progress.
 pub(super) fn stream(
-    api: &Api,
+    api: &StoreApi,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
     let Some(permit) = api.resources.snapshots.try_acquire() else {
@@ -88,7 +88,7 @@ pub(super) fn stream(
     let permit = (permit, api.resources.clone());
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
-    let state = node.state().state_number();
+    let state = node.state_number();
     api.node.reader().clone().hold(move |header, source| {
         let result = make(&node, state, (header, source), sender, &size, &mut entry);
         entry.finish(match &result {
@@ -128,7 +128,7 @@ pub(super) fn stream(
 /// Sets `size` to that of the file, and sends its blobs. `state` is the number that the member's
 /// state had before it was held.
 fn make(
-    node: &Node,
+    node: &StoreHandle,
     state: u64,
     (header, source): (SnapshotHeader, SnapshotSource<'_>),
     sender: mpsc::Sender<Bytes>,
@@ -154,7 +154,7 @@ fn make(
     // Purging resumes.
     drop(writer);
     // The file may be a mix of two states.
-    if node.state().admit().is_err() || node.state().state_number() != state {
+    if node.quarantine().is_some() || node.state_number() != state {
         return Err(Status::aborted(
             "the snapshot was aborted: this member's state is being replaced",
         ));

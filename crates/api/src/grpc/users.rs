@@ -20,7 +20,7 @@ use quorate_store::{KeyRange, Operation, Requester};
 use tonic::Status;
 
 use super::unary::{decode, framed};
-use super::{Api, status};
+use super::{Api, StoreApi, status};
 use crate::{exposure, tenant};
 use quorate_node::LoginError;
 use quorate_node::auth::Caller;
@@ -33,21 +33,21 @@ impl Api {
         caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let bytes = message.len();
+        let (auth, bytes) = (AuthApi { api: self }, message.len());
         let change = match method {
-            AuthMethod::Authenticate => return self.authenticate(decode(message)?).await,
-            AuthMethod::AuthStatus => return self.auth_status().await,
-            AuthMethod::UserList | AuthMethod::RoleList => return self.list(caller, method).await,
-            AuthMethod::UserGet => return self.user(caller, decode(message)?).await,
-            AuthMethod::RoleGet => return self.role(caller, decode(message)?).await,
+            AuthMethod::Authenticate => return auth.authenticate(decode(message)?).await,
+            AuthMethod::AuthStatus => return auth.auth_status().await,
+            AuthMethod::UserList | AuthMethod::RoleList => return auth.list(caller, method).await,
+            AuthMethod::UserGet => return auth.user(caller, decode(message)?).await,
+            AuthMethod::RoleGet => return auth.role(caller, decode(message)?).await,
             AuthMethod::AuthEnable => Change::Enable,
             AuthMethod::AuthDisable => {
-                let checked = exposure::check_disable(&self.node).await;
+                let checked = exposure::check_disable(self.cluster_node()).await;
                 checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
                 Change::Disable
             }
-            AuthMethod::UserAdd => self.add_user(decode(message)?).await?,
-            AuthMethod::UserChangePassword => self.set_password(decode(message)?).await?,
+            AuthMethod::UserAdd => auth.add_user(decode(message)?).await?,
+            AuthMethod::UserChangePassword => auth.set_password(decode(message)?).await?,
             AuthMethod::UserDelete => {
                 let AuthUserDeleteRequest { name } = decode(message)?;
                 Change::DeleteUser { name }
@@ -83,10 +83,17 @@ impl Api {
         let header = Some(header);
         Ok(framed(&AuthEnableResponse { header }))
     }
+}
 
+/// The handlers of the Auth service.
+struct AuthApi<'a> {
+    api: &'a StoreApi,
+}
+
+impl AuthApi<'_> {
     async fn authenticate(&self, request: AuthenticateRequest) -> Result<Bytes, Status> {
         let AuthenticateRequest { name, password } = request;
-        let token = self.node.logins().log_in(&name, &password).await;
+        let token = self.api.node.logins().log_in(&name, &password).await;
         let token = token.map_err(|error| match error {
             LoginError::Refused(refusal) => status::auth(refusal),
             LoginError::WithoutPassword => Status::unknown(
@@ -95,7 +102,7 @@ impl Api {
             LoginError::Unavailable(error) => status::unavailable(error),
         })?;
         Ok(framed(&AuthenticateResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             token: token.to_string(),
         }))
     }
@@ -119,8 +126,8 @@ impl Api {
             self.hash_password(&request.name, &request.password).await?
         };
         // All tenants wait for the same threads to compare their passwords.
-        let passwords = &self.node.logins().identities().passwords;
-        if tenant::is_tenant(&self.node) && passwords.is_expensive(&password) {
+        let passwords = &self.api.node.logins().identities().passwords;
+        if tenant::is_tenant(&self.api.node) && passwords.is_expensive(&password) {
             return Err(Status::invalid_argument(
                 "the hash of the password has a higher cost than --bcrypt-cost: send the password",
             ));
@@ -132,14 +139,14 @@ impl Api {
     /// Catches up with the leader, and returns the user of a call. The admission may have checked
     /// the permission against an older state than the call reads, so the handler checks it again.
     async fn current_requester(&self, caller: &Caller) -> Result<Requester, Status> {
-        self.linearize().await?;
-        self.requester(caller).await
+        self.api.linearize().await?;
+        self.api.requester(caller).await
     }
 
     async fn auth_status(&self) -> Result<Bytes, Status> {
-        self.linearize().await?;
-        let header = self.latest_header();
-        let status = self.view(|store| AuthStatusResponse {
+        self.api.linearize().await?;
+        let header = self.api.latest_header();
+        let status = self.api.view(|store| AuthStatusResponse {
             header,
             enabled: store.auth().is_enabled(),
             auth_revision: store.auth().revision(),
@@ -150,9 +157,9 @@ impl Api {
     /// Lists the users or the roles. Both responses have the same fields.
     async fn list(&self, caller: &Caller, method: AuthMethod) -> Result<Bytes, Status> {
         let requester = self.current_requester(caller).await?;
-        self.permit_root(&requester).await?;
-        let header = self.latest_header();
-        let names = self.view(|store| match method {
+        self.api.permit_root(&requester).await?;
+        let header = self.api.latest_header();
+        let names = self.api.view(|store| match method {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
@@ -163,10 +170,11 @@ impl Api {
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
         let (requester, name) = (self.current_requester(caller).await?, request.name);
         let is_own = matches!(&requester, Requester::User { name: own, .. } if **own == name);
-        self.permit(&requester, |_, rights| is_own || rights.is_root())
+        self.api
+            .permit(&requester, |_, rights| is_own || rights.is_root())
             .await?;
-        let header = self.latest_header();
-        let roles = self.view(|store| {
+        let header = self.api.latest_header();
+        let roles = self.api.view(|store| {
             let user = store.auth().users().get(&name)?;
             Some(store.auth().present_roles(user).cloned().collect())
         });
@@ -177,16 +185,19 @@ impl Api {
 
     async fn role(&self, caller: &Caller, request: AuthRoleGetRequest) -> Result<Bytes, Status> {
         let (requester, name) = (self.current_requester(caller).await?, request.role);
-        self.permit(&requester, |store, rights| {
-            let Requester::User { name: own, .. } = &requester else {
-                return rights.is_root();
-            };
-            let own = store.auth().users().get(&**own);
-            rights.is_root() || own.is_some_and(|own| own.roles.contains(&name))
-        })
-        .await?;
-        let header = self.latest_header();
-        let role = self.view(|store| store.auth().roles().get(&name).cloned());
+        self.api
+            .permit(&requester, |store, rights| {
+                let Requester::User { name: own, .. } = &requester else {
+                    return rights.is_root();
+                };
+                let own = store.auth().users().get(&**own);
+                rights.is_root() || own.is_some_and(|own| own.roles.contains(&name))
+            })
+            .await?;
+        let header = self.api.latest_header();
+        let role = self
+            .api
+            .view(|store| store.auth().roles().get(&name).cloned());
         let Some(role) = role.await else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
@@ -203,7 +214,7 @@ impl Api {
     }
 
     async fn hash_password(&self, user: &str, password: &str) -> Result<String, Status> {
-        let passwords = &self.node.logins().identities().passwords;
+        let passwords = &self.api.node.logins().identities().passwords;
         let hash = passwords.hash(user, password).await;
         hash.map_err(|error| Status::invalid_argument(error.to_string()))
     }

@@ -16,7 +16,7 @@ use quorate_net::{Continuous, WakesItself};
 use quorate_proto::etcdserverpb::WatchRequest;
 
 use super::messages::Messages;
-use super::{Api, unary};
+use super::{StoreApi, unary};
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
@@ -26,7 +26,7 @@ use tonic::Status;
 /// Maximum length of the keys of a tenant's watch, which stay in memory, in bytes.
 const MAX_TENANT_KEY_BYTES: usize = 16 << 10;
 
-impl Api {
+impl StoreApi {
     /// Checks one more watch, whose keys have `key_bytes`, against the limits of a tenant.
     pub(super) fn admit_watch(&self, key_bytes: usize) -> Result<(), Unavailable> {
         match self.account {

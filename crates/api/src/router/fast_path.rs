@@ -27,7 +27,7 @@ use crate::web::path::{self, below};
 use quorate_net::Parsed;
 use quorate_net::fast_path::MAX_BYTES;
 use quorate_net::tls::ClientCertificate;
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 use quorate_node::trace::RequestSpan;
 
 const MAX_HEADERS: usize = 32;
@@ -90,7 +90,7 @@ struct Head<'a> {
 /// `takes_host` returns whether a request to a host reaches `node`.
 pub(super) fn parse(
     config: &Config,
-    node: Option<&Node>,
+    node: Option<&StoreHandle>,
     takes_host: impl FnOnce(&[u8]) -> bool,
     input: &[u8],
 ) -> Parsed<FastRequest> {
@@ -208,7 +208,7 @@ impl FastRequest {
     /// must be sent after them in chunks. `is_last` returns whether the connection will end then.
     pub(super) async fn respond(
         self,
-        node: &Node,
+        node: &StoreHandle,
         certificate: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool,
     ) -> (Vec<u8>, Option<Body>) {

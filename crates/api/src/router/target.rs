@@ -19,7 +19,7 @@ use http::header::{CONNECTION, HOST};
 use http::{HeaderValue, Request, Response, StatusCode};
 use quorate_net::tls::InvalidTenantUri;
 use quorate_net::{ClientInfo, OpenConnection};
-use quorate_node::{Access, Node, Unavailable};
+use quorate_node::{Access, Node, StoreHandle, Unavailable};
 use quorate_store::Store;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -28,7 +28,7 @@ use crate::Config;
 use crate::audit::{AuditEntry, Outcome, Source};
 use crate::domain::{endpoints, host_name};
 use crate::gateway::Gateway;
-use crate::grpc::Api;
+use crate::grpc::{Api, ClusterApi};
 use crate::tenant::{Selection, is_tenant};
 use crate::web::text_response;
 
@@ -99,6 +99,15 @@ impl Selector {
     /// The selector of another connection to the same port.
     pub(super) fn for_connection(&self, client: ClientInfo) -> Self {
         Self::new(self.config.clone(), self.default.clone(), client)
+    }
+
+    fn cluster_api(&self) -> ClusterApi<'_> {
+        let cluster = self.default.cluster_api();
+        cluster.expect("`Api::new` serves the default store")
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        self.cluster_api().node
     }
 
     pub(super) fn target(&self) -> Option<&Target> {
@@ -199,7 +208,7 @@ impl Selector {
             return tenant;
         }
         let name = host_name(host);
-        let is_member = self.default.node.reader().view_cluster(|store| {
+        let is_member = self.node().view_cluster(|store| {
             let mut urls = store.members().values().flat_map(|it| &it.client_urls);
             urls.any(|url| host_name(url) == name)
         });
@@ -257,12 +266,12 @@ impl Selector {
 
     /// Looks a tenant up in this member's state: by its `id`, or else by its `name`.
     async fn find_tenant(&self, id: Option<u64>, name: Option<&str>) -> Result<Target, Refusal> {
-        let node = &self.default.node;
+        let node = self.node();
         let find = |store: &Store| match id {
             Some(id) => store.find_by_id(id),
             None => store.find_by_name(name?),
         };
-        let store = node.reader().view_cluster(find).await;
+        let store = node.view_cluster(find).await;
         let node = store.and_then(|store| node.for_tenant(store, Access::Client));
         let node = node.ok_or(Refusal::NotServed)?;
         // A restore may have given the store to another tenant since the lookup.
@@ -284,7 +293,7 @@ impl Selector {
         let target = Target {
             // Before the check below, so that no closing of the store is missed.
             _drainer: drainer(&node),
-            grpc: self.default.for_tenant(node, selection, id.is_none()),
+            grpc: self.cluster_api().for_tenant(node, selection, id.is_none()),
             name: Some(tenant.name.clone()),
             host: None,
         };
@@ -296,7 +305,8 @@ impl Selector {
 
     fn default_target(&self, host: Option<&[u8]>) -> Target {
         let mut grpc = Api::clone(&self.default);
-        grpc.is_untrusted = self.client.has_network_listener && self.client.certificate.is_none();
+        grpc.store.is_untrusted =
+            self.client.has_network_listener && self.client.certificate.is_none();
         Target {
             grpc,
             name: None,
@@ -308,7 +318,7 @@ impl Selector {
 
 /// Starts the task that drains this task's connection once `node`'s store is closed, whose reads
 /// then never complete. Dropping the result ends it.
-fn drainer(node: &Node) -> Option<JoinSet<()>> {
+fn drainer(node: &StoreHandle) -> Option<JoinSet<()>> {
     let open = quorate_net::CONNECTION.try_with(Arc::clone).ok()?;
     let (closed, mut task) = (node.closed(), JoinSet::new());
     task.spawn(async move {
@@ -338,7 +348,7 @@ impl Target {
     fn bound(mut self) -> Result<Self, Refusal> {
         if let Some(name) = self.name.as_deref() {
             let account = self.grpc.node.scope().connect(self.grpc.needs_login());
-            self.grpc.account = Some(Arc::new(account.map_err(Refusal::Exceeded)?));
+            self.grpc.store.account = Some(Arc::new(account.map_err(Refusal::Exceeded)?));
             let _ = quorate_net::CONNECTION.try_with(|open| open.tenant.set(name.into()));
         }
         Ok(self)

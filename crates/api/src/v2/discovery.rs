@@ -24,7 +24,7 @@ use crate::web::login::Credentials;
 use crate::web::{method_not_allowed, text_response};
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
 use quorate_net::{Scheme, Url};
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 use quorate_node::random;
 
 /// Directory of the tokens, as in etcd's own service. v2's listings do not show it.
@@ -47,7 +47,7 @@ pub(super) fn key(path: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Creates a token for a cluster of `?size=` members, by default 3, and returns its URL.
-pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Body> {
+pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Response<Body> {
     if !matches!(*request.method(), Method::GET | Method::POST) {
         return method_not_allowed("GET,POST");
     }

@@ -20,11 +20,11 @@ use crate::web::login::{self, Credentials};
 use crate::web::response::{V2Error, cluster_id, json_response};
 use crate::web::{method_not_allowed, text_response};
 use quorate_net::Url;
-use quorate_node::Node;
+use quorate_node::{Node, StoreHandle};
 
 /// `/v2/machines`: the client URLs of the members.
 pub(super) async fn machines(
-    node: &Node,
+    node: &StoreHandle,
     selection: &Selection,
     method: &Method,
 ) -> Response<Body> {
@@ -45,7 +45,8 @@ fn member(member: &MemberInfo) -> String {
 
 /// Answers `/v2/members` and the paths below it.
 pub(super) async fn members(
-    node: &Node,
+    node: &StoreHandle,
+    cluster: Option<&Node>,
     selection: &Selection,
     path: &[u8],
     request: &mut Request<Body>,
@@ -55,15 +56,16 @@ pub(super) async fn members(
         .and_then(|rest| rest.strip_prefix(b"/"));
     let name = name.filter(|name| !name.is_empty());
     let method = request.method().clone();
-    let result = match (&method, name) {
-        (&Method::GET, name) => get(node, &selection.members(node).await, name),
-        (&Method::POST | &Method::PUT | &Method::DELETE, _) if tenant::is_tenant(node) => {
+    let result = match (&method, name, cluster) {
+        (&Method::GET, name, _) => get(node, &selection.members(node).await, name),
+        (&Method::POST | &Method::PUT | &Method::DELETE, _, None) => {
             Err(V2Error(403, tenant::OPERATOR_ONLY.to_string()))
         }
-        (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
-            return audited_change(node, name.unwrap_or_default(), request).await;
+        (&Method::POST, _, Some(cluster))
+        | (&Method::PUT | &Method::DELETE, Some(_), Some(cluster)) => {
+            return audited_change(cluster, name.unwrap_or_default(), request).await;
         }
-        (&Method::PUT | &Method::DELETE, None) => {
+        (&Method::PUT | &Method::DELETE, None, Some(_)) => {
             // etcd sends no `Allow` header here.
             let text = text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
             return (cluster_id(node), text).into_response();
@@ -74,7 +76,7 @@ pub(super) async fn members(
 }
 
 fn get(
-    node: &Node,
+    node: &StoreHandle,
     members: &[MemberInfo],
     name: Option<&[u8]>,
 ) -> Result<Response<Body>, V2Error> {

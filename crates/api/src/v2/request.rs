@@ -4,7 +4,7 @@ use axum_core::body::Body;
 use http::header::{self, HeaderValue};
 use http::{Method, Request};
 use quorate_net::body::{ArrivingBytes, BodyError, next_frame};
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 
 use super::params;
 use crate::MAX_LIST_ITEMS;
@@ -18,7 +18,7 @@ const MAX_DISCARDED_BYTES: usize = 16 << 20;
 
 /// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
 pub(super) async fn read_form(
-    node: &Node,
+    node: &StoreHandle,
     request: &mut Request<Body>,
     limit: u64,
 ) -> Result<Form, FormError> {
@@ -112,7 +112,7 @@ async fn read_limited(
 
 /// Reads the body of a request outside `/v2/keys`.
 pub(super) async fn read_body(
-    node: &Node,
+    node: &StoreHandle,
     request: &mut Request<Body>,
 ) -> Result<Vec<u8>, V2Error> {
     let body = std::mem::take(request.body_mut());

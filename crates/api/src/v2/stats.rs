@@ -11,15 +11,19 @@ use axum_core::body::Body;
 use http::{Method, Response, StatusCode};
 use quorate_store::UnixMs;
 
-use crate::tenant::is_tenant;
 use crate::web::response::{json_message, json_only, raft_state};
 use crate::web::{json, method_not_allowed, not_found};
-use quorate_node::Node;
 use quorate_node::metrics::TreeCounts;
+use quorate_node::{Node, StoreHandle};
 
 /// Answers requests below `/v2/stats`.
-pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body> {
-    let body: fn(&Node) -> String = match path {
+pub(super) fn stats(
+    node: &StoreHandle,
+    cluster: Option<&Node>,
+    method: &Method,
+    path: &[u8],
+) -> Response<Body> {
+    let body: fn(&StoreHandle, Option<&Node>) -> String = match path {
         b"/v2/stats/self" => this_member,
         b"/v2/stats/leader" => leader,
         b"/v2/stats/store" => store,
@@ -32,10 +36,10 @@ pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body>
     if path == b"/v2/stats/leader" && !leads {
         return json_message(StatusCode::FORBIDDEN, "not current leader");
     }
-    json_only(StatusCode::OK, body(node))
+    json_only(StatusCode::OK, body(node, cluster))
 }
 
-fn this_member(node: &Node) -> String {
+fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let status = node.cluster().status();
     let state = raft_state(node, status.leader);
     let (started, uptime) = node.process().started();
@@ -43,10 +47,7 @@ fn this_member(node: &Node) -> String {
     let found_ms = u64::try_from((uptime - known_for).as_millis()).unwrap_or(0);
     let found = json::rfc3339(UnixMs(started.0 + found_ms));
     let started = json::rfc3339(started);
-    let (sent, received) = match is_tenant(node) {
-        true => (0, 0),
-        false => node.metrics().peers.frames(),
-    };
+    let (sent, received) = cluster.map_or((0, 0), |node| node.metrics().peers.frames());
     format!(
         "{{\"name\":{},\"id\":\"{:x}\",\"state\":\"{state}\",\"startTime\":\"{started}\",\"leaderInfo\":\
          {{\"leader\":\"{:x}\",\"uptime\":\"{}\",\"startTime\":\"{found}\"}},\
@@ -58,11 +59,12 @@ fn this_member(node: &Node) -> String {
     )
 }
 
-fn leader(node: &Node) -> String {
+fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let peers = node.metrics().peers.all();
-    let links = node.peers().links().states().into_iter();
+    let links = cluster
+        .into_iter()
+        .flat_map(|node| node.peers().links().states());
     let mut followers: Vec<_> = links
-        .filter(|_| !is_tenant(node))
         .map(|link| {
             let peer = peers.get(&link.member).cloned().unwrap_or_default();
             let times = peer.round_trips;
@@ -91,11 +93,11 @@ fn leader(node: &Node) -> String {
     )
 }
 
-fn store(node: &Node) -> String {
+fn store(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let watchers = node.watches().tree.watchers();
-    match is_tenant(node) {
-        true => TreeCounts::default().stats(watchers),
-        false => node.metrics().tree.stats(watchers),
+    match cluster {
+        None => TreeCounts::default().stats(watchers),
+        Some(node) => node.metrics().tree.stats(watchers),
     }
 }
 

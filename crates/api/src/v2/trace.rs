@@ -2,7 +2,7 @@
 
 use http::{Method, StatusCode};
 use quorate_net::CONNECTION;
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 use quorate_node::trace::RequestSpan;
 
 /// The paths whose requests are traced, without the part that varies.
@@ -16,7 +16,7 @@ const TRACED: [&str; 5] = [
 
 /// Starts the span of a request, if it is traced.
 pub(crate) fn begin<'a>(
-    node: &Node,
+    node: &StoreHandle,
     method: &Method,
     path: &str,
     header: impl Fn(&str) -> Option<&'a [u8]>,

@@ -6,7 +6,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use quorate_net::connection_id;
-use quorate_node::Node;
+use quorate_node::StoreHandle;
 use quorate_store::tree::{Event, Path};
 use quorate_store::{Requester, Store, ValueError, Values};
 use quorate_stream::{
@@ -27,7 +27,7 @@ const DENIED: &str = "permission denied";
 /// Accepts a watch. The headers are sent at once, the body when there are events. An `event_source`
 /// receives server-sent events, starting after the last one that it read.
 pub(super) async fn begin(
-    node: &Node,
+    node: &StoreHandle,
     path: Path,
     params: &Params,
     event_source: Option<EventSource>,
@@ -76,7 +76,7 @@ pub(super) async fn begin(
 
 /// A watch in progress.
 struct WatchBody {
-    node: Node,
+    node: StoreHandle,
     watch: TreeWatch,
     lines: Lines,
 }

@@ -17,7 +17,7 @@ use super::response::{V2Error, json_message};
 use crate::audit::{AuditEntry, Outcome, Source};
 use quorate_net::tls::ClientCertificate;
 use quorate_node::IdentifyError;
-use quorate_node::{Node, Unavailable};
+use quorate_node::{StoreHandle, Unavailable};
 
 /// Request extension: the connection proves no right to use its store.
 #[derive(Clone, Copy)]
@@ -54,7 +54,7 @@ const LOGIN_FAILED: &str = "invalid user name or password";
 /// # Errors
 /// [`IdentifyError::Token`] if the credentials are wrong.
 pub(crate) async fn requester(
-    node: &Node,
+    node: &StoreHandle,
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
@@ -74,7 +74,7 @@ pub(crate) async fn requester(
 }
 
 /// Starts a log entry with the user that the client claims to be.
-fn login_entry(node: &Node, call: &'static str, credentials: &Credentials) -> AuditEntry {
+fn login_entry(node: &StoreHandle, call: &'static str, credentials: &Credentials) -> AuditEntry {
     let mut entry = AuditEntry::new(Source::V2, call).with_audit_log(node);
     if let Some((name, _)) = credentials.authorization.as_deref().and_then(basic) {
         entry.set_claimed_user(&name);
@@ -85,7 +85,7 @@ fn login_entry(node: &Node, call: &'static str, credentials: &Credentials) -> Au
 /// Refuses an untrusted client without a user, unless the store is open. A tenant may have guests.
 /// The default store may not: by filling its quota, they could stop all tenants.
 async fn identify(
-    node: &Node,
+    node: &StoreHandle,
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
@@ -101,7 +101,7 @@ async fn identify(
 }
 
 async fn claimed(
-    node: &Node,
+    node: &StoreHandle,
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
@@ -135,7 +135,7 @@ async fn claimed(
 
 /// Returns the user that the client certificate names, if that user exists and `--client-cert-auth`
 /// is set.
-async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Requester> {
+async fn of_certificate(node: &StoreHandle, credentials: &Credentials) -> Option<Requester> {
     let certificate = credentials.certificate.as_ref()?;
     let name = node.logins().identities().user_of(certificate)?.clone();
     let user = node.reader().view(|store| {
@@ -163,7 +163,7 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
 /// # Errors
 /// The response for other users.
 pub(crate) async fn root(
-    node: &Node,
+    node: &StoreHandle,
     credentials: Credentials,
 ) -> Result<Requester, Response<Body>> {
     let requester = requester(node, &credentials, false).await;
@@ -176,7 +176,7 @@ pub(crate) async fn root(
 /// # Errors
 /// The response for other users, which is logged.
 pub(crate) async fn root_change(
-    node: &Node,
+    node: &StoreHandle,
     credentials: Credentials,
     call: &'static str,
     target: &str,
@@ -203,7 +203,7 @@ pub(crate) async fn root_change(
 
 /// Logs the result of a change, and returns its response.
 pub(crate) fn finish(
-    node: &Node,
+    node: &StoreHandle,
     entry: AuditEntry,
     result: Result<Response<Body>, V2Error>,
 ) -> Response<Body> {
@@ -227,7 +227,7 @@ enum RootError {
 }
 
 impl RootError {
-    fn into_response(self, node: &Node) -> Response<Body> {
+    fn into_response(self, node: &StoreHandle) -> Response<Body> {
         match self {
             Self::Login | Self::Denied => {
                 json_message(StatusCode::UNAUTHORIZED, "Insufficient credentials")
@@ -238,7 +238,7 @@ impl RootError {
 }
 
 async fn check_root(
-    node: &Node,
+    node: &StoreHandle,
     requester: Result<Requester, IdentifyError>,
 ) -> Result<Requester, RootError> {
     let requester = requester.map_err(|error| match error {

@@ -121,9 +121,8 @@ impl Reader {
         pending().await
     }
 
-    /// Looks at the default store, which has the members and the tenants. Nothing else of it may be
-    /// shown to the client of a tenant.
-    pub async fn view_cluster<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+    /// Looks at the default store, which has the members and the tenants. Not public (HANDLE-1).
+    pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
         self.state.view(|it| look(it.store())).await
     }
 

@@ -137,15 +137,20 @@ fn comments_and_markdown_wrap_at_100_columns() -> Result<()> {
 
 #[test]
 fn modules_have_no_import_cycles() -> Result<()> {
+    check_crates(|_, code| modules::cycles(code))
+}
+
+/// Fails if `check` finds violations in any crate. It gets the path of the crate's root file.
+fn check_crates(check: impl Fn(&Path, &Crate) -> Vec<String>) -> Result<()> {
     let mut violations = Vec::new();
     for dir in CRATE_DIRECTORIES.into_iter().chain(["xtask"]) {
         let mut files = rust_files(&root().join(dir))?;
         files.retain(|file| file.ends_with("src/lib.rs") || file.ends_with("src/main.rs"));
         ensure!(!files.is_empty(), "{dir} has no crate");
         for file in files {
-            let name = file.strip_prefix(root())?.display();
-            let cycles = modules::cycles(&Crate::read(&file)?);
-            violations.extend(cycles.iter().map(|cycle| format!("{name}: {cycle}")));
+            let path = file.strip_prefix(root())?;
+            let describe = |violation| format!("{}: {violation}", path.display());
+            violations.extend(check(path, &Crate::read(&file)?).into_iter().map(describe));
         }
     }
     expect_none(violations)
@@ -155,6 +160,17 @@ fn modules_have_no_import_cycles() -> Result<()> {
 fn no_type_of_node_has_more_than_30_methods() -> Result<()> {
     let node = Crate::read(&root().join("crates/node/src/lib.rs"))?;
     expect_none(modules::large_types(&node, 30))
+}
+
+#[test]
+fn no_type_of_the_product_outside_store_and_member_has_more_than_60_methods() -> Result<()> {
+    check_crates(|path, code| {
+        let exceptions = ["crates/store", "crates/member", "testing"];
+        if exceptions.iter().any(|dir| path.starts_with(dir)) {
+            return Vec::new();
+        }
+        modules::large_types(code, 60)
+    })
 }
 
 #[test]

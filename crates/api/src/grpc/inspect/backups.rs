@@ -11,12 +11,12 @@ use quorate_proto::inspect::{
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use crate::grpc::Api;
+use crate::grpc::ClusterApi;
 
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
 static TURN: Semaphore = Semaphore::const_new(1);
 
-impl Api {
+impl ClusterApi<'_> {
     /// Answers `BackupPeriods`.
     pub(super) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
         let listing = self.backups(BackupsRequest { verify: false }).await?;
@@ -45,7 +45,7 @@ impl Api {
         let response = response.map_err(|_| Status::internal("the backup's thread panicked"))?;
         let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
         Ok(BackupsResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             ..response.map_err(failed)?
         })
     }

@@ -6,15 +6,15 @@ use quorate_recorder::version;
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision};
 use tonic::Status;
 
-use super::limit;
+use super::{InspectApi, limit};
+use crate::grpc::status;
 use crate::grpc::unary::framed;
-use crate::grpc::{Api, status};
 
 const LIMIT: usize = 100;
 /// A response ends once it has this many bytes of values.
 const MAX_BYTES: usize = 1 << 20;
 
-impl Api {
+impl InspectApi<'_> {
     /// Answers `History`.
     pub(super) async fn history(
         &self,
@@ -25,9 +25,9 @@ impl Api {
             return Err(status::refused(Refusal::EmptyKey));
         }
         let range = KeyRange::point(request.key.clone());
-        self.permit_read(requester, &range).await?;
+        self.api.permit_read(requester, &range).await?;
         let key = Key::from(&request.key[..]);
-        let read = self.node.reader().read(|store, values| {
+        let read = self.api.node.reader().read(|store, values| {
             let before = Revision::from_wire(request.before_revision);
             let before = before.unwrap_or(store.revision().next());
             let (mut versions, mut bytes, mut more) = (Vec::new(), 0, false);
@@ -43,7 +43,7 @@ impl Api {
         });
         let (revision, versions, more) = read.await.map_err(status::value)?;
         Ok(framed(&HistoryResponse {
-            header: Some(self.header(revision)),
+            header: Some(self.api.header(revision)),
             versions,
             more,
         }))

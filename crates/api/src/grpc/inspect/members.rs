@@ -4,20 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use quorate_member::join::{MAX_CLUSTER_SIZE, RECOVERY_ADVICE};
-use quorate_node::PeerStatus;
 use quorate_proto::inspect::{
     Alarm, Member, MemberStatus, MembersResponse, ResizeRequest, ResizeResponse,
 };
 use quorate_store::{AlarmBy, AlarmKind, MemberChange, Requester, Role};
 use tonic::Status;
 
-use crate::grpc::Api;
+use crate::grpc::ClusterApi;
 
-impl Api {
+impl ClusterApi<'_> {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
     pub(super) async fn inspect_members(&self) -> MembersResponse {
         let leader = self.node.cluster().status().leader;
-        let copied = self.view(|store| {
+        let copied = self.node.view_cluster(|store| {
             let known = Vec::from_iter(store.members().values().cloned());
             (
                 known,
@@ -26,7 +25,8 @@ impl Api {
             )
         });
         let (known, alarms, size) = copied.await;
-        let reports = join_all(known.iter().map(|member| self.status_of(member.id))).await;
+        let inspector = self.node.inspector();
+        let reports = join_all(known.iter().map(|member| inspector.status_of(member.id))).await;
         let statuses = reports.iter().flatten().flat_map(|report| &report.status);
         let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
         let members = known.into_iter().zip(reports).map(|(member, report)| {
@@ -50,7 +50,7 @@ impl Api {
         });
         let members = Vec::from_iter(members);
         MembersResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             alarms: self::alarms(&alarms, &members),
             advice: advice(size, &members),
             size,
@@ -74,18 +74,8 @@ impl Api {
         }
         self.change_members(requester, 0, MemberChange::Resize { voters: size })
             .await?;
-        let header = Some(self.header(self.revision()));
+        let header = Some(self.api.header(self.api.revision()));
         Ok(ResizeResponse { header })
-    }
-
-    pub(crate) async fn status_of(&self, member: u64) -> Option<PeerStatus> {
-        if member != self.node.member_id() {
-            return self.node.inspector().status_of(member).await;
-        }
-        Some(PeerStatus {
-            status: Some(self.node.inspector().own_status().await),
-            clock_ahead_ms: 0,
-        })
     }
 }
 

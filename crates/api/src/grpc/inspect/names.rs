@@ -11,15 +11,15 @@ use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
 use super::prefixes::Groups;
-use super::{MAX_LIST_BYTES, limit};
+use super::{InspectApi, MAX_LIST_BYTES, limit};
+use crate::grpc::status;
 use crate::grpc::unary::framed;
-use crate::grpc::{Api, status};
 
 const LIMIT: usize = 100;
 /// Number of keys, including deleted ones, that are read in one step.
 const PIECE: usize = 1_024;
 
-impl Api {
+impl InspectApi<'_> {
     /// Answers `Names`.
     pub(super) async fn names(
         &self,
@@ -28,7 +28,7 @@ impl Api {
     ) -> Result<Bytes, Status> {
         let groups = Groups::new(request.prefix, request.delimiter, 1)?;
         let mut rest = groups.range();
-        self.permit_read(requester, &rest).await?;
+        self.api.permit_read(requester, &rest).await?;
         if !request.from.is_empty() {
             if !rest.contains(&request.from) {
                 let reason =
@@ -41,7 +41,7 @@ impl Api {
         let (mut names, mut more, mut bytes) = (Vec::new(), true, 0);
         while more && names.len() < max_names && bytes < MAX_LIST_BYTES {
             let count = names.len();
-            let step = self.node.reader().view_in_turn(|store| {
+            let step = self.api.node.reader().view_in_turn(|store| {
                 let is_readable = !store.is_incomplete() || request.allow_incomplete;
                 is_readable.then(|| add_names(store, &groups, &mut rest, max_names, &mut names))
             });
@@ -51,7 +51,7 @@ impl Api {
             bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
         }
         Ok(framed(&NamesResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             names,
             next: match more {
                 true => rest.start,

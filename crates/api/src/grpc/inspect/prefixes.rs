@@ -19,9 +19,9 @@ use quorate_recipes::below;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 
-use super::{limit, truncate_list};
+use super::{InspectApi, limit, truncate_list};
+use crate::grpc::encode;
 use crate::grpc::unary::framed;
-use crate::grpc::{Api, encode};
 
 const LIMIT: usize = 100;
 /// Number of versions or changes that are read in one step.
@@ -164,7 +164,7 @@ impl<T: Default> Sums<T> {
     }
 }
 
-/// The sums of [`Api::usage`].
+/// The sums of [`InspectApi::usage`].
 struct Measured {
     groups: Groups,
     /// The group of the last key, if the keys of a group follow one another. There may be millions
@@ -248,7 +248,7 @@ impl Measured {
     }
 }
 
-/// The sums of [`Api::writes`].
+/// The sums of [`InspectApi::writes`].
 struct Counted {
     groups: Groups,
     counts: Sums<u64>,
@@ -303,7 +303,7 @@ impl Counted {
     }
 }
 
-impl Api {
+impl InspectApi<'_> {
     /// Answers `Usage`.
     pub(super) async fn usage(
         &self,
@@ -313,13 +313,13 @@ impl Api {
         let groups = Groups::new(request.prefix, request.delimiter, request.depth)?;
         let groups = groups.by(request.grouping, &request.kubernetes_root)?;
         let range = groups.range();
-        self.permit_read(requester, &range).await?;
+        self.api.permit_read(requester, &range).await?;
         let mut after = Some((Key::from(&groups.prefix[..]), Revision::ZERO));
-        let mut last = self.revision();
+        let mut last = self.api.revision();
         let mut measured = Measured::new(groups, limit(request.limit, LIMIT));
         while !measured.is_complete {
             let mut piece = Vec::new();
-            let step = self.node.reader().view_in_turn(|store| {
+            let step = self.api.node.reader().view_in_turn(|store| {
                 if store.oldest() > last {
                     last = store.revision();
                 }
@@ -341,7 +341,7 @@ impl Api {
             measured.is_complete |= !more;
         }
         Ok(framed(&UsageResponse {
-            header: Some(self.header(last)),
+            header: Some(self.api.header(last)),
             ..measured.into_response()
         }))
     }
@@ -355,14 +355,18 @@ impl Api {
         let groups = Groups::new(request.prefix, request.delimiter, request.depth)?;
         let groups = groups.by(request.grouping, &request.kubernetes_root)?;
         let range = groups.range();
-        self.permit_read(requester, &range).await?;
+        self.api.permit_read(requester, &range).await?;
         let since = request.since_revision;
         let bounds = |store: &Store| (first_counted(store, since), store.revision());
-        let (first, latest) = self.view(bounds).await;
+        let (first, latest) = self.api.view(bounds).await;
         let mut counted = Counted::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
-            let step = self.node.reader().view_in_turn(|store| changes(store, at));
+            let step = self
+                .api
+                .node
+                .reader()
+                .view_in_turn(|store| changes(store, at));
             let (piece, rest) = step.await;
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
@@ -372,7 +376,7 @@ impl Api {
             next = rest;
         }
         Ok(framed(&WritesResponse {
-            header: Some(self.header(latest)),
+            header: Some(self.api.header(latest)),
             since_revision: first.previous().to_wire(),
             ..counted.into_response(limit(request.limit, LIMIT))
         }))

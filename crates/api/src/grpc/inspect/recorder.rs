@@ -16,16 +16,17 @@ use quorate_recorder::{Changes, Moment, Recovery, Source, TooLarge};
 use quorate_store::{ReadError, Refusal, Requester, Store, Values};
 use tonic::Status;
 
+use super::InspectApi;
+use crate::grpc::status;
 use crate::grpc::unary::framed;
-use crate::grpc::{Api, status};
 
 /// Longer than an election, and shorter than the default timeout of `quoratectl`.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Api {
+impl InspectApi<'_> {
     /// Returns whether this member has caught up with a quorum in time.
     async fn try_linearize(&self) -> Result<bool, Status> {
-        let read_index = tokio::time::timeout(QUORUM_TIMEOUT, self.node.reader().read_index());
+        let read_index = tokio::time::timeout(QUORUM_TIMEOUT, self.api.node.reader().read_index());
         tokio::select! {
             biased;
             result = read_index => match result {
@@ -34,7 +35,7 @@ impl Api {
                 Ok(Err(error)) => Err(status::unavailable(error)),
             },
             // So that not each page waits.
-            () = self.node.cluster().isolated(|_| Some(())) => Ok(false),
+            () = self.api.node.cluster().isolated(|_| Some(())) => Ok(false),
         }
     }
 
@@ -45,16 +46,18 @@ impl Api {
         request: ChangesRequest,
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
-        self.permit_read(requester, &below(&request.prefix)).await?;
-        let permit = self.resources.decoder.admit()?;
+        self.api
+            .permit_read(requester, &below(&request.prefix))
+            .await?;
+        let permit = self.api.resources.decoder.admit()?;
         let (mut changes, mut has_more) = (Changes::new(&request), true);
         while has_more {
             let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
-            let batch = self.node.reader().read_in_turn(read).await;
+            let batch = self.api.node.reader().read_in_turn(read).await;
             let batch = batch.map_err(status::value)?;
             (has_more, changes) = permit.run(move || (changes.add(batch), changes)).await?;
         }
-        let header = self.latest_header();
+        let header = self.api.latest_header();
         Ok(framed(&ChangesResponse {
             header,
             is_stale,
@@ -71,9 +74,9 @@ impl Api {
         let recovery = Recovery::new(&request);
         let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_stale = !self.try_linearize().await?;
-        self.permit_read(requester, &recovery.range()).await?;
-        let permit = self.resources.decoder.admit_recovery().await;
-        let (reader, at) = (self.node.reader(), Moment::from_wire(request.at));
+        self.api.permit_read(requester, &recovery.range()).await?;
+        let permit = self.api.resources.decoder.admit_recovery().await;
+        let (reader, at) = (self.api.node.reader(), Moment::from_wire(request.at));
         let pinned = reader.read(|store, values| {
             let revision = at.map_or(Some(store.revision()), |at| {
                 Source::of(store, values).revision_at(at)
@@ -97,7 +100,7 @@ impl Api {
                 break;
             }
         }
-        let header = Some(self.header(pinned.revision()));
+        let header = Some(self.api.header(pinned.revision()));
         let response = permit
             .run(move || recovery.finish())
             .await?
@@ -130,6 +133,7 @@ mod tests {
 
     use super::*;
     use crate::decoder::MAX_CALLS;
+    use crate::grpc::Api;
 
     /// DECODER-1.
     #[test]
@@ -142,7 +146,8 @@ mod tests {
             assert!(permit.run(move || released.recv()).now_or_never().is_none());
             drop(permit);
 
-            let call = |_| api.changes(&Requester::Anonymous, ChangesRequest::default());
+            let inspect = InspectApi { api: &api };
+            let call = |_| inspect.changes(&Requester::Anonymous, ChangesRequest::default());
             let mut calls = FuturesUnordered::from_iter((0..100 * MAX_CALLS).map(call));
             while calls.len() > MAX_CALLS {
                 let result = tokio::time::timeout(Duration::from_secs(60), calls.next()).await;

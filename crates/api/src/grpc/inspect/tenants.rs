@@ -12,18 +12,21 @@ use quorate_store::{Operation, Requester, Store, StoreId};
 use tonic::Status;
 
 use crate::domain::host_name;
-use crate::grpc::{Api, status};
+use crate::exposure;
+use crate::grpc::{ClusterApi, status};
 
 /// Tenants that are described under one lock of the state.
 const STEP_TENANTS: usize = 128;
 
-impl Api {
+impl ClusterApi<'_> {
     pub(super) async fn tenants(&self, request: TenantsRequest) -> Result<TenantsResponse, Status> {
-        self.linearize().await?;
+        self.api.linearize().await?;
         let (mut next, count) = match request.name.as_str() {
             "" => (StoreId::DEFAULT, usize::MAX),
             name => {
-                let store = self.view(|default| convert::tenant::find(default, name));
+                let store = self
+                    .node
+                    .view_cluster(|default| convert::tenant::find(default, name));
                 (store.await.map_err(status::refused)?, 1)
             }
         };
@@ -48,10 +51,28 @@ impl Api {
             return Err(status::tenant(&tenant::Refusal::Closed));
         }
         tenants.sort_by(|one, other| one.name.cmp(&other.name));
+        let domain = self.cluster.tenant_domain.iter();
         Ok(TenantsResponse {
-            header: self.latest_header(),
+            header: self.api.latest_header(),
             tenants,
-            domain: self.tenant_domain.iter().map(ToString::to_string).collect(),
+            domain: domain.map(ToString::to_string).collect(),
+        })
+    }
+
+    /// Checks that no unauthenticated client from the network can act as the operator or as a peer,
+    /// on any member. A tenant may be created only then.
+    ///
+    /// # Errors
+    /// Names a member that serves such clients, or does not respond.
+    pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
+        self.api.linearize().await?;
+        let checked = exposure::check_create(self.node, &self.cluster.exposure_check).await;
+        checked.map_err(|error| match error {
+            // The member may be restarting. With this code, clients know that they can retry.
+            exposure::Exposure::Unknown(_) => Status::aborted(error.to_string()),
+            exposure::Exposure::Listener { .. } | exposure::Exposure::PeerListener { .. } => {
+                Status::failed_precondition(error.to_string())
+            }
         })
     }
 
@@ -59,11 +80,11 @@ impl Api {
     async fn check_new_tenant(&self, name: &str) -> Result<(), Status> {
         self.check_operator_is_protected().await?;
         // A host that a member advertises selects the default store, so no tenant may depend on it.
-        let Some(domain) = &self.tenant_domain else {
+        let Some(domain) = &self.cluster.tenant_domain else {
             return Ok(());
         };
         let host = format!("{name}.{domain}");
-        let is_member = self.view(|store| {
+        let is_member = self.node.view_cluster(|store| {
             let mut urls = store.members().values().flat_map(|it| &it.client_urls);
             urls.any(|url| host_name(url) == host)
         });
@@ -80,14 +101,17 @@ impl Api {
         requester: &Requester,
         request: ChangeTenantRequest,
     ) -> Result<ChangeTenantResponse, Status> {
-        self.linearize().await?;
+        self.api.linearize().await?;
         let random = [random(), random()].map(u64::from_le_bytes);
-        let change = self.view(|default| convert::tenant::change(default, request, random));
+        let change = self
+            .node
+            .view_cluster(|default| convert::tenant::change(default, request, random));
         let (id, change) = change.await.map_err(status::refused)?;
         if let Change::Create(tenant) = &change {
             self.check_new_tenant(&tenant.name).await?;
         }
         let (header, _) = self
+            .api
             .propose(requester, 0, Operation::Tenant(change))
             .await?;
         let header = Some(header);
@@ -95,21 +119,22 @@ impl Api {
     }
 
     pub(super) async fn jobs(&self, request: JobsRequest) -> Result<JobsResponse, Status> {
-        self.linearize().await?;
+        self.api.linearize().await?;
         let jobs = self
-            .view(|default| convert::job::list(default, &request))
+            .node
+            .view_cluster(|default| convert::job::list(default, &request))
             .await;
-        let header = self.latest_header();
+        let header = self.api.latest_header();
         Ok(JobsResponse { header, jobs })
     }
 
     async fn has_had_tenants(&self) -> Result<bool, Status> {
-        if self.view(Store::has_had_tenants).await {
+        if self.node.view_cluster(Store::has_had_tenants).await {
             return Ok(true);
         }
         // The first tenant may have been created through another member just now.
-        self.linearize().await?;
-        Ok(self.view(Store::has_had_tenants).await)
+        self.api.linearize().await?;
+        Ok(self.node.view_cluster(Store::has_had_tenants).await)
     }
 
     pub(super) async fn change_job(
@@ -138,10 +163,12 @@ impl Api {
             return Err(status::refused(refusal));
         }
         let (header, _) = self
+            .api
             .propose(requester, 0, Operation::Tenant(change))
             .await?;
         let job = self
-            .view(|default| default.job(id).map(convert::job::describe))
+            .node
+            .view_cluster(|default| default.job(id).map(convert::job::describe))
             .await;
         let header = Some(header);
         Ok(ChangeJobResponse { header, job })

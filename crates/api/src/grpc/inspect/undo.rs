@@ -13,7 +13,6 @@
 mod scope;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use quorate_node::Pace;
 use quorate_node::common_command_bytes;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
@@ -24,9 +23,9 @@ use quorate_store::{
 };
 use tonic::{Code, Status};
 
-use super::limit;
+use super::{InspectApi, limit};
 use crate::grpc::unary::framed;
-use crate::grpc::{Api, encode, status};
+use crate::grpc::{encode, status};
 use scope::{Difference, Scope};
 
 /// Number of keys in a response.
@@ -40,34 +39,36 @@ const MAX_COMMAND_BYTES: usize = 16 << 20;
 const OP_BYTES: usize = 64;
 const HEADER_BYTES: usize = 1 << 10;
 
-impl Api {
+impl InspectApi<'_> {
     /// Answers `Undo`.
     pub(super) async fn undo(
         &self,
         requester: &Requester,
         request: UndoRequest,
     ) -> Result<Bytes, Status> {
-        if self.node.members().is_learner() {
+        if self.api.node.is_learner() {
             return Err(status::not_for_learner());
         }
-        self.linearize().await?;
+        self.api.linearize().await?;
         let range = scope::range(&request);
-        self.permit(requester, |_, rights| {
-            range.as_ref().is_none_or(|range| rights.may_read(range))
-        })
-        .await?;
-        let scope = Scope::new(self.node.reader(), &request).await?;
+        self.api
+            .permit(requester, |_, rights| {
+                range.as_ref().is_none_or(|range| rights.may_read(range))
+            })
+            .await?;
+        let scope = Scope::new(self.api.node.reader(), &request).await?;
         let keys = scope.changed_keys(requester).await?;
         let differences = self.differences(&scope, &keys).await?;
         let operation = Operation::Txn(Box::new(txn(&differences)));
-        self.permit(requester, |store, _| {
-            store.permit(requester, &operation).is_ok()
-        })
-        .await?;
+        self.api
+            .permit(requester, |store, _| {
+                store.permit(requester, &operation).is_ok()
+            })
+            .await?;
         // Read before the write: a compaction could follow it.
         let preview = preview(&scope, &differences, limit(request.limit, LIMIT)).await?;
         let mut response = UndoResponse {
-            header: Some(self.header(scope.now)),
+            header: Some(self.api.header(scope.now)),
             keys: preview,
             ..summary(&differences)
         };
@@ -78,12 +79,14 @@ impl Api {
             if !request.overwrite {
                 refuse_changed_again(&differences)?;
             }
-            let proposed = self.propose(requester, 0, operation).await;
+            let proposed = self.api.propose(requester, 0, operation).await;
             let (header, reply) = proposed.map_err(explain_lease)?;
             match reply {
                 Reply::Txn(reply) if reply.succeeded => {}
                 Reply::Txn(_) => {
-                    let changed = self.view(|store| changed_meanwhile(store, &differences));
+                    let changed = self
+                        .api
+                        .view(|store| changed_meanwhile(store, &differences));
                     return Err(changed.await);
                 }
                 other => return Err(status::mismatch(&other)),
@@ -96,7 +99,7 @@ impl Api {
     /// Compares `keys`, in order, and refuses more differences than fit into a transaction.
     async fn differences(&self, scope: &Scope, keys: &[Key]) -> Result<Vec<Difference>, Status> {
         let (mut found, mut bytes) = (Vec::new(), HEADER_BYTES);
-        let mut max_bytes = common_command_bytes(self.node.config());
+        let mut max_bytes = common_command_bytes(self.api.node.config());
         let mut pace = Pace::default();
         for key in keys {
             pace.wait(key).await;
@@ -123,18 +126,11 @@ impl Api {
     /// Length in bytes of the longest command that every member can log now, at most
     /// [`MAX_COMMAND_BYTES`].
     async fn longest_command(&self) -> usize {
-        let reader = self.node.reader();
-        let members = reader.view_cluster(|store| Vec::from_iter(store.members().keys().copied()));
-        let reports = join_all(members.await.into_iter().map(|id| self.status_of(id))).await;
-        let accepted = reports.into_iter().map(|report| {
-            let status = report.and_then(|report| report.status);
-            // A member that does not respond may have a small disk.
-            status.map_or(0, |status| status.longest_command)
-        });
-        let accepted = usize::try_from(accepted.min().unwrap_or(0)).unwrap_or(usize::MAX);
-        accepted
+        let accepted = self.api.node.longest_command().await;
+        usize::try_from(accepted)
+            .unwrap_or(usize::MAX)
             .min(MAX_COMMAND_BYTES)
-            .max(common_command_bytes(self.node.config()))
+            .max(common_command_bytes(self.api.node.config()))
     }
 }
 

@@ -27,7 +27,7 @@ use tonic::Status;
 use super::output::{Encoder, Outgoing};
 use super::reservation::Reservation;
 use crate::grpc::messages::Messages;
-use crate::grpc::{Api, limits, status, unary};
+use crate::grpc::{StoreApi, limits, status, unary};
 
 /// Longest wait for the leader before a progress request gets the revision of this member.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(50);
@@ -36,7 +36,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Response body of a Watch call.
 pub(in crate::grpc) struct WatchBody {
-    api: Api,
+    api: StoreApi,
     stream: WatchStream,
     /// For events.
     waker: PacedWaker,
@@ -60,7 +60,7 @@ pub(in crate::grpc) struct WatchBody {
 
 impl WatchBody {
     pub(super) fn new(
-        api: Api,
+        api: StoreApi,
         call: Call<Arc<Metrics>>,
         caller: Caller,
         requests: Messages<WatchRequest>,
@@ -179,7 +179,7 @@ impl WatchBody {
 }
 
 impl<'a> Encoder<'a> {
-    fn new(api: &'a Api, caller: &'a Caller, out: &'a mut Outgoing) -> Self {
+    fn new(api: &'a StoreApi, caller: &'a Caller, out: &'a mut Outgoing) -> Self {
         Self {
             identities: api.node.logins().identities(),
             caller,

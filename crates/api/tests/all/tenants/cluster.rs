@@ -35,7 +35,11 @@ fn a_member_that_lags_catches_up_before_it_refuses_a_tenant() {
         cluster.members.remove(follower).stop().await;
         let leader = &cluster.members[leader - usize::from(follower < leader)];
         let api = Api::new(leader.node.clone(), Duration::MAX);
-        api.check_operator_is_protected().await.unwrap();
+        api.cluster_api()
+            .unwrap()
+            .check_operator_is_protected()
+            .await
+            .unwrap();
         for member in cluster.members {
             member.stop().await;
         }
@@ -53,9 +57,17 @@ fn the_first_tenant_is_refused_while_the_listeners_of_a_member_are_unknown() {
         while !cluster.members[leader].node.reader().view(have_names).await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        api.check_operator_is_protected().await.unwrap();
+        api.cluster_api()
+            .unwrap()
+            .check_operator_is_protected()
+            .await
+            .unwrap();
         cluster.members.remove(follower).stop().await;
-        let result = api.check_operator_is_protected().await;
+        let result = api
+            .cluster_api()
+            .unwrap()
+            .check_operator_is_protected()
+            .await;
         assert_eq!(result.as_ref().unwrap_err().code(), tonic::Code::Aborted);
         assert_refused(result, "does not respond");
         for member in cluster.members {
