@@ -91,6 +91,8 @@ pub struct Consensus {
     unconfirmed: Option<u64>,
     timers: Timers,
     job_timers: JobTimers,
+    /// Until then, the previous leader may have renewed leases (LEASECLOCK-3).
+    lease_grace_end: ClusterTime,
     stall: Stall,
     lag: Lag,
     memory: PeerMemory,
@@ -165,6 +167,7 @@ impl Consensus {
             unconfirmed: None,
             timers: std::mem::take(&mut boot.timers),
             job_timers: std::mem::take(&mut boot.job_timers),
+            lease_grace_end: ClusterTime(0),
             stall: Stall::default(),
             lag: Lag::default(),
             memory: PeerMemory::default(),

@@ -9,6 +9,8 @@
 //! the log.
 //! LEASECLOCK-2: While an entry that ends or renews a lease is in flight, the lease does not
 //! expire.
+//! LEASECLOCK-3: The previous leader may renew a lease until it steps down. So during a new
+//! leader's grace period, a lease that it may know gets its TTL from the end of that period.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -122,8 +124,15 @@ impl LeaseClocks {
         }
     }
 
-    /// Processes the lease events of applied entries up to `index`.
-    pub(crate) fn applied(&mut self, index: u64, events: &[LeaseEvent], now: ClusterTime) {
+    /// Processes the lease events of applied entries up to `index`. `grace_end` is the time that
+    /// was passed to [`Self::take_over`].
+    pub(crate) fn applied(
+        &mut self,
+        index: u64,
+        events: &[LeaseEvent],
+        now: ClusterTime,
+        grace_end: ClusterTime,
+    ) {
         // Leases whose last entry in flight is among the applied ones.
         let mut decided = Vec::new();
         while let Some((at, id)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
@@ -143,7 +152,8 @@ impl LeaseClocks {
                     let is_in_flight = self.in_flight.contains_key(&id);
                     self.change(id, |lease| {
                         lease.logged = None;
-                        lease.restart(now);
+                        // LEASECLOCK-3.
+                        lease.restart(now.max(grace_end));
                         if is_in_flight {
                             lease.stage = Stage::InFlight;
                         }
@@ -207,15 +217,14 @@ impl LeaseClocks {
     }
 
     /// This member leads, and has applied all entries of earlier leaders. A lease without a logged
-    /// expiration time gets its full TTL again, and `grace_ms` more: the previous leader may renew
-    /// it until it steps down.
-    pub(crate) fn take_over(&mut self, now: ClusterTime, grace_ms: u64) {
+    /// expiration time gets its full TTL again, counted from `grace_end` (LEASECLOCK-3).
+    pub(crate) fn take_over(&mut self, grace_end: ClusterTime) {
         // A follower does not see renewals, so its times are stale. Rebuild them from the log.
         self.queues = Queues::default();
         for (id, lease) in &mut self.leases {
             match lease.logged {
                 Some(ends) => (lease.ends, lease.stage) = (ends, Stage::Logged),
-                None => lease.restart(ClusterTime(now.0.saturating_add(grace_ms))),
+                None => lease.restart(grace_end),
             }
             if self.in_flight.contains_key(id) {
                 lease.stage = Stage::InFlight;
@@ -239,8 +248,7 @@ impl LeaseClocks {
                 let ttl_s = lease.ttl_s;
                 assert_eq!(lease.logged, None, "LEASECLOCK-1");
                 self.change(id, |lease| {
-                    // The time may include a grace period for the previous leader's renewals: never
-                    // shorten it.
+                    // LEASECLOCK-3: the time may include a grace period.
                     let before = lease.ends;
                     lease.restart(now);
                     lease.ends = lease.ends.max(before);
@@ -360,12 +368,13 @@ mod tests {
     use super::*;
 
     const ID: i64 = 7;
+    const NO_GRACE: ClusterTime = ClusterTime(0);
 
     /// A lease of 60 s, granted at time 0 by entry 1.
     fn granted() -> LeaseClocks {
         let mut clocks = LeaseClocks::default();
         let granted = LeaseEvent::Granted { id: ID, ttl_s: 60 };
-        clocks.applied(1, &[granted], ClusterTime(0));
+        clocks.applied(1, &[granted], ClusterTime(0), NO_GRACE);
         clocks
     }
 
@@ -384,10 +393,26 @@ mod tests {
             ends,
             keys: 0,
         };
-        clocks.applied(2, &[noted], ClusterTime(31_000));
+        clocks.applied(2, &[noted], ClusterTime(31_000), NO_GRACE);
         assert_eq!(clocks.renew(ID, ClusterTime(31_000)), Renewal::ByLog);
-        clocks.applied(3, &[LeaseEvent::Renewed { id: ID }], ClusterTime(32_000));
+        clocks.applied(
+            3,
+            &[LeaseEvent::Renewed { id: ID }],
+            ClusterTime(32_000),
+            NO_GRACE,
+        );
         assert_eq!(clocks.renew(ID, ClusterTime(33_000)), renewed);
+    }
+
+    // LEASECLOCK-3.
+    #[test]
+    fn no_renewal_shortens_the_grace_period() {
+        let (mut clocks, now, grace_end) = (granted(), ClusterTime(100), ClusterTime(2_000));
+        clocks.take_over(grace_end);
+        clocks.renew(ID, now);
+        assert_eq!(clocks.leases[&ID].ends, ClusterTime(62_000));
+        clocks.applied(2, &[LeaseEvent::Renewed { id: ID }], now, grace_end);
+        assert_eq!(clocks.leases[&ID].ends, ClusterTime(62_000));
     }
 
     // LEASECLOCK-2.
@@ -398,10 +423,10 @@ mod tests {
         clocks.note_in_flight(ID, 5);
         let late = ClusterTime(90_000);
         assert_eq!(clocks.take_expired(late, 9), []);
-        clocks.applied(4, &[], late);
+        clocks.applied(4, &[], late, NO_GRACE);
         assert_eq!(clocks.take_expired(late, 9), []);
         // The renewal was refused.
-        clocks.applied(5, &[], late);
+        clocks.applied(5, &[], late, NO_GRACE);
         assert_eq!(clocks.take_expired(late, 9), [ID]);
     }
 
@@ -413,7 +438,12 @@ mod tests {
         assert!(!clocks.is_changed_up_to(ID, 4));
         assert!(clocks.is_changed_up_to(ID, 5));
         assert!(!clocks.is_changed_up_to(ID + 1, 5));
-        clocks.applied(5, &[LeaseEvent::Renewed { id: ID }], ClusterTime(0));
+        clocks.applied(
+            5,
+            &[LeaseEvent::Renewed { id: ID }],
+            ClusterTime(0),
+            NO_GRACE,
+        );
         assert!(!clocks.is_changed_up_to(ID, 6));
         assert_eq!(clocks.renew(ID, ClusterTime(0)), Renewal::ByLog);
     }
@@ -426,7 +456,7 @@ mod tests {
                 LeaseEvent::Granted { id, ttl_s: 1 },
                 LeaseEvent::Noted { id, ends, keys },
             ];
-            clocks.applied(1, &events, ClusterTime(0));
+            clocks.applied(1, &events, ClusterTime(0), NO_GRACE);
         }
         let mut index = 1;
         for round in [&[1, 2][..], &[3], &[4]] {
@@ -435,7 +465,7 @@ mod tests {
                 assert_eq!(clocks.take_expired(ends, 10), []);
                 index += 1;
                 clocks.note_in_flight(id, index);
-                clocks.applied(index, &[LeaseEvent::Ended { id }], ends);
+                clocks.applied(index, &[LeaseEvent::Ended { id }], ends, NO_GRACE);
             }
         }
     }
@@ -448,12 +478,12 @@ mod tests {
                 LeaseEvent::Granted { id, ttl_s: 1 },
                 LeaseEvent::Noted { id, ends, keys: 0 },
             ];
-            clocks.applied(1, &events, ClusterTime(0));
+            clocks.applied(1, &events, ClusterTime(0), NO_GRACE);
         }
         assert_eq!(clocks.take_expired(ends, 1), [1]);
         clocks.note_in_flight(1, 2);
         clocks.note_in_flight(1, 3);
-        clocks.applied(2, &[LeaseEvent::Ended { id: 1 }], ends);
+        clocks.applied(2, &[LeaseEvent::Ended { id: 1 }], ends, NO_GRACE);
         assert_eq!(clocks.take_expired(ends, 1), [2]);
     }
 }

@@ -240,10 +240,12 @@ impl LeaseEvent {
     fn of_start_or_stop(store: &Store, events: &mut Vec<Self>) {
         let is_running = store.is_time_running();
         for LeaseTime { id, ttl_s, ends } in store.lease_times() {
-            events.push(match is_running {
-                true => Self::Granted { id, ttl_s },
-                false => Self::Ended { id },
-            });
+            if is_running {
+                // LEASECLOCK-3: unlike a new lease, a previous leader may know this one.
+                events.extend([Self::Granted { id, ttl_s }, Self::Renewed { id }]);
+            } else {
+                events.push(Self::Ended { id });
+            }
             // MIRROR-3: copied leases start paused, because their holders may still renew them in
             // the source. Other logged times hold, as they would after a restart.
             events.extend(ends.map(|ends| Self::Noted { id, ends, keys: 0 }));

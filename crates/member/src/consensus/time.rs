@@ -163,7 +163,7 @@ impl Consensus {
             }
             let timers = self.timers.entry(store);
             let had_full_round = timers.leases.is_round_in_flight();
-            timers.leases.applied(notice.index, &changed.leases, time);
+            (timers.leases).applied(notice.index, &changed.leases, time, self.lease_grace_end);
             timers.next_deadline = changed.next_deadline;
             timers.expiring = timers.expiring.saturating_sub(changed.expire_commands);
             // Nodes that were due at the entry's own time are left only if the round hit its limit.
@@ -205,8 +205,9 @@ impl Consensus {
         } else {
             0
         };
+        self.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));
         for timers in self.timers.0.values_mut() {
-            timers.leases.take_over(time, grace_ms);
+            timers.leases.take_over(self.lease_grace_end);
         }
     }
 }
