@@ -7,6 +7,8 @@
 //!
 //! RECLAIM-1: The state refers to the copy of a value only once the copy is durable. The original
 //!     is kept until two more checkpoints have been taken.
+//! RECLAIM-2: A live value counts with the size of its copy, which includes its key. So a segment
+//!     of copies is not sparse, and an idle member stops reclaiming.
 
 use std::collections::BTreeSet;
 
@@ -122,7 +124,7 @@ impl Reclaim {
         let more =
             store.logged_versions(&mut self.after, max_versions, &mut |key, revision, at| {
                 if self.segments.contains(&at.segment) {
-                    bytes += u64::from(at.len);
+                    bytes += at.copy_bytes(key);
                     live_values.push(LiveValue {
                         store: id,
                         key: key.clone(),

@@ -99,7 +99,7 @@ pub struct Store {
     pub(crate) written: Option<u64>,
     /// Stored versions of keys, including compacted ones not yet purged.
     versions: u64,
-    /// Bytes of stored values, by segment of this member's log.
+    /// See [`Store::bytes_by_segment`].
     segment_bytes: BTreeMap<u32, u64>,
     /// The versions that have a [`Value::Unsynced`], unless they were purged since.
     unsynced: Vec<(Key, Revision)>,

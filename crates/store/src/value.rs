@@ -69,6 +69,14 @@ impl ValueAt {
         self.segment == LogPosition::UNSYNCED
     }
 
+    /// The bytes that a copy of this value takes in the log, where it is stored with its key.
+    ///
+    /// Source: `CopiedValue` in docs/formats/log.md.
+    pub fn copy_bytes(&self, key: &[u8]) -> u64 {
+        const HEADER_BYTES: u64 = 26;
+        HEADER_BYTES + key.len() as u64 + u64::from(self.len)
+    }
+
     /// The position of `bytes`, which begin at `offset` in `segment`.
     pub fn of(segment: u32, offset: u32, bytes: &[u8]) -> Self {
         Self {

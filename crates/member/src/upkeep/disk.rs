@@ -175,7 +175,7 @@ impl Search {
             && let Some(bytes) = self.segments.get_mut(&at.segment)
         {
             self.footprint -= footprint(*bytes, self.segment_bytes);
-            *bytes = bytes.saturating_sub(at.len.into());
+            *bytes = bytes.saturating_sub(at.copy_bytes(&change.key));
             self.footprint += footprint(*bytes, self.segment_bytes);
             self.compactions.insert(id, change.revision);
         }

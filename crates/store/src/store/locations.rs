@@ -6,8 +6,8 @@ use super::Store;
 use crate::{LogPosition, Revision, StoreId, Value, ValueAt};
 
 impl Store {
-    /// Bytes of the stored values of all stores, by segment of this member's log. A segment that is
-    /// missing is not needed.
+    /// The [`ValueAt::copy_bytes`] of the stored values of all stores, by segment of this member's
+    /// log. A segment that is missing is not needed.
     pub fn bytes_by_segment(&self) -> BTreeMap<u32, u64> {
         let mut sums = BTreeMap::new();
         for (segment, bytes) in self.walked_stores().flat_map(|(_, it)| &it.segment_bytes) {
@@ -34,9 +34,9 @@ impl Store {
             && (at.len, at.crc) == (to.len, to.crc)
         {
             let from = core::mem::replace(at, to);
-            *self.segment_bytes.entry(to.segment).or_default() += u64::from(to.len);
+            *self.segment_bytes.entry(to.segment).or_default() += to.copy_bytes(key);
             // The old segment is needed less, and not at all once its last value has moved.
-            self.forget_bytes(&from);
+            self.forget_bytes(key, &from);
         }
     }
 
@@ -68,16 +68,16 @@ impl Store {
                 return true;
             };
             version.value = Value::Logged(at);
-            *segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
+            *segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
             false
         });
     }
 
-    pub(super) fn forget_bytes(&mut self, at: &ValueAt) {
+    pub(super) fn forget_bytes(&mut self, key: &[u8], at: &ValueAt) {
         let bytes = self.segment_bytes.get_mut(&at.segment);
         let bytes = bytes.expect("counted when written");
-        assert!(*bytes >= u64::from(at.len), "counted when written");
-        *bytes -= u64::from(at.len);
+        assert!(*bytes >= at.copy_bytes(key), "counted when written");
+        *bytes -= at.copy_bytes(key);
         if *bytes == 0 {
             // Later checkpoints no longer need this segment, so it can be freed.
             self.segment_bytes.remove(&at.segment);

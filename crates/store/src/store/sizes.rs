@@ -57,7 +57,7 @@ impl Store {
         match &version.value {
             Value::Inline(_) => {}
             Value::Logged(at) => {
-                *self.segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
+                *self.segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
             }
             Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision)),
         }
@@ -70,7 +70,7 @@ impl Store {
         self.versions -= 1;
         self.memory -= version.memory_bytes(key);
         if let Value::Logged(at) = &version.value {
-            self.forget_bytes(at);
+            self.forget_bytes(key, at);
         }
     }
 

@@ -258,10 +258,10 @@ fn a_voter_without_room_for_the_state_stops_no_other_member() {
     run_all(returning_voter_with_full_disk, seeds(8));
 }
 
-/// DRIVER-5
+/// DRIVER-5, and RECLAIM-2 with seed 2: the keys are much longer than their values.
 #[test]
 fn writes_do_not_fill_the_memory_behind_a_blocked_purge() {
-    run_all(hung_checkpoint_with_little_memory, seeds(8));
+    run_all(hung_checkpoint_with_little_memory, seeds(12));
 }
 
 /// DRIVER-4

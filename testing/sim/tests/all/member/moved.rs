@@ -96,7 +96,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
         let version = store.live_version(key.as_bytes()).expect("it was put");
         let read = Store::key_value(&key.as_bytes().into(), version, &log).expect("it verifies");
         assert_eq!(read.value, value);
-        assert_eq!(store.bytes_by_segment()[&segment], 1500, "{key}");
+        assert_eq!(store.bytes_by_segment()[&segment], 26 + 1 + 1500, "{key}");
     }
     assert_ne!(
         to[0].segment, positions[0].1.segment,
