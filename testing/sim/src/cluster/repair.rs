@@ -262,7 +262,9 @@ impl Cluster {
         let member = node.member.as_mut().filter(|member| member.has_diverged);
         // The put may still wait behind a paused command.
         if let Some(member) = member.filter(|member| !member.is_paused()) {
-            let expected = self.ledger.digest_at(member.state_machine.applied().0);
+            let applied = member.state_machine.applied().0;
+            node.diverged_until = node.diverged_until.max(applied);
+            let expected = self.ledger.digest_at(applied);
             let digest = member.state_machine.store().digest();
             member.has_diverged = expected.is_some_and(|expected| expected != digest);
         }

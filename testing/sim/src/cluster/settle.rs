@@ -29,8 +29,8 @@ impl Cluster {
             let acknowledged = self.requests.acknowledged;
             self.go_on_quietly();
             // Requests may still be queued after an outage, or behind a removal. They may grant
-            // leases, or change the leader.
-            if self.requests.acknowledged != acknowledged {
+            // leases, change the leader, or begin a move, which stops leases until it expires.
+            if self.requests.acknowledged != acknowledged || self.find_hold().is_some() {
                 quiet_from = self.now_ms;
                 assert!(quiet_from < deadline_ms, "P10: the requests do not end");
             }
@@ -174,16 +174,23 @@ impl Cluster {
     /// Checks that a write succeeds. Earlier client requests may still change the leader meanwhile.
     fn put_something(&mut self) {
         let put = Operation::Put(workload::simple_put());
+        let deadline_ms = self.now_ms + REST_MS;
         for _ in 0..3 {
             self.wait("a leader", |cluster| cluster.sure_leader().is_some());
             let leader = self.sure_leader().expect("waited for");
             self.clear_alarms(leader);
             let request = self.propose(leader, &put).expect("it leads");
-            let until = self.now_ms + 10_000;
+            let mut until = self.now_ms + 10_000;
             while self.now_ms < until {
+                let acknowledged = self.requests.acknowledged;
                 self.go_on_quietly();
                 if self.outcome_of(&request).is_some() {
                     return;
+                }
+                // The put waits behind the backlog of an outage, in which each change of the
+                // members needs a commit of its own.
+                if self.requests.acknowledged != acknowledged {
+                    until = until.max(deadline_ms.min(self.now_ms + 10_000));
                 }
             }
         }

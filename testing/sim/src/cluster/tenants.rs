@@ -203,7 +203,7 @@ impl Cluster {
         }
     }
 
-    fn find_hold(&self) -> Option<job::JobId> {
+    pub(super) fn find_hold(&self) -> Option<job::JobId> {
         let mut jobs = self.ledger.store().jobs();
         Some(jobs.find(|job| job.step == Step::Holding)?.id)
     }

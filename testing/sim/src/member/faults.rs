@@ -60,6 +60,9 @@ impl SimMember {
         content[byte as usize] ^= 1 << rng.below(8);
         disk.put_file(&name, content);
         self.is_corrupt = true;
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.may_be_corrupt = true;
+        }
         Some((name, before))
     }
 

@@ -12,6 +12,8 @@ pub(super) struct Snapshot {
     store: StoreId,
     revision: Revision,
     expected: Vec<(Key, Revision, Vec<u8>)>,
+    /// A value was corrupted meanwhile. Nobody repairs it if its store is deleted.
+    pub(super) may_be_corrupt: bool,
     _hold: Hold,
 }
 
@@ -26,6 +28,7 @@ impl SimMember {
             store: id,
             revision: store.revision(),
             expected: contents(store, store.revision(), &self.values),
+            may_be_corrupt: false,
             _hold: self.state_machine.hold(HoldPurpose::Snapshot(id)),
         });
     }
@@ -39,6 +42,7 @@ impl SimMember {
         let Some(snapshot) = self.snapshot.take() else {
             return false;
         };
+        let is_checked = is_checked && !snapshot.may_be_corrupt;
         let (id, revision) = (snapshot.store, snapshot.revision);
         let default = self.state_machine.store();
         let store = default.get_walked(id).expect("a walked store is not freed");
