@@ -53,7 +53,14 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
         attempt: 0,
     };
     let started = apply(&mut state_machine, end.clone());
-    let granted = [(7, 60), (8, 5)].map(|(id, ttl_s)| LeaseEvent::Granted { id, ttl_s });
+    let granted = [(7, 60), (8, 5)]
+        .map(|(id, ttl_s)| {
+            [
+                LeaseEvent::Granted { id, ttl_s },
+                LeaseEvent::Renewed { id },
+            ]
+        })
+        .concat();
     assert_eq!(started, granted);
     assert_eq!(state_machine.store().running_leases().count(), 2);
     let stopped = [7, 8].map(|id| LeaseEvent::Ended { id });
@@ -84,6 +91,7 @@ fn the_leader_learns_that_copied_leases_are_paused_and_resumed() {
     let ends = ClusterTime::NEVER;
     let paused = [
         LeaseEvent::Granted { id, ttl_s: 60 },
+        LeaseEvent::Renewed { id },
         LeaseEvent::Noted { id, ends, keys: 0 },
     ];
     assert_eq!(apply(&mut state_machine, end.clone()), paused);
