@@ -20,12 +20,12 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let position = journal.position_for(INDEX, 0);
     let mut state_machine = StateMachine::genesis([]);
     let meta = StateMachine::meta(state_machine.format(), state_machine.time());
-    let mut cursor = state_machine.store().begin_walk();
+    let mut cursor = state_machine.state().begin_walk();
     let mut writer = CheckpointWriter::begin(files.clone(), DIRECTORY, INDEX, 1, &position, &meta)
         .expect("memory");
     let mut rows = Vec::new();
     let mut take = |row: &[u8]| rows.push(row.to_vec());
-    while state_machine.store().walk(&mut cursor, 1 << 10, &mut take) {}
+    while state_machine.state().walk(&mut cursor, 1 << 10, &mut take) {}
     for row in &rows {
         writer.row(row).expect("memory");
     }

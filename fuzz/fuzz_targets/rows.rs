@@ -52,12 +52,12 @@ fn rows(bytes: &[u8]) {
         }
         rest = after;
     }
-    if let Ok(mut store) = loader.finish() {
-        store.changes(Revision::ZERO).for_each(drop);
-        while store.purge(100) {}
-        let mut cursor = store.begin_walk();
+    if let Ok(mut state) = loader.finish() {
+        state.default_store().changes(Revision::ZERO).for_each(drop);
+        while state.purge(100) {}
+        let mut cursor = state.begin_walk();
         let mut rows = Vec::new();
-        while store.walk(&mut cursor, 1 << 16, &mut |row: &[u8]| {
+        while state.walk(&mut cursor, 1 << 16, &mut |row: &[u8]| {
             rows.push(row.to_vec())
         }) {}
         let mut again = Loader::default();

@@ -5,7 +5,7 @@ use quorate_log::{Disk, MemoryDisk};
 use quorate_member::DiskValues;
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{
-    ClusterTime, Command, LogPosition, Requester, Revision, Store, UnixMs, mirror,
+    ClusterTime, Command, LogPosition, ReplicatedState, Requester, Revision, UnixMs, mirror,
 };
 
 /// Applies an entry to a store with a key and to a new mirror, and then continues to use both.
@@ -34,18 +34,21 @@ pub fn apply(entry: &Bytes) {
     }));
     let values = DiskValues(MemoryDisk::default());
     // After a value that cannot be read, a member applies nothing more.
-    let apply = |store: &mut Store, entry: &Bytes| {
+    let apply = |state: &mut ReplicatedState, entry: &Bytes| {
         let command = Command::decode(entry).ok()?;
-        store.apply(command, LogPosition::default(), &values).ok()
+        state.apply(command, LogPosition::default(), &values).ok()
     };
     for first in [&put, &begin] {
-        let mut store = Store::default();
-        apply(&mut store, first);
-        if apply(&mut store, entry).is_none() {
+        let mut state = ReplicatedState::default();
+        apply(&mut state, first);
+        if apply(&mut state, entry).is_none() {
             continue;
         }
-        let (revision, v2) = (store.revision(), mirror::V2Tree::default());
-        let attempt = store.mirror().map_or(0, |mirror| mirror.attempt);
+        let (revision, v2) = (state.default_store().revision(), mirror::V2Tree::default());
+        let attempt = state
+            .default_store()
+            .mirror()
+            .map_or(0, |mirror| mirror.attempt);
         let end = encode(Operation::Mirror(mirror::Change::End {
             revision,
             v2,
@@ -57,9 +60,9 @@ pub fn apply(entry: &Bytes) {
             encode(Operation::Compact { revision }),
         );
         for entry in [&end, &put, &put, &expire, &compact] {
-            apply(&mut store, entry);
+            apply(&mut state, entry);
         }
-        while store.purge(100) {}
+        while state.purge(100) {}
     }
 }
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use quorate_node::Node;
 use quorate_proto::inspect::Listener;
-use quorate_store::{MemberInfo, Store};
+use quorate_store::{MemberInfo, ReplicatedState};
 
 /// The error for a client that EXPOSURE-1 refuses while authentication is disabled.
 pub(crate) const UNPROTECTED: &str = "this cluster has tenants, and its authentication is disabled, so it serves no other \
@@ -66,11 +66,12 @@ pub(crate) enum Exposure {
 
 /// Checks that a tenant may be created. The caller has applied all committed changes.
 pub(crate) async fn check_create(node: &Node, last_check: &LastCheck) -> Result<(), Exposure> {
-    let state = |store: &Store| {
-        let is_first = store.tenant_count() == 0;
-        (store.auth().is_enabled(), is_first, store.has_had_tenants())
+    let facts = |state: &ReplicatedState| {
+        let is_first = state.tenant_count() == 0;
+        let has_auth = state.default_store().auth().is_enabled();
+        (has_auth, is_first, state.has_had_tenants())
     };
-    let (has_auth, is_first, has_had_tenants) = node.reader().view(state).await;
+    let (has_auth, is_first, has_had_tenants) = node.view_cluster(facts).await;
     if !is_first && last_check.is_recent() {
         return Ok(());
     }
@@ -146,10 +147,12 @@ pub(crate) async fn check_disable(cluster: Option<&Node>) -> Result<(), Exposure
     let Some(node) = cluster else {
         return Ok(());
     };
-    let protects_tenants = |store: &Store| store.tenant_count() > 0 && store.auth().is_enabled();
+    let protects_tenants = |state: &ReplicatedState| {
+        state.tenant_count() > 0 && state.default_store().auth().is_enabled()
+    };
     // If this fails, so will the change. A tenant may have been created through another member.
     let _ = node.reader().read_index().await;
-    if node.reader().view(protects_tenants).await {
+    if node.view_cluster(protects_tenants).await {
         check_client_listeners(node).await?;
     }
     Ok(())

@@ -206,7 +206,7 @@ fn a_backup_of_format_1_is_restored() {
     journal.sync().unwrap();
     let version = restored
         .state_machine
-        .store()
+        .default_store()
         .version_at(b"k", restored.head.revision);
     let values = DiskValues(disk);
     let value = version.unwrap().read(b"k", &values).unwrap();

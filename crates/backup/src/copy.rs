@@ -172,7 +172,7 @@ pub(crate) fn check_digest(
     digest: u64,
     name: &str,
 ) -> Result<(), BackupError> {
-    if state_machine.store().digest() != digest {
+    if state_machine.state().digest() != digest {
         let reason = "the restored state differs from that of the cluster";
         return Err(BackupError::corrupt(name, reason));
     }

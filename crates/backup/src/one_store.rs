@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use quorate_log::{Disk, Journal, LogError};
 use quorate_member::StateMachine;
 use quorate_store::tenant::Tenant;
-use quorate_store::{Revision, Store, StoreId, Values};
+use quorate_store::{ReplicatedState, Revision, Store, StoreId, Values};
 
 use crate::BackupError::{Corrupt, NotCovered};
 use crate::restore::{Restored, Scope, head_at, replay_until, restore_scope};
@@ -35,20 +35,20 @@ pub fn restore_store<D: Disk>(
         RecoveryTarget::Time(_) => restore_scope(backup, scope, target, &mut journal)?,
         RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
             let until = find_entry(backup, name, target, new_journal)?;
-            let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
+            let visit = &mut |_: &ReplicatedState, _: &dyn Values| ControlFlow::<()>::Continue(());
             let (state_machine, _) =
                 replay_until(backup, scope, until, &mut journal, &mut |_| {}, visit)?;
             Restored::latest(state_machine)
         }
     };
     let no_tenant = || BackupError::NoTenant(name.to_owned());
-    let default = restored.state_machine.store();
-    let (id, store) = own_store(default, name).ok_or_else(no_tenant)?;
+    let state = restored.state_machine.state();
+    let (id, store) = own_store(state, name).ok_or_else(no_tenant)?;
     let (_, _, head) = (restored.tenants.heads.iter())
         .find(|(other, ..)| *other == id)
         .ok_or_else(no_tenant)?;
     (restored.store, restored.head) = match target {
-        RecoveryTarget::Revision(revision) => (id, head_at(store, Revision::new(revision))),
+        RecoveryTarget::Revision(revision) => (id, head_at(state, store, Revision::new(revision))),
         RecoveryTarget::Latest | RecoveryTarget::Time(_) => (id, head.clone()),
     };
     Ok((restored, journal))
@@ -80,13 +80,13 @@ pub fn last_state<D: Disk>(
     for position in (0..backup.1.copies.len()).rev() {
         let mut state = None;
         let mut visit_entry = |state_machine: &StateMachine| {
-            if let Some((_, store)) = own_store(state_machine.store(), name)
+            if let Some((_, store)) = own_store(state_machine.state(), name)
                 && let Some(tenant) = store.tenant().filter(|tenant| tenant.id == id)
             {
                 state = Some((tenant.clone(), store.revision(), store.mirror().is_some()));
             }
         };
-        let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
+        let visit = &mut |_: &ReplicatedState, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
         match replay_until(
             backup,
@@ -114,9 +114,9 @@ pub fn last_state<D: Disk>(
 
 /// The store of a tenant, unless it is only the target of a migration from etcd. One that is frozen
 /// for a return to etcd is complete, and shows that return.
-fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)> {
-    let id = default.find_by_name(name)?;
-    let store = default.get(id)?;
+fn own_store<'a>(state: &'a ReplicatedState, name: &str) -> Option<(StoreId, &'a Store)> {
+    let id = state.find_by_name(name)?;
+    let store = state.get(id)?;
     store
         .mirror()
         .is_none_or(|mirror| mirror.is_frozen)
@@ -143,7 +143,7 @@ fn find_entry<D: Disk>(
     for position in (0..backup.1.copies.len()).rev() {
         let (mut entries_by_id, mut period_id) = (BTreeMap::new(), None);
         let mut visit_entry = |state_machine: &StateMachine| {
-            let Some((_, store)) = own_store(state_machine.store(), name) else {
+            let Some((_, store)) = own_store(state_machine.state(), name) else {
                 return;
             };
             let entry = (position, state_machine.applied().0);
@@ -158,7 +158,7 @@ fn find_entry<D: Disk>(
                 Some(_) => {}
             }
         };
-        let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
+        let visit = &mut |_: &ReplicatedState, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
         let replayed = replay_until(
             backup,

@@ -3,7 +3,7 @@
 use quorate_log::EntryAt;
 use quorate_member::Committed;
 use quorate_store::command::Proposal;
-use quorate_store::{Command, Operation, ReplayStep, Selection, Store};
+use quorate_store::{Command, Operation, ReplayStep, ReplicatedState, Selection};
 
 /// The location of something that was not written, and is never read.
 pub(crate) const NOWHERE: EntryAt = EntryAt {
@@ -16,7 +16,7 @@ pub(crate) const NOWHERE: EntryAt = EntryAt {
 /// still advance. Returns `None` if the state must be reloaded first.
 pub(crate) fn next_entries(
     selection: &mut Selection,
-    default: &Store,
+    state: &ReplicatedState,
     entries: &[Committed],
 ) -> Option<Vec<Committed>> {
     let mut selected = Vec::new();
@@ -26,7 +26,7 @@ pub(crate) fn next_entries(
             selected.push(entry.clone());
             continue;
         };
-        match selection.step(default, &command) {
+        match selection.step(state, &command) {
             ReplayStep::Apply => selected.push(entry.clone()),
             ReplayStep::Skip => selected.push(Committed {
                 data: Proposal::new(command.id, command.wall, &Operation::Tick).stamp(command.time),

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Purged, StateMachine};
 use quorate_store::{
-    Command, Head, LeaseTime, Revision, Selection, Store, StoreId, TenantHeads, UnixMs, Values,
+    Command, Head, LeaseTime, ReplicatedState, Revision, Selection, Store, StoreId, TenantHeads,
+    UnixMs, Values,
 };
 
 use crate::BackupError::{Corrupt, NotCovered};
@@ -161,7 +162,7 @@ pub fn replay<D: Disk, B>(
     tenant: Option<&str>,
     position: usize,
     journal: &mut Journal<D>,
-    visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
+    visit: &mut dyn FnMut(&ReplicatedState, &dyn Values) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, BackupError> {
     let (scope, until) = (Scope::of(tenant), (position, u64::MAX));
     Ok(replay_until(backup, scope, until, journal, &mut |_| {}, visit)?.1)
@@ -175,7 +176,7 @@ pub(crate) fn replay_until<D: Disk, B>(
     (position, last): (usize, u64),
     journal: &mut Journal<D>,
     visit_entry: &mut dyn FnMut(&StateMachine),
-    visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
+    visit: &mut dyn FnMut(&ReplicatedState, &dyn Values) -> ControlFlow<B>,
 ) -> Result<(StateMachine, ControlFlow<B>), BackupError> {
     let values = DiskValues(journal.disk().clone());
     let mut recovery = Recovery::until((repository, catalog), scope, last, journal);
@@ -197,13 +198,13 @@ pub(crate) fn replay_until<D: Disk, B>(
     // The default store may be a stub, whose revision stands still.
     let mut logged_revision = 0;
     loop {
-        let flow = visit(state_machine.store(), &values);
+        let flow = visit(state_machine.state(), &values);
         if flow.is_break() || state_machine.applied().0 >= end {
             return Ok((state_machine, flow));
         }
         while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
-        let revision = state_machine.store().revision().get().max(logged_revision);
-        let missing = RecoveryTarget::Revision(revision.saturating_add(1));
+        let revision = state_machine.default_store().revision().get();
+        let missing = RecoveryTarget::Revision(revision.max(logged_revision).saturating_add(1));
         let (chunk, content) = chunks.next().ok_or(NotCovered(missing))?;
         logged_revision = chunk.end.revision;
         let entries = LogEntries::decode(chunk, content?)?;
@@ -321,7 +322,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             && state_machine.applied().0 > self.boundary.reached
         {
             // BACKUP-6: the copy was chosen by its own time, so its history must agree.
-            let stores = state_machine.store().stores(StoreId::DEFAULT);
+            let stores = state_machine.state().stores(StoreId::DEFAULT);
             let newest = stores.filter_map(|(_, store)| Some(store.newest_wall()?.0));
             if newest.max() > Some(time.0.saturating_add(TOLERANCE_MS)) {
                 return self.take_from_history(state_machine);
@@ -377,14 +378,15 @@ impl<'a, D: Disk> Recovery<'a, D> {
                 applied.map_err(|error| BackupError::corrupt(&name, error))?;
                 visit(state_machine);
                 if let RecoveryTarget::Revision(revision) = self.target
-                    && revision <= state_machine.store().revision().get()
+                    && revision <= state_machine.default_store().revision().get()
                 {
-                    return self.find_in_history(state_machine.store()).map(Some);
+                    let store = state_machine.default_store();
+                    return self.find_in_history(store).map(Some);
                 }
             }
         }
         if !beyond_target.is_empty() {
-            return Ok(Some(state_machine.store().revision()));
+            return Ok(Some(state_machine.default_store().revision()));
         }
         if let Some(digest) = digest
             && (self.selection.as_ref()).is_none_or(Selection::has_exact_digest)
@@ -401,7 +403,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
         entries: &[Committed],
     ) -> Result<Vec<Committed>, BackupError> {
         while let Some(selection) = &mut self.selection {
-            match partial::next_entries(selection, state_machine.store(), entries) {
+            match partial::next_entries(selection, state_machine.state(), entries) {
                 Some(selected) => return Ok(selected),
                 None => self.reload(state_machine)?,
             }
@@ -456,17 +458,17 @@ impl<'a, D: Disk> Recovery<'a, D> {
     }
 
     fn take_from_history(&mut self, state_machine: StateMachine) -> Result<Restored, BackupError> {
-        let (default, mut tenants) = (state_machine.store(), state_machine.store().tenant_heads());
-        let copied = default.revision();
+        let (state, mut tenants) = (state_machine.state(), state_machine.state().tenant_heads());
+        let copied = state.default_store().revision();
         let revision = match self.scope {
             Scope::Tenant(_) => copied,
-            Scope::Cluster if default.tenant_count() > 0 && copied == Revision::FIRST => copied,
-            Scope::Cluster | Scope::Default => self.find_in_history(default)?,
+            Scope::Cluster if state.tenant_count() > 0 && copied == Revision::FIRST => copied,
+            Scope::Cluster | Scope::Default => self.find_in_history(state.default_store())?,
         };
         let time = match self.target {
             RecoveryTarget::Time(time) => Some(time),
             RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
-                let write = default.changes(revision).next();
+                let write = state.default_store().changes(revision).next();
                 write.filter(|it| it.revision == revision).map(|it| it.wall)
             }
         };
@@ -474,14 +476,14 @@ impl<'a, D: Disk> Recovery<'a, D> {
             self.scope == Scope::Cluster && self.target == RecoveryTarget::Revision(copied.get());
         let mut unchanged = 0;
         for (id, tenant, head) in &mut tenants.heads {
-            let store = default.get(*id).expect("it has this head");
+            let store = state.get(*id).expect("it has this head");
             // A copy that is in progress keeps its state: its source has the keys.
             if store.mirror().is_none()
                 && [Scope::Cluster, Scope::Tenant(&tenant.name)].contains(&self.scope)
             {
                 let found = time.and_then(|time| self.tenant_revision_at(store, time));
                 match found {
-                    Some(found) => *head = head_at(store, found),
+                    Some(found) => *head = head_at(state, store, found),
                     // BACKUP-8: the copy itself is a moment of that revision.
                     None if is_revision_of_copy => unchanged += 1,
                     None => return Err(BackupError::NoHistory(tenant.name.clone())),
@@ -545,16 +547,17 @@ impl<'a, D: Disk> Recovery<'a, D> {
 
 impl Restored {
     pub(crate) fn latest(state_machine: StateMachine) -> Self {
-        let revision = state_machine.store().revision();
+        let revision = state_machine.default_store().revision();
         Self::at(state_machine, revision)
     }
 
     /// `revision` is one of the default store. Tenants keep their latest one.
     fn at(state_machine: StateMachine, revision: Revision) -> Self {
+        let state = state_machine.state();
         Self {
             store: StoreId::DEFAULT,
-            head: head_at(state_machine.store(), revision),
-            tenants: state_machine.store().tenant_heads(),
+            head: head_at(state, state.default_store(), revision),
+            tenants: state.tenant_heads(),
             state_machine,
             notes: Vec::new(),
         }
@@ -562,8 +565,8 @@ impl Restored {
 }
 
 /// The head of a store, for a revision that is not compacted.
-pub(crate) fn head_at(store: &Store, revision: Revision) -> Head {
-    let mut head = store.head();
+pub(crate) fn head_at(state: &ReplicatedState, store: &Store, revision: Revision) -> Head {
+    let mut head = state.head_of(store);
     head.revision = revision;
     // If a lease has ended since that revision, its keys were deleted or moved to another one.
     let changed = store.changes(revision.next());

@@ -129,7 +129,7 @@ impl Source {
     fn now(&self) -> Point {
         Point::of(
             &self.state_machine,
-            UnixMs(self.clock + 10 * self.state_machine.store().revision().get()),
+            UnixMs(self.clock + 10 * self.state_machine.default_store().revision().get()),
         )
     }
 
@@ -185,7 +185,7 @@ impl Source {
         for command in &self.log.0[first as usize..] {
             LogEntries::encode(1, command, &mut content);
         }
-        let digest = Some(self.state_machine.store().digest());
+        let digest = Some(self.state_machine.state().digest());
         let request = LogEntries::put(&LogChunk { first, end }, content, digest);
         self.store.execute(request).unwrap();
         self.uploaded = end.index;
@@ -193,7 +193,7 @@ impl Source {
 
     fn copy(&mut self, digest_error: u64) -> CopyUpload {
         let mut sending = Sending::begin(&mut self.state_machine, HoldPurpose::FullCopy);
-        let digest = self.state_machine.store().digest() ^ digest_error;
+        let digest = self.state_machine.state().digest() ^ digest_error;
         let mut upload = CopyUpload::new(self.repository.clone(), self.now(), digest, 1 << 16);
         let mut frames = Vec::new();
         while sending
@@ -280,7 +280,7 @@ fn restore_checked(
     let (revision, values) = (restored.head.revision, DiskValues(journal.disk().clone()));
     let version = restored
         .state_machine
-        .store()
+        .default_store()
         .version_at(b"k", revision)
         .unwrap();
     assert_eq!(
@@ -383,7 +383,8 @@ fn a_replay_shows_each_write_before_its_compaction_is_purged() {
     let catalog = source.catalog();
     let replayed = |position| {
         let mut revisions = Vec::new();
-        let mut visit = |store: &quorate_store::Store, values: &dyn Values| {
+        let mut visit = |state: &quorate_store::ReplicatedState, values: &dyn Values| {
+            let store = state.default_store();
             let next = revisions
                 .last()
                 .map_or(store.revision().get(), |last| last + 1);

@@ -18,7 +18,7 @@ use quorate_net::tls::certificate_tenant;
 use quorate_proto::inspect::Gap;
 use quorate_proto::time::rfc3339;
 use quorate_recorder::{Moment, Source};
-use quorate_store::{Revision, Store, StoreId};
+use quorate_store::{ReplicatedState, Revision, Store, StoreId};
 
 use crate::context::Context;
 use crate::print::note;
@@ -239,16 +239,16 @@ impl Backup {
         let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;
         let values = DiskValues(journal.disk().clone());
-        let store = restored.state_machine.store().get(restored.store);
+        let store = restored.state_machine.state().get(restored.store);
         let store = store.expect("it was restored");
         self.tenant_id.set(store.tenant().map(|tenant| tenant.id));
         read(&restored, store, &values)
     }
 
-    /// The selected store within the `default` one, if it exists at that moment.
-    fn select<'a>(&self, default: &'a Store) -> Result<Option<&'a Store>, Failure> {
+    /// The selected store, if it exists at that moment.
+    fn select<'a>(&self, state: &'a ReplicatedState) -> Result<Option<&'a Store>, Failure> {
         let Some(name) = &self.tenant else {
-            return Ok(Some(default));
+            return Ok(Some(state.default_store()));
         };
         // A store that was just deleted has the last writes of its tenant.
         let is_named = |store: &&Store| {
@@ -256,8 +256,8 @@ impl Backup {
                 .tenant()
                 .is_some_and(|tenant| tenant.is_listed() && tenant.name == *name)
         };
-        let store_id = default.find_by_name(name);
-        let store = store_id.and_then(|id| default.get(id));
+        let store_id = state.find_by_name(name);
+        let store = store_id.and_then(|id| state.get(id));
         if let Some((new, store)) = store_id.zip(store)
             && self.store_id.replace(store_id).is_some_and(|old| old < new)
             && self.tenant_id.get() == store.tenant().map(|tenant| tenant.id)
@@ -268,7 +268,7 @@ impl Backup {
                 store.revision()
             ));
         }
-        let store = store.or_else(|| default.walked_stores().map(|(_, it)| it).find(is_named));
+        let store = store.or_else(|| state.walked_stores().map(|(_, it)| it).find(is_named));
         let Some(id) = store.and_then(|store| Some(store.tenant()?.id)) else {
             return Ok(None);
         };
@@ -354,8 +354,8 @@ impl Backup {
                 tenant,
                 position,
                 &mut journal,
-                &mut |store, values| {
-                    let store = match self.select(store) {
+                &mut |state, values| {
+                    let store = match self.select(state) {
                         Ok(Some(store)) => store,
                         Ok(None) => return ControlFlow::Continue(()),
                         Err(failure) => return ControlFlow::Break(Err(failure)),

@@ -168,7 +168,7 @@ impl Driver {
         let was_throttled = self.is_throttled();
         // A tenant can block its own purge, and must not delay the others that way.
         if (self.done.iter()).any(|done| matches!(done, Done::Purge(Purged::Blocked))) {
-            host.read(|state| self.throttle.measure(state.store(), is_tick));
+            host.read(|state| self.throttle.measure(state.state(), is_tick));
         } else {
             self.throttle.reset();
         }
@@ -218,11 +218,11 @@ impl Driver {
         });
         let (upkeep, resources) = (&mut self.upkeep, host.resources());
         self.throttle.state_bytes = resources.state_bytes;
-        let (mut for_stores, compactions, operations) = host.view(|store, member, now| {
+        let (mut for_stores, compactions, operations) = host.view(|state, member, now| {
             (
-                upkeep.decide_for_tenants(now, store, member, &tenant_refusals),
-                upkeep.check_resources(now, store, member, resources),
-                upkeep.decide(now, store, member, space),
+                upkeep.decide_for_tenants(now, state, member, &tenant_refusals),
+                upkeep.check_resources(now, state, member, resources),
+                upkeep.decide(now, state, member, space),
             )
         });
         for_stores.extend(
@@ -508,7 +508,7 @@ impl Driver {
                 min_bytes,
             } => {
                 let (segments, size) = (value_segments.into_iter(), settings.segment_bytes);
-                match host.read(|state| Reclaim::choose(state.store(), segments, size, min_bytes)) {
+                match host.read(|state| Reclaim::choose(state.state(), segments, size, min_bytes)) {
                     Some(round) => {
                         let handle = self.reclaim.insert(JobHandle::default());
                         let job = Kind::Reclaim(ReclaimJob::new(round, settings.chunks));

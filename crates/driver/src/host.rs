@@ -10,7 +10,7 @@ use quorate_member::{
     Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
 };
 use quorate_store::command::Proposal;
-use quorate_store::{Operation, Store, StoreId, ValueAt};
+use quorate_store::{Operation, ReplicatedState, StoreId, ValueAt};
 
 use crate::job::{Finished, Job};
 use crate::network::{ConnectionId, NetworkInput, Purpose, Traffic};
@@ -40,7 +40,10 @@ pub struct Turn {
 /// [`Self::apply`] reads values if it cannot pause for them (APPLY-4).
 pub trait Host: Shared {
     /// Runs `work` under the locks of the state and the `Member`.
-    fn view<T>(&mut self, work: impl FnOnce(&Store, &Member, Now) -> T + RefUnwindSafe) -> T;
+    fn view<T>(
+        &mut self,
+        work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
+    ) -> T;
 
     /// Calls [`quorate_member::apply_batch`], and appends the resulting effects to `effects`.
     ///

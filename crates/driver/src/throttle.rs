@@ -5,7 +5,7 @@
 //! megabytes a second. So a leader stops appending, and a follower stops accepting entries, until
 //! the walk has ended.
 
-use quorate_store::{Store, StoreId};
+use quorate_store::{ReplicatedState, StoreId};
 
 /// The longest pause, in milliseconds. It is shorter than the timeout of a request, and afterwards
 /// this member risks its own memory rather than the cluster's writes.
@@ -23,13 +23,13 @@ pub(crate) struct Throttle {
 
 impl Throttle {
     /// Call this in each turn in which the purge is blocked.
-    pub(crate) fn measure(&mut self, default: &Store, is_tick: bool) {
+    pub(crate) fn measure(&mut self, state: &ReplicatedState, is_tick: bool) {
         if let Some(ticks) = &mut self.ticks {
             *ticks += u64::from(is_tick);
         } else if let Some(state_bytes) = self.state_bytes
-            && (is_tick || default.tenant_count() <= FEW_TENANTS)
+            && (is_tick || state.tenant_count() <= FEW_TENANTS)
         {
-            let stores = default.stores(StoreId::DEFAULT).map(|(_, store)| store);
+            let stores = state.stores(StoreId::DEFAULT).map(|(_, store)| store);
             let sizes =
                 stores.map(|store| store.live_memory_bytes() + store.history_memory_bytes());
             // The budget has room for two states.

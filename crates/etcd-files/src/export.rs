@@ -63,20 +63,20 @@ pub fn export<D: Disk>(
     let mut opened = Opened::read(ReadOnly(disk), directory, config, 0, &values, &mut |_| {})?;
     apply_rest(&mut opened, &values)?;
     let damage = opened.quarantine.and(opened.rejected.pop());
-    let (state_machine, default) = (&opened.state_machine, opened.state_machine.store());
+    let (state_machine, state) = (&opened.state_machine, opened.state_machine.state());
     let find = |name: &str| {
-        let store = default.find_by_name(name).and_then(|id| default.get(id));
+        let store = state.find_by_name(name).and_then(|id| state.get(id));
         store.ok_or_else(|| match damage.clone() {
             // It may have been created after the damage.
             Some(damage) => OpenError::Corrupt(damage).into(),
             None => ExportError::NoTenant(name.to_owned()),
         })
     };
-    let store = tenant.map_or(Ok(default), find)?;
+    let store = tenant.map_or(Ok(state.default_store()), find)?;
     let header = SnapshotHeader {
         applied: state_machine.applied(),
         time: state_machine.time(),
-        head: store.head(),
+        head: state.head_of(store),
     };
     if header.head.is_incomplete() {
         return Err(ExportError::Incomplete);
@@ -87,8 +87,8 @@ pub fn export<D: Disk>(
         path: path.to_owned(),
         error,
     })?;
-    let tenants = store.stores(StoreId(1)).filter_map(|(_, it)| it.tenant());
-    let tenants = tenants.filter(|tenant| tenant.is_listed());
+    let tenants = state.stores(StoreId(1)).filter_map(|(_, it)| it.tenant());
+    let tenants = tenants.filter(|other| tenant.is_none() && other.is_listed());
     Ok(Exported {
         tenants: tenants.map(|tenant| tenant.name.clone()).collect(),
         revision,

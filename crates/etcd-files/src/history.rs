@@ -93,7 +93,7 @@ impl<'a> History<'a> {
         state_rows(self.database, &mut |row| {
             Ok(loader.row(Bytes::copy_from_slice(row))?)
         })?;
-        let store = loader.finish()?;
+        let store = loader.finish()?.into_default_store();
         let entries = View::new(&store, head.revision).entries_below(b"");
         let dirs = BTreeMap::from_iter(entries.map(|(path, dir)| {
             let (path, deadline) = (Bytes::copy_from_slice(path), dir.deadline.as_deref());

@@ -94,7 +94,7 @@ pub struct Imported {
     pub compacted: i64,
     /// Cluster time of the state.
     pub time: ClusterTime,
-    /// [`quorate_store::Store::digest_with_history`] of the state.
+    /// [`quorate_store::ReplicatedState::digest_with_history`] of the state.
     pub digest: u64,
     /// What an operator should know.
     pub notes: Vec<String>,
@@ -184,13 +184,15 @@ impl<'a, D: Disk> Import<'a, D> {
         let mut loader = Loader::default();
         self.rows(&mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))?;
         let values = DiskValues(self.keys.journal.disk().clone());
-        let mut replay = Replay::new(loader.finish()?, &values);
+        let mut replay = Replay::new(loader.finish()?.into_default_store(), &values);
         replay.apply_entries(entries, self.metadata.time())?;
         for row in replay.versions_after(self.head.revision) {
             self.keys.add(row?)?;
         }
         self.keys.flush()?;
+        self.head.members.sort_by_key(|member| member.id);
         self.head = Head {
+            members: std::mem::take(&mut self.head.members),
             written: Some(0),
             ..replay.store.head()
         };
@@ -278,9 +280,9 @@ impl<'a, D: Disk> Import<'a, D> {
         let (disk, values) = (disk.clone(), DiskValues(disk.clone()));
         let config = JournalConfig::default();
         let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
-        let revision = opened.state_machine.store().revision();
+        let revision = opened.state_machine.default_store().revision();
         assert_eq!(revision, self.head.revision, "SNAPSHOT-2");
-        Ok(opened.state_machine.store().digest_with_history())
+        Ok(opened.state_machine.state().digest_with_history())
     }
 
     fn summary(self, digest: u64) -> Imported {

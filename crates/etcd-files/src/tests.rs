@@ -115,7 +115,7 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
     let imported = case.import(&database, Options::default()).unwrap();
     assert_eq!(imported.notes, Vec::<String>::new());
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (6, 3));
     assert_eq!(keys_at(store, &values, 3), ["a=1 2/2/1 0", "b=2 3/3/1 0"]);
     assert_eq!(keys_at(store, &values, 4), ["a=3 2/4/2 0", "b=2 3/3/1 0"]);
@@ -210,7 +210,7 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
     ];
     assert_eq!(imported.notes, notes);
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (90, 4));
     let retained = ["k=2 2/3/2 0", "l=x 4/4/1 0"];
     assert_eq!(
@@ -238,7 +238,7 @@ fn a_raised_revision_is_compacted() {
     options.bump_revision = 1_000;
     case.import(&database, options).unwrap();
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (1_006, 1_006));
     let now = keys_at(store, &values, 1_006);
     assert!(now[0].starts_with("a=3 2/4/2") && now.len() == 2, "{now:?}");
@@ -273,7 +273,7 @@ fn users_are_imported_unless_excluded() {
     let notes = case.import(&database, Options::default()).unwrap().notes;
     assert_eq!(notes, [""; 0]);
     let (state_machine, _) = case.opened().unwrap();
-    assert_eq!(state_machine.store().auth(), &auth);
+    assert_eq!(state_machine.default_store().auth(), &auth);
 
     let case = Case::new();
     let database = case.file(&buckets);
@@ -284,7 +284,7 @@ fn users_are_imported_unless_excluded() {
     let notes = case.import(&database, options).unwrap().notes;
     assert!(notes[0].contains("2 users and 1 roles"), "{notes:?}");
     let (state_machine, _) = case.opened().unwrap();
-    assert_eq!(state_machine.store().auth(), &Auth::default());
+    assert_eq!(state_machine.default_store().auth(), &Auth::default());
 }
 
 #[test]
@@ -298,7 +298,10 @@ fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
         let database = case.file(&[(buckets::AUTH, head), (buckets::KEY, keys)]);
         case.import(&database, Options::default()).unwrap();
         let (state_machine, _) = case.opened().unwrap();
-        assert_eq!(state_machine.store().auth().has_guests(), has_guests);
+        assert_eq!(
+            state_machine.default_store().auth().has_guests(),
+            has_guests
+        );
     }
 }
 

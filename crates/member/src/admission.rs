@@ -32,7 +32,7 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::{AlarmBy, AlarmKind, Operation, Store};
+use quorate_store::{AlarmBy, AlarmKind, Operation, ReplicatedState, Store};
 
 use crate::upkeep::{Space, StateLimits};
 
@@ -91,12 +91,13 @@ impl SpaceCheck {
         &mut self,
         own_id: u64,
         limits: &StateLimits,
-        (default, store): (&Store, &Store),
+        (default, store): (&ReplicatedState, &Store),
         is_disk_low: bool,
     ) -> SpaceStep {
         let limits = limits.of(store);
         let is_full = [self.is_over_quota(&limits, store), is_disk_low];
-        let [is_over_quota, is_disk_low] = is_full.map(|it| it && !default.is_replica(own_id));
+        let [is_over_quota, is_disk_low] =
+            is_full.map(|it| it && !default.membership().is_replica(own_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied. That of
         // a tenant counts last: its root can raise it, and must not get past a full disk this way.
         let kinds = || [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();

@@ -30,7 +30,7 @@ impl Walk {
             index,
             term,
             meta: StateMachine::meta(state_machine.format(), state_machine.time()),
-            cursor: state_machine.store().begin_walk(),
+            cursor: state_machine.state().begin_walk(),
             hold: state_machine.hold(purpose),
         }
     }
@@ -73,7 +73,7 @@ impl StateMachine {
     /// Keeps only the segments of a position that hold values of this state. No copies of values
     /// may be in flight to the log meanwhile: see [`StateMachine::moved`].
     pub fn keep_needed(&self, position: &mut Position) {
-        let needed = self.store().bytes_by_segment();
+        let needed = self.state().bytes_by_segment();
         position
             .retain(|segment| !planted!(CheckpointOmitsSegments) && needed.contains_key(&segment));
     }
@@ -108,8 +108,8 @@ impl<D: Disk> CheckpointJob<D> {
     pub fn gather(&mut self, state_machine: &StateMachine, keys: usize) -> Option<bool> {
         let hold = self.hold.take().filter(|hold| !hold.is_revoked())?;
         let mut take = |row: &[u8]| self.rows.push(row.to_vec());
-        let store = state_machine.store();
-        let has_more = store.walk(&mut self.cursor, keys, &mut take);
+        let state = state_machine.state();
+        let has_more = state.walk(&mut self.cursor, keys, &mut take);
         self.hold = has_more.then_some(hold);
         Some(has_more)
     }

@@ -18,8 +18,8 @@ const NOT_DONE: u8 = 3;
 const READ_INDEX_REQUEST: u8 = 4;
 const READ_INDEX_RESPONSE: u8 = 5;
 const STATE_REQUEST: u8 = 9;
-// Change these numbers whenever `Store::digest` returns another result for the same state, so that
-// members that compute it differently do not compare it. 6 to 8 were used by earlier versions.
+// Change these numbers whenever the digest of the same state changes, so that members that
+// compute it differently do not compare it. 6 to 8 were used by earlier versions.
 const DIGEST_REQUEST: u8 = 10;
 const DIGEST: u8 = 11;
 const DIFFERS: u8 = 12;

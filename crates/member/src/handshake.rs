@@ -46,7 +46,7 @@ use std::collections::BTreeMap;
 use quorate_log::Identity;
 use quorate_planted::planted;
 use quorate_store::command::FORMAT;
-use quorate_store::{MemberInfo, Refusal, Role, StorageId, Store};
+use quorate_store::{MemberInfo, Membership, Refusal, Role, StorageId};
 
 pub use self::force::{FORCE_MARKER, Force, ForceError, ForceFlag};
 use self::hello::proof;
@@ -212,18 +212,19 @@ impl Handshake {
     /// The peers to connect to; all other connections must be closed. Call it when the members
     /// change, and regularly while [`Self::has_unknown_peers`].
     pub fn peers(&mut self, view: MemberView<'_>) -> PeerUrls {
-        let (own, store) = (self.member, view.store());
+        let (own, membership) = (self.member, view.membership());
+        let members = membership.members();
         // A peer that was admitted while there was no leader is dropped if the next leader does not
         // know it either.
         self.unknown_peers.retain(|(id, _)| {
-            let is_recorded = store.members().contains_key(id) || store.removed().contains(id);
+            let is_recorded = members.contains_key(id) || membership.removed().contains(id);
             !is_recorded && view.may_be_new(own, *id)
         });
-        let others = store.members().values().filter(|member| member.id != own);
+        let others = members.values().filter(|member| member.id != own);
         let mut peers: PeerUrls = others
             .map(|peer| (peer.id, peer.peer_urls.clone()))
             .collect();
-        if store.members().is_empty() {
+        if members.is_empty() {
             peers.clone_from(&self.initial_peers);
         }
         for peer in &self.unknown_peers {
@@ -250,13 +251,13 @@ impl Handshake {
     }
 
     /// Whether the cluster has removed this member, as far as it knows.
-    pub fn is_removed(&self, store: &Store) -> bool {
-        self.is_removed || store.removed().contains(&self.member)
+    pub fn is_removed(&self, membership: &Membership) -> bool {
+        self.is_removed || membership.removed().contains(&self.member)
     }
 
     /// Whether a member that its cluster has refused must call [`mark_outdated`].
-    pub fn is_refused_for_good(&self, store: &Store) -> bool {
-        if self.is_removed(store) {
+    pub fn is_refused_for_good(&self, membership: &Membership) -> bool {
+        if self.is_removed(membership) {
             // With `--join`, it would be treated as a survivor after a restart, whose stale state
             // is served and may be recovered. Without, voters that do not know of its removal yet
             // may need its vote.
@@ -264,7 +265,7 @@ impl Handshake {
         }
         // A directory that neither side records may be a restored one, which a cluster has refused
         // that the operator is about to stop.
-        let own = store.members().get(&self.member);
+        let own = membership.members().get(&self.member);
         let is_recorded = own.is_some_and(|own| own.storage.directory == self.storage.directory);
         (is_recorded || self.is_outdated) && !planted!(ForgetsRefusal)
     }
@@ -279,7 +280,7 @@ impl Handshake {
         };
         // A cluster forgets the directories of removed members, so the lineages of two clusters may
         // show no conflict. Only a peer whose start is recorded here is surely of this cluster.
-        let recorded = view.store().members().get(&peer);
+        let recorded = view.membership().members().get(&peer);
         let if_removed = if recorded.is_some_and(MemberInfo::has_started) {
             if_outdated
         } else if view.has_started_quorum() {
@@ -295,7 +296,7 @@ impl Handshake {
                 recipient: peer,
                 ..self.hello(view, peer)
             },
-            is_trusted: self.trusts(view.store(), peer),
+            is_trusted: self.trusts(view.membership(), peer),
             if_outdated,
             if_removed,
         }
@@ -321,7 +322,7 @@ impl Handshake {
             self.locate(peer, peer_urls.clone());
         }
         // Frames are sent through a link, so responses need one.
-        if !view.store().members().contains_key(&peer) {
+        if !view.membership().members().contains_key(&peer) {
             self.unknown_peers.retain(|(id, _)| *id != peer);
             self.unknown_peers.push((peer, peer_urls));
             if self.unknown_peers.len() > self.max_unknown_peers {
@@ -447,14 +448,14 @@ impl Handshake {
     }
 
     fn hello(&self, view: MemberView<'_>, peer: u64) -> Hello {
-        let members = view.store().members();
+        let members = view.membership().members();
         let recorded = members.get(&peer).map(|member| member.storage);
         let recorded = recorded.filter(|storage| storage.directory != 0);
         let verifier = recorded.or(self.last_seen.get(&peer).map(|seen| seen.storage));
         // The directory's id is the secret that authenticates this member, so a peer that may not
         // be a member gets only a proof of it.
         let mut storage = self.storage;
-        if !self.trusts(view.store(), peer) {
+        if !self.trusts(view.membership(), peer) {
             storage.directory = 0;
         }
         Hello {
@@ -474,8 +475,8 @@ impl Handshake {
     }
 
     /// Whether `peer` may learn this member's secret, and may stop it.
-    fn trusts(&self, store: &Store, peer: u64) -> bool {
-        contains(&self.initial_peers, peer) || store.members().contains_key(&peer)
+    fn trusts(&self, membership: &Membership, peer: u64) -> bool {
+        contains(&self.initial_peers, peer) || membership.members().contains_key(&peer)
     }
 
     /// HANDSHAKE-2: this comes before all other checks, whose refusals would stop the peer.
@@ -484,7 +485,7 @@ impl Handshake {
             let (ours, theirs) = (self.cluster, theirs.cluster);
             return Err(PeerRefusal::Cluster { ours, theirs });
         }
-        let mut ours = Lineage::of(view.store().members().values());
+        let mut ours = Lineage::of(view.membership().members().values());
         if view.is_newly_restored(self.member) {
             // Otherwise it would record the directory of a member of an earlier restore.
             ours.insert(self.member, self.storage.directory);
@@ -497,12 +498,12 @@ impl Handshake {
 
     /// Compares the sender with the state's record of it. Returns its directory and incarnation.
     fn check_member(&self, view: MemberView<'_>, theirs: &Hello) -> Result<StorageId, PeerRefusal> {
-        let (member, store) = (theirs.member, view.store());
-        if store.removed().contains(&member) {
+        let (member, membership) = (theirs.member, view.membership());
+        if membership.removed().contains(&member) {
             return Err(PeerRefusal::Removed { member });
         }
         let is_proven = |storage| theirs.proof == proof(storage, self.storage);
-        if let Some(recorded) = store.members().get(&member) {
+        if let Some(recorded) = membership.members().get(&member) {
             let mut storage = theirs.storage;
             // A sender that has missed this member's addition sends only the proof.
             if storage.directory == 0 && is_proven(recorded.storage) {
@@ -512,7 +513,7 @@ impl Handshake {
             return Ok(storage);
         }
         // A real member knows this one's directory from its state, once this one has started.
-        let own = store.members().get(&self.member);
+        let own = membership.members().get(&self.member);
         let needs_proof = own.is_some_and(|own| own.storage.directory != 0);
         if view.may_be_new(self.member, member) && (!needs_proof || is_proven(theirs.storage)) {
             return Ok(theirs.storage);
@@ -522,19 +523,19 @@ impl Handshake {
 }
 
 impl MemberView<'_> {
-    fn store(&self) -> &Store {
-        self.state_machine.store()
+    fn membership(&self) -> &Membership {
+        self.state_machine.membership()
     }
 
     /// Whether the state has data, but no record of the first start of `own`, as after a restore.
     fn is_newly_restored(&self, own: u64) -> bool {
-        let own = self.store().members().get(&own);
+        let own = self.membership().members().get(&own);
         own.is_some_and(|own| !own.has_started())
             && self.state_machine.applied() != StateMachine::genesis([]).applied()
     }
 
     fn has_started_quorum(&self) -> bool {
-        let members = self.store().members().values();
+        let members = self.membership().members().values();
         let voters = members.filter(|member| member.role == Role::Voter);
         let started = voters.clone().filter(|voter| voter.has_started());
         started.count() >= quorum(voters.count())
@@ -543,7 +544,8 @@ impl MemberView<'_> {
     /// HANDSHAKE-4: whether a peer that the state does not contain may still be a member. Only the
     /// leader can update an old state, and the leader may be that peer.
     fn may_be_new(&self, own: u64, peer: u64) -> bool {
-        let is_behind = self.store().members().is_empty() || self.consensus.quarantine().is_some();
+        let is_behind =
+            self.membership().members().is_empty() || self.consensus.quarantine().is_some();
         // A learner remembers its last leader until another leader contacts it.
         let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
         let leader = self.consensus.status().leader.filter(is_active);

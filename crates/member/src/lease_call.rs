@@ -189,7 +189,7 @@ impl LeaseCall {
     /// the leader, whose disk may be slow.
     pub fn look_up(&mut self, state_machine: &StateMachine) -> LeaseStep {
         // The leases of a suspended tenant have no time, and cannot be renewed.
-        let store = state_machine.store().get(self.store);
+        let store = state_machine.state().get(self.store);
         let store = store.filter(|store| store.tenant().is_none() || store.is_time_running());
         let exists = |(position, is_known): &mut (usize, bool)| {
             *is_known || store.is_some_and(|it| it.leases().contains_key(&self.leases[*position]))

@@ -138,7 +138,7 @@
 //! // The command is durable and applied, so the client gets its response.
 //! let (request, outcome) = &outcomes[0];
 //! assert!(*request == id && outcome.result.is_ok());
-//! assert_eq!(state_machine.store().leases()[&7].ttl_s, 60);
+//! assert_eq!(state_machine.default_store().leases()[&7].ttl_s, 60);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!

@@ -10,7 +10,8 @@ use quorate_log::{
     newest_checkpoint, segment_name,
 };
 use quorate_store::{
-    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Purged, Store, ValueError, Values,
+    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Purged, ReplicatedState, ValueError,
+    Values,
 };
 
 use crate::Halt;
@@ -101,9 +102,10 @@ pub fn write_genesis<D: Disk>(
     let position = Position::after(index, committed_up_to(index, term));
     let meta = StateMachine::meta(state_machine.format(), state_machine.time());
     let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
-    let head = state_machine.store().head();
+    let state = state_machine.state();
+    let head = state.head_of(state.default_store());
     let versions = Cursor::of_versions(&head);
-    write_rows(writer, &head, state_machine.store(), versions)
+    write_rows(writer, &head, state, versions)
 }
 
 /// Completes a journal that has only the values of an imported or restored state, and begins its
@@ -133,14 +135,14 @@ pub fn begin_restored<D: Disk>(
     CheckpointWriter::begin(disk, journal.directory(), index, term, &position, &meta)
 }
 
-/// Writes `head` and the `versions` of a store, and finishes the checkpoint.
+/// Writes `head` and the `versions` of a state, and finishes the checkpoint.
 ///
 /// # Errors
 /// Those of the disk.
 pub fn write_rows<D: Disk>(
     mut writer: CheckpointWriter<D>,
     head: &Head,
-    store: &Store,
+    state: &ReplicatedState,
     mut versions: Cursor,
 ) -> Result<(), LogError> {
     let mut written = Ok(());
@@ -150,7 +152,7 @@ pub fn write_rows<D: Disk>(
         }
     };
     head.rows(&mut row);
-    while store.walk(&mut versions, 1_024, &mut row) {}
+    while state.walk(&mut versions, 1_024, &mut row) {}
     written?;
     writer.finish()
 }
@@ -179,7 +181,7 @@ impl<D: Disk> Opened<D> {
         // Without a checkpoint there is no state yet: the others will send the first one.
         let mut state_machine = newest.reader.map_or(Ok(StateMachine::default()), load)?;
         let checkpoint = state_machine.applied().0;
-        let last_value_segment = state_machine.store().bytes_by_segment().into_keys().max();
+        let last_value_segment = state_machine.state().bytes_by_segment().into_keys().max();
         let mut storage = RaftStorage::after(state_machine.applied(), recent_bytes);
         let mut replayed_bytes = 0;
         // The callback cannot fail the replay. It keeps its first error here, and then applies
@@ -206,7 +208,7 @@ impl<D: Disk> Opened<D> {
                     storage.recover(entry, at);
                 }
                 // Keep only the newest entries in memory, as a running member does.
-                let is_alone = state_machine.store().members().len() <= 1;
+                let is_alone = state_machine.membership().members().len() <= 1;
                 storage.trim(state_machine.applied().0, is_alone);
             }
         };
@@ -322,21 +324,21 @@ impl Boot {
         }
         // A received state is ahead of the log.
         hard.commit = hard.commit.max(applied);
-        let store = state_machine.store();
+        let state = state_machine.state();
         Self {
             settings,
-            voters: store.voters().collect(),
-            learners: store.learners().collect(),
+            voters: state.membership().voters().collect(),
+            learners: state.membership().learners().collect(),
             members: state_machine.members(),
-            size: store.cluster_size().map(|size| size.voters),
+            size: state.membership().cluster_size().map(|size| size.voters),
             hard,
             storage: RaftStorage::after((applied, term), settings.recent_bytes),
             applied,
-            digest: store.digest(),
+            digest: state.digest(),
             time: state_machine.time(),
             format: state_machine.format(),
-            timers: Timers::of(store, state_machine.time()),
-            job_timers: JobTimers::of(store),
+            timers: Timers::of(state, state_machine.time()),
+            job_timers: JobTimers::of(state),
             quarantine: None,
         }
     }
@@ -384,7 +386,8 @@ fn open_lost<D: Disk>(
 ) -> Result<Option<(Journal<D>, Recovered, Quarantine)>, LogError> {
     let identity = Identity::load(&disk)?;
     // If the others have no quorum without this member, no leader could send it a state.
-    if !identity.is_some_and(|own| others_are_quorum(state_machine.store().voters(), own.member)) {
+    let voters = state_machine.membership().voters();
+    if !identity.is_some_and(|own| others_are_quorum(voters, own.member)) {
         return Ok(None);
     }
     let opened = Journal::open_corrupt(disk, directory, config, head)?;

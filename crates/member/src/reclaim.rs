@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk};
-use quorate_store::{Key, Revision, Store, StoreId, Value, ValueAt, Values};
+use quorate_store::{Key, ReplicatedState, Revision, StoreId, Value, ValueAt, Values};
 
 use crate::values::DiskValues;
 
@@ -68,13 +68,13 @@ impl Reclaim {
     /// `segment_bytes` bytes, those with the fewest live bytes, until `min_bytes` bytes are to be
     /// copied. `None` if that frees less than `min_bytes` bytes.
     pub fn choose(
-        store: &Store,
+        state: &ReplicatedState,
         value_segments: impl Iterator<Item = u32>,
         segment_bytes: u32,
         min_bytes: u64,
     ) -> Option<Self> {
         let size = u64::from(segment_bytes);
-        let bytes = store.bytes_by_segment();
+        let bytes = state.bytes_by_segment();
         let live = value_segments.map(|it| (bytes.get(&it).copied().unwrap_or(0), it));
         // Copying half a segment or more would free less than it writes.
         let mut sparse: Vec<_> = live.filter(|(live, _)| *live < size / 2).collect();
@@ -108,12 +108,12 @@ impl Reclaim {
     /// values have `max_bytes` bytes or more. Returns whether more may be left.
     pub fn gather(
         &mut self,
-        default: &Store,
+        state: &ReplicatedState,
         (max_versions, max_bytes): (usize, u64),
         live_values: &mut Vec<LiveValue>,
     ) -> bool {
         let mut bytes = 0;
-        let Some((id, store)) = default.stores(self.store).next().filter(|_| self.left > 0) else {
+        let Some((id, store)) = state.stores(self.store).next().filter(|_| self.left > 0) else {
             return false;
         };
         // The previous store is finished, or was deleted.
@@ -139,6 +139,6 @@ impl Reclaim {
             (self.store, self.after) = (StoreId(id.0 + 1), None);
         }
         // Stop early once all live bytes of the segments were found.
-        self.left > 0 && (more || default.stores(self.store).next().is_some())
+        self.left > 0 && (more || state.stores(self.store).next().is_some())
     }
 }

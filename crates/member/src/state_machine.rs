@@ -21,8 +21,8 @@ use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId, TENANT_F
 use quorate_store::job::{Action, JobId};
 use quorate_store::mirror::Change;
 use quorate_store::{
-    ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused, Purged,
-    Reply, Revision, Sliced, Store, StoreId, ValueAt, Values, tenant,
+    ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership, Outcome, Paused,
+    Purged, ReplicatedState, Reply, Revision, Sliced, Store, StoreId, ValueAt, Values, tenant,
 };
 
 use crate::Halt;
@@ -37,7 +37,7 @@ pub(crate) const FIRST_FORMAT: u8 = 3;
 /// The replicated state, and the last entry applied to it.
 #[derive(Debug, Default)]
 pub struct StateMachine {
-    store: Store,
+    state: ReplicatedState,
     /// Index and term of the last entry applied.
     applied: (u64, u64),
     /// The highest cluster time in an applied entry.
@@ -145,7 +145,7 @@ pub struct Notice {
     pub time: ClusterTime,
     /// Newest command format applied.
     pub format: u8,
-    /// Digest of the state after each entry; see [`Store::digest`].
+    /// Digest of the state after each entry; see [`ReplicatedState::digest`].
     pub digests: Vec<u64>,
     /// The members, if they changed.
     pub members: Option<Vec<MemberInfo>>,
@@ -254,9 +254,19 @@ impl LeaseEvent {
 }
 
 impl StateMachine {
-    /// The default store, which has the members and the stores of the tenants.
-    pub fn store(&self) -> &Store {
-        &self.store
+    /// The members, the jobs and all stores.
+    pub fn state(&self) -> &ReplicatedState {
+        &self.state
+    }
+
+    /// See [`ReplicatedState::membership`].
+    pub fn membership(&self) -> &Membership {
+        self.state.membership()
+    }
+
+    /// See [`ReplicatedState::default_store`].
+    pub fn default_store(&self) -> &Store {
+        self.state.default_store()
     }
 
     /// Index and term of the last entry applied.
@@ -277,7 +287,7 @@ impl StateMachine {
     /// The state of a new cluster, as if a snapshot had been taken at index 1, term 1.
     pub fn genesis(members: impl IntoIterator<Item = MemberInfo>) -> Self {
         Self {
-            store: Store::with_members(members),
+            state: ReplicatedState::with_members(members),
             applied: (1, 1),
             format: FIRST_FORMAT,
             ..Self::default()
@@ -286,7 +296,7 @@ impl StateMachine {
 
     /// The members, as the consensus layer needs to know them.
     pub fn members(&self) -> Vec<MemberInfo> {
-        self.store.members().values().cloned().collect()
+        self.membership().members().values().cloned().collect()
     }
 
     /// Applies committed entries.
@@ -376,7 +386,7 @@ impl StateMachine {
             }
             self.applied = (entry.index, entry.term);
             self.unsynced += u64::from(entry.location.is_none());
-            applied.notice.digests.push(self.store.digest());
+            applied.notice.digests.push(self.state.digest());
             applied.entries.push(entry);
         }
         self.locate(&applied.located);
@@ -384,13 +394,13 @@ impl StateMachine {
         (notice.index, notice.term) = self.applied;
         (notice.unsynced, notice.is_paused) = (self.unsynced, !self.queue.is_empty());
         (notice.time, notice.format) = (self.time, self.format);
-        notice.size = self.store.cluster_size().map(|size| size.voters);
+        notice.size = self.membership().cluster_size().map(|size| size.voters);
         for (id, changed) in &mut notice.stores {
-            let store = self.store.get(*id);
+            let store = self.state.get(*id);
             changed.is_deleted = store.is_none();
             changed.next_deadline = store.and_then(Store::next_deadline);
         }
-        notice.is_incomplete = self.store.is_incomplete();
+        notice.is_incomplete = self.default_store().is_incomplete();
         Ok(applied)
     }
 
@@ -405,13 +415,13 @@ impl StateMachine {
         }: &mut Applied,
     ) -> Result<bool, Halt> {
         let index = entry.index;
-        let history_len = |store: &Store| {
-            let store = store.get(Command::store_of(&entry.data));
+        let history_len = |state: &ReplicatedState| {
+            let store = state.get(Command::store_of(&entry.data));
             store.map_or(0, Store::history_len)
         };
-        let history_before = history_len(&self.store);
+        let history_before = history_len(&self.state);
         let (started, outcome) = match self.paused.take() {
-            Some((started, paused)) => (started, self.store.resume(*paused, values, budget)),
+            Some((started, paused)) => (started, self.state.resume(*paused, values, budget)),
             None => {
                 let command = Command::decode(&entry.data);
                 let command = command.map_err(|reason| Halt::Entry { index, reason })?;
@@ -421,18 +431,19 @@ impl StateMachine {
                     let term = entry.term;
                     return Err(Halt::Contradiction { index, term });
                 }
-                if self.store.must_wait(&command, values) {
+                let store = self.state.get(command.store);
+                if store.is_some_and(|store| store.must_wait(&command.operation, values)) {
                     return Ok(false);
                 }
                 let started = self.start(&command, notice);
                 let position = position_of(entry);
                 (
                     started,
-                    self.store.apply_slice(command, position, values, budget),
+                    self.state.apply_slice(command, position, values, budget),
                 )
             }
         };
-        notice.changes += history_len(&self.store) - history_before;
+        notice.changes += history_len(&self.state) - history_before;
         let outcome = match outcome.map_err(|reason| Halt::Value { index, reason })? {
             Sliced::Done(outcome) => outcome,
             Sliced::Paused(paused) => {
@@ -450,7 +461,7 @@ impl StateMachine {
         if !is_ok {
             return Ok(true);
         }
-        let store = self.store.get(started.store);
+        let store = self.state.get(started.store);
         changed.leases.extend(started.lease_events);
         if let Some(store) = store.filter(|it| it.is_time_running() != started.was_time_running) {
             LeaseEvent::of_start_or_stop(store, &mut changed.leases);
@@ -460,7 +471,7 @@ impl StateMachine {
         if started.changes_jobs {
             // A job may have deleted a store other than its own.
             notice.has_compacted |= started.changes_tenants;
-            notice.job_deadlines = Some(self.store.job_deadlines());
+            notice.job_deadlines = Some(self.state.job_deadlines());
         }
         if Command::changes_members(&entry.data) {
             notice.members = Some(self.members());
@@ -470,21 +481,18 @@ impl StateMachine {
 
     /// Collects everything that depends on a command, before the store consumes it.
     fn start(&self, command: &Command, notice: &mut Notice) -> Started {
-        let change = match &command.operation {
-            Operation::Tenant(change) if command.store == StoreId::DEFAULT => Some(change),
-            _ => None,
-        };
+        let change = command.tenant_change();
         let action = match change {
             Some(tenant::Change::Job { action, .. }) => Some(action),
             _ => None,
         };
         let [changed_store, replaced_store] =
-            change.map_or([None; 2], |change| self.store.stores_of_change(change));
+            change.map_or([None; 2], |change| self.state.stores_of_change(change));
         if let Some(id) = replaced_store {
             notice.stores.entry(id).or_default();
         }
         let id = changed_store.unwrap_or(command.store);
-        let store = self.store.get(id);
+        let store = self.state.get(id);
         let mut lease_events = Vec::new();
         if let Some(store) = store {
             lease_events = LeaseEvent::of(&command.operation, store);
@@ -515,7 +523,7 @@ impl StateMachine {
         if !entries.is_empty() {
             let positions = entries.iter().map(|it| (it.index as u32, position_of(it)));
             let positions = BTreeMap::from_iter(positions);
-            self.store.locate(|entry| positions.get(&entry).copied());
+            self.state.locate(|entry| positions.get(&entry).copied());
         }
     }
 
@@ -528,7 +536,7 @@ impl StateMachine {
                 offset: to.offset,
                 ..value.at
             };
-            self.store
+            self.state
                 .moved(value.store, &value.key, value.revision, to);
         }
     }
@@ -544,7 +552,7 @@ impl StateMachine {
             };
             let revision = i64::try_from(moved.revision).ok();
             if let Some(revision) = revision.and_then(Revision::from_wire) {
-                self.store
+                self.state
                     .moved(StoreId(moved.store), &moved.key, revision, to);
             }
         }
@@ -565,7 +573,7 @@ impl StateMachine {
         if self.holds().any(HoldPurpose::blocks_purge) {
             return Purged::Blocked;
         }
-        self.store.purge_unless(max, |id, store| {
+        self.state.purge_unless(max, |id, store| {
             let mut holds = self.holds.purposes();
             holds.any(|hold| hold == HoldPurpose::Snapshot(id)) || is_read(id, store)
         })
@@ -607,14 +615,14 @@ impl StateMachine {
     /// [`Halt::State`].
     pub fn load(applied: (u64, u64), meta: &[u8], loader: Loader) -> Result<Self, Halt> {
         let (format, time) = decode_meta(meta).map_err(Halt::State)?;
-        let store = loader.finish().map_err(Halt::State)?;
+        let state = loader.finish().map_err(Halt::State)?;
         // Only founders with `--join` have a name before they have started. They all read the
         // commands for joining, and must be able to replace one that never connects.
         let is_founder =
             |member: &MemberInfo| member.has_started() && member.storage.directory == 0;
         let format = match (
-            store.has_had_tenants(),
-            store.members().values().any(is_founder),
+            state.has_had_tenants(),
+            state.members().values().any(is_founder),
         ) {
             // A restored state has the first format, whatever its rows need.
             (true, _) => format.max(TENANT_FORMAT),
@@ -622,7 +630,7 @@ impl StateMachine {
             (false, false) => format,
         };
         Ok(Self {
-            store,
+            state,
             applied,
             time,
             format,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_planted::planted;
 use quorate_store::job::JobId;
-use quorate_store::{ClusterTime, Store, StoreId};
+use quorate_store::{ClusterTime, ReplicatedState, StoreId};
 
 use crate::leases::LeaseClocks;
 
@@ -30,9 +30,8 @@ pub(crate) struct StoreTimers {
 }
 
 impl Timers {
-    /// The timers of a default store and of its tenants.
-    pub(crate) fn of(default: &Store, now: ClusterTime) -> Self {
-        let timers = default.stores(StoreId::DEFAULT).map(|(id, store)| {
+    pub(crate) fn of(state: &ReplicatedState, now: ClusterTime) -> Self {
+        let timers = state.stores(StoreId::DEFAULT).map(|(id, store)| {
             let timers = StoreTimers {
                 leases: LeaseClocks::new(&Vec::from_iter(store.running_leases()), now),
                 next_deadline: store.next_deadline(),
@@ -83,12 +82,12 @@ pub(crate) struct JobTimers {
 }
 
 impl JobTimers {
-    pub(crate) fn of(default: &Store) -> Self {
+    pub(crate) fn of(state: &ReplicatedState) -> Self {
         if planted!(ForgetsJobDeadlines) {
             return Self::default();
         }
         Self {
-            deadlines: default.job_deadlines(),
+            deadlines: state.job_deadlines(),
             ..Self::default()
         }
     }

@@ -89,7 +89,7 @@ impl Sending {
         }
         let mut max_versions = max_versions.min(self.versions);
         let id = self.walk.cursor.store();
-        let store = state_machine.store().get_walked(id);
+        let store = state_machine.state().get_walked(id);
         let store = store.expect("nothing is purged during a walk");
         loop {
             // Walk a copy of the cursor, so that a frame that is too large or fails can be tried
@@ -97,7 +97,7 @@ impl Sending {
             let (mut cursor, mut rows) = (self.walk.cursor.clone(), Vec::new());
             let mut take = |row: &[u8]| rows.push(Item::of(Bytes::copy_from_slice(row)));
             let more = state_machine
-                .store()
+                .state()
                 .walk(&mut cursor, max_versions, &mut take);
             let bytes: usize = rows.iter().map(Item::value_bytes).sum();
             // The size is known only after the walk. Try again with half as many versions.
@@ -163,9 +163,9 @@ impl Item {
     ) -> Result<(), ValueError> {
         // The values come before their row, so that the receiver knows their new locations by then.
         for (key, version, at) in self.logged() {
-            match id {
-                StoreId::DEFAULT => out.u8(VALUE),
-                StoreId(id) => {
+            match id.to_wire() {
+                None => out.u8(VALUE),
+                Some(id) => {
                     out.u8(VALUE_IN_STORE);
                     out.u64(id);
                 }

@@ -26,7 +26,9 @@ use std::time::Duration;
 
 use quorate_planted::planted;
 use quorate_store::tenant::{Limit, Phase, Tenant};
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store, StoreId};
+use quorate_store::{
+    Alarm, AlarmBy, AlarmKind, Operation, ReplicatedState, Revision, Store, StoreId,
+};
 
 use self::disk::DiskUpkeep;
 use self::memory::MemoryUpkeep;
@@ -186,7 +188,7 @@ impl Upkeep {
     pub fn check_resources(
         &mut self,
         now: Now,
-        default: &Store,
+        state: &ReplicatedState,
         own_member: &Member,
         resources: Resources,
     ) -> Vec<EarlyCompaction> {
@@ -197,21 +199,21 @@ impl Upkeep {
         let for_memory = own_bytes.map(|own_bytes| {
             let min_bytes = peer_bytes.map_or(own_bytes, |bytes| bytes.min(own_bytes));
             self.memory
-                .decide(now, default, (own_bytes, min_bytes), leads)
+                .decide(now, state, (own_bytes, min_bytes), leads)
         });
-        if !self.limits_cluster(default) {
+        if !self.limits_cluster(state) {
             return Vec::new();
         }
         let for_disk = resources
             .disk
-            .map(|disk| self.disk.decide(now, default, disk, usage));
+            .map(|disk| self.disk.decide(now, state, disk, usage));
         for_memory.into_iter().chain(for_disk).flatten().collect()
     }
 
     /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
     /// because a replica joins as one, and members that have not received a state yet.
-    fn limits_cluster(&self, default: &Store) -> bool {
-        default.voters().any(|id| id == self.default.own.member)
+    fn limits_cluster(&self, state: &ReplicatedState) -> bool {
+        (state.membership().voters()).any(|id| id == self.default.own.member)
     }
 
     /// The result of the last [`Self::check_resources`].
@@ -223,10 +225,17 @@ impl Upkeep {
     pub fn decide(
         &mut self,
         now: Now,
-        store: &Store,
+        state: &ReplicatedState,
         own_member: &Member,
         mut space: Space,
     ) -> Vec<Operation> {
+        let store = state.default_store();
+        // UPKEEP-4. Until there are tenants, older versions must read the alarm (TENANT-4).
+        self.default.quota_cause = if state.has_had_tenants() {
+            AlarmBy::Quota
+        } else {
+            AlarmBy::Member
+        };
         let since = self.low_since.unwrap_or(now.monotonic);
         self.low_since = space.is_low_on_space.then_some(since);
         let is_foreign =
@@ -241,8 +250,8 @@ impl Upkeep {
         }
         // UPKEEP-7: a full memory has the same effects as a full disk.
         space.is_low_on_space |= self.memory.usage.is_full;
-        space.is_low_on_space &= self.limits_cluster(store);
-        self.default.decide(now, (store, store), own_member, space)
+        space.is_low_on_space &= self.limits_cluster(state);
+        self.default.decide(now, (state, store), own_member, space)
     }
 
     /// The same for the stores of the tenants. `refusals` has the size of the largest write that
@@ -250,7 +259,7 @@ impl Upkeep {
     pub fn decide_for_tenants(
         &mut self,
         now: Now,
-        default: &Store,
+        default: &ReplicatedState,
         own_member: &Member,
         refusals: &BTreeMap<StoreId, u64>,
     ) -> Vec<(StoreId, Operation)> {
@@ -295,6 +304,8 @@ impl Upkeep {
 struct StoreUpkeep {
     limits: StateLimits,
     own: Alarm,
+    /// The author of an alarm for a full quota.
+    quota_cause: AlarmBy,
     was_low_on_space: bool,
     /// The largest write over the quota when the alarm was raised, in bytes.
     refused_bytes: u64,
@@ -327,6 +338,7 @@ impl StoreUpkeep {
                 member,
                 kind: AlarmKind::NoSpace,
             },
+            quota_cause: AlarmBy::Member,
             was_low_on_space: false,
             refused_bytes: 0,
             checked: Revision::ZERO,
@@ -344,11 +356,11 @@ impl StoreUpkeep {
     fn decide(
         &mut self,
         now: Now,
-        (default, store): (&Store, &Store),
+        (state, store): (&ReplicatedState, &Store),
         own_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
-        if default.is_replica(self.own.member) {
+        if state.membership().is_replica(self.own.member) {
             return self.clear_alarm_of_replica(now.monotonic, store);
         }
         let consensus = own_member.consensus();
@@ -360,7 +372,7 @@ impl StoreUpkeep {
         let alarm = if consensus.is_behind() && !space.has_refused() {
             None
         } else {
-            self.alarm(now, store, space, default.members().len() > 1)
+            self.alarm(now, store, space, state.members().len() > 1)
         };
         // Followers take samples, too, so that a new leader can continue the schedule.
         let scheduled = self.scheduled_compaction(now, store.revision().get());
@@ -374,9 +386,7 @@ impl StoreUpkeep {
             None
         };
         // The higher revision serves both purposes.
-        let due = scheduled
-            .max(history)
-            .filter(|_| can_compact(default, store));
+        let due = scheduled.max(history).filter(|_| can_compact(state, store));
         let compaction = due.map(|revision| Operation::Compact {
             revision: revision as i64,
         });
@@ -416,7 +426,7 @@ impl StoreUpkeep {
             // With a full quota, the alarm stays, but no longer for a full disk (UPKEEP-4).
             let (raise, by) = match self.limits.has_space(store, 0) {
                 true => (false, AlarmBy::Member),
-                false => (true, cause(store, false)),
+                false => (true, self.quota_cause),
             };
             if now >= due && (!raise || by != *raised_by) && !planted!(KeepsOrphanedAlarm) {
                 due = after(now, INTERVAL_MS);
@@ -462,7 +472,8 @@ impl StoreUpkeep {
             *should_raise == raised.is_some() || raised == Some(&AlarmBy::Client)
         });
         // The decision is proposed again at intervals until the store shows it.
-        let (alarm, by) = (self.own, cause(store, space.is_low_on_space));
+        let disk_cause = space.is_low_on_space.then_some(AlarmBy::Member);
+        let (alarm, by) = (self.own, disk_cause.unwrap_or(self.quota_cause));
         let has_other_cause = is_automatic(raised) && raised != Some(&by);
         let raise = self.should_raise.or(has_other_cause.then_some(true));
         let raise = raise.filter(|_| now >= self.next_alarm)?;
@@ -533,14 +544,6 @@ impl StoreUpkeep {
 /// Whether an alarm is raised, and not by a client.
 fn is_automatic(raised_by: Option<&AlarmBy>) -> bool {
     raised_by.is_some_and(|by| *by != AlarmBy::Client)
-}
-
-/// UPKEEP-4. Until there are tenants, older versions must be able to read the alarm (TENANT-4).
-fn cause(store: &Store, is_low_on_space: bool) -> AlarmBy {
-    match store.has_had_tenants() && !is_low_on_space {
-        true => AlarmBy::Quota,
-        false => AlarmBy::Member,
-    }
 }
 
 fn ms(duration: Duration) -> u64 {

@@ -66,7 +66,7 @@ impl Activity {
     /// The activity of all members, without a header. Waits at most two seconds for the others.
     pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
         let names = self.state.view(|state_machine| {
-            let members = state_machine.store().members().values();
+            let members = state_machine.membership().members().values();
             Vec::from_iter(members.map(|member| (member.id, name_of(member))))
         });
         let members = names.await.into_iter().map(async |(id, name)| {
@@ -186,7 +186,7 @@ impl Activity {
     }
 
     fn observe(&self, state_machine: &StateMachine) -> Observation {
-        let (store, status) = (state_machine.store(), self.cluster.status());
+        let (state, status) = (state_machine.state(), self.cluster.status());
         let metrics = self.process.metrics();
         let links = self.links.states().into_iter();
         Observation {
@@ -196,8 +196,8 @@ impl Activity {
             leader: status.leader.map(|leader| (leader, status.term)),
             is_leader_lost: self.cluster.status().leader.is_none()
                 && *self.cluster.leadership.is_lost.borrow(),
-            members: store.members().clone(),
-            alarms: store.alarms().keys().copied().collect(),
+            members: state.members().clone(),
+            alarms: state.default_store().alarms().keys().copied().collect(),
             links: links.map(|link| (link.member, link.is_up)).collect(),
             quarantine: self.state.quarantine(),
             values_repaired: metrics.values_repaired.get(),

@@ -96,7 +96,7 @@ impl Backups {
 
     fn role(&self, unlocked: &mut Unlocked) -> MemberRole {
         let (id, state_machine) = (self.process.member_id(), self.state.read(unlocked));
-        let own = state_machine.store().members().get(&id);
+        let own = state_machine.membership().members().get(&id);
         let storage = own.map(|own| own.storage);
         drop(state_machine);
         let is_published = storage == Some(self.process.storage_id());

@@ -232,9 +232,9 @@ impl EventLoop {
         let own = self.process.member_id();
         let admission = &self.peers.admission;
         let (peers, role, others) = admission.decide_with(unlocked, |handshake, view| {
-            let store = view.state_machine.store();
-            let others = store.members().keys().filter(|id| **id != own).count();
-            let role = store.members().get(&own).map(|own| own.role);
+            let membership = view.state_machine.membership();
+            let others = membership.members().keys().filter(|id| **id != own).count();
+            let role = membership.members().get(&own).map(|own| own.role);
             (handshake.peers(view), role, others)
         });
         self.state

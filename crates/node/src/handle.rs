@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_store::job::JobId;
-use quorate_store::{Alarm, MemberInfo, Requester, Revision, Role, Store};
+use quorate_store::{Alarm, Head, MemberInfo, ReplicatedState, Requester, Revision, Role};
 use quorate_stream::Hubs;
 
 use crate::cluster::Cluster;
@@ -186,13 +186,14 @@ impl StoreHandle {
 
     /// The members of the cluster, in the order of their ids.
     pub async fn member_list(&self) -> Vec<MemberInfo> {
-        let members = |store: &Store| store.members().values().cloned().collect();
+        let members = |state: &ReplicatedState| state.members().values().cloned().collect();
         self.reader().view_cluster(members).await
     }
 
     /// Whether this member votes.
     pub async fn is_voter(&self) -> bool {
-        let is_voter = |store: &Store| store.voters().any(|id| id == self.member_id());
+        let is_voter =
+            |state: &ReplicatedState| state.membership().voters().any(|id| id == self.member_id());
         self.reader().view_cluster(is_voter).await
     }
 
@@ -209,12 +210,30 @@ impl StoreHandle {
 
     /// The alarms that concern the store, in order: its own, and those of the cluster.
     pub async fn alarms(&self) -> BTreeSet<Alarm> {
-        let alarms = self.reader().view_cluster(|default| {
-            let store = default.get(self.scope().store()).into_iter();
+        let alarms = self.reader().view_cluster(|state| {
+            let store = state.get(self.scope().store()).into_iter();
             let alarms = store.flat_map(|store| store.alarms().keys());
-            alarms.chain(default.cluster_alarms()).copied().collect()
+            alarms.chain(state.cluster_alarms()).copied().collect()
         });
         alarms.await
+    }
+
+    /// Whether this is the default store of a cluster that has tenants.
+    pub async fn has_tenants(&self) -> bool {
+        let count = self.reader().view_cluster(ReplicatedState::tenant_count);
+        self.scope().tenant_id().is_none() && count.await > 0
+    }
+
+    /// Copies what has no versions in the store. Like a read, it never ends if that is closed.
+    pub async fn head(&self) -> Head {
+        let head = self.reader().state.view(|state_machine| {
+            let store = self.reader().store_in(state_machine)?;
+            Some(state_machine.state().head_of(store))
+        });
+        match head.await {
+            Some(head) => head,
+            None => std::future::pending().await,
+        }
     }
 
     /// An index of the log for a client. It counts the writes of all stores, so a tenant gets its

@@ -174,7 +174,7 @@ impl Inspector {
         let (raft, config) = (self.cluster.status(), self.process.config());
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let live_bytes = self.state.read(thread).store().live_bytes();
+        let live_bytes = self.state.read(thread).default_store().live_bytes();
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let [memory, disk, connections] = self.capacities(free_bytes);
         MemberStatus {

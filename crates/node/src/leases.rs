@@ -77,16 +77,15 @@ impl Leases {
                     self.ask(&mut call)
                 }
                 LeaseStep::Forward(leader, timeout) => {
-                    let kind = match (query, self.store()) {
-                        (LeaseQuery::Renew, StoreId::DEFAULT) => RequestKind::RenewLeases,
-                        (LeaseQuery::TimeLeft, StoreId::DEFAULT) => RequestKind::LeaseTime,
-                        (LeaseQuery::Renew, _) => RequestKind::RenewTenantLeases,
-                        (LeaseQuery::TimeLeft, _) => RequestKind::TenantLeaseTime,
+                    let store = self.store().to_wire();
+                    let kind = match (query, store) {
+                        (LeaseQuery::Renew, None) => RequestKind::RenewLeases,
+                        (LeaseQuery::TimeLeft, None) => RequestKind::LeaseTime,
+                        (LeaseQuery::Renew, Some(_)) => RequestKind::RenewTenantLeases,
+                        (LeaseQuery::TimeLeft, Some(_)) => RequestKind::TenantLeaseTime,
                     };
                     let (mut request, deadline) = (Vec::new(), Instant::now() + timeout);
-                    if self.store() != StoreId::DEFAULT {
-                        request.u64(self.store().0);
-                    }
+                    store.into_iter().for_each(|store| request.u64(store));
                     leases.iter().for_each(|lease| request.i64(*lease));
                     let response = self.links.request(leader, kind, &request, deadline).await;
                     call.receive(response.unwrap_or_default())

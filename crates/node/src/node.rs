@@ -7,7 +7,7 @@ use quorate_backup::Backlog;
 use quorate_member::Member;
 use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
-use quorate_store::{Store, StoreId};
+use quorate_store::{ReplicatedState, StoreId};
 
 use crate::activity::Activity;
 use crate::backup::Backups;
@@ -220,7 +220,7 @@ impl Node {
     }
 
     /// Looks at the members and the tenants. Does not wait, not even during a quarantine.
-    pub async fn view_cluster<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+    pub async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
         self.reader().view_cluster(look).await
     }
 

@@ -155,7 +155,7 @@ impl Running {
             startup = startup.becoming_replica();
             if opened
                 .state_machine
-                .store()
+                .membership()
                 .voters()
                 .any(|id| id == identity.member)
             {
@@ -166,7 +166,7 @@ impl Running {
             member_id = format!("{:x}", identity.member),
             cluster_id = format!("{:x}", identity.cluster),
             incarnation = identity.incarnation,
-            revision = opened.state_machine.store().revision().get(),
+            revision = opened.state_machine.default_store().revision().get(),
             applied_index = opened.state_machine.applied().0,
             last_index = opened.recovered.last_index,
             took_ms = began.elapsed().as_millis() as u64,
@@ -201,7 +201,7 @@ impl Running {
             member: identity.member,
             kind: AlarmKind::NoSpace,
         };
-        let alarms = state_machine.store().alarms();
+        let alarms = state_machine.default_store().alarms();
         let (reserve, reserved) = watch::channel(None);
         let (disk_size, measured) = watch::channel(None);
         let room = ReserveOptions {
@@ -326,7 +326,7 @@ impl Running {
                 "removed all other members permanently, because of --force-new-cluster; remove \
                 this flag now"
             );
-            if node.reader().view(|store| store.tenant_count() > 0).await {
+            if node.has_tenants().await {
                 tracing::warn!(
                     "this member may have missed a move or a deletion of a tenant: check \
                     `quoratectl tenant list`, and delete those that another cluster serves"
@@ -352,7 +352,7 @@ impl Running {
         }
         let (state, admission) = (self.node.state(), &self.node.peers().admission);
         let disk = state.segments.disk();
-        let is_final = state.view(|it| admission.handshake().is_refused_for_good(it.store()));
+        let is_final = state.view(|it| admission.handshake().is_refused_for_good(it.membership()));
         if self.node.members().is_expelled()
             && is_final.await
             && let Err(error) = mark_outdated(disk)

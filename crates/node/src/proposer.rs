@@ -475,7 +475,7 @@ impl Proposer {
         loop {
             let advanced = self.state.view(|state_machine| {
                 let (default, store) =
-                    (state_machine.store(), self.reader.store_in(state_machine)?);
+                    (state_machine.state(), self.reader.store_in(state_machine)?);
                 let step = check.advance(
                     own_id,
                     &space.limits,
@@ -580,7 +580,9 @@ impl Proposer {
         let is_cut_off = match self.cluster.status().leader {
             None => false,
             Some(leader) if leader == own => {
-                let voters = self.reader.view_cluster(|it| Vec::from_iter(it.voters()));
+                let voters = self
+                    .reader
+                    .view_cluster(|it| Vec::from_iter(it.membership().voters()));
                 let voters = voters.await;
                 voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }

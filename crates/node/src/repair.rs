@@ -40,7 +40,7 @@ impl Repairer {
             version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
         };
         let owner = |state: &StateMachine| {
-            let mut stores = state.store().walked_stores();
+            let mut stores = state.state().walked_stores();
             stores.find(is_referenced).map(|(id, _)| id)
         };
         let Some(store) = self.state.view(owner).await else {
@@ -84,8 +84,8 @@ impl Repairer {
         let mut request = Vec::new();
         request.u64(corrupt.revision.get());
         request.bytes(&corrupt.key);
-        if store != StoreId::DEFAULT {
-            request.u64(store.0);
+        if let Some(store) = store.to_wire() {
+            request.u64(store);
         }
         for link in self.links.states().iter().filter(|link| link.is_up) {
             let deadline = Instant::now() + self.process.config().election_timeout;

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use quorate_store::tenant::{Limit, Refusal, Tenant};
-use quorate_store::{AlarmKind, Revision, Store, StoreId};
+use quorate_store::{AlarmKind, ReplicatedState, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};
 use tokio::sync::watch::Sender;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -212,9 +212,9 @@ impl Scope {
         }
     }
 
-    /// This scope's store within the `default` one, unless it is deleted.
+    /// This scope's store, unless it is deleted.
     #[inline]
-    pub(crate) fn find<'a>(&self, default: &'a Store) -> Option<&'a Store> {
+    pub(crate) fn find<'a>(&self, default: &'a ReplicatedState) -> Option<&'a Store> {
         default
             .get(self.store)
             .filter(|store| Owner::of(store) == self.owner)
@@ -238,7 +238,7 @@ impl Scope {
             .store(store.revision().get(), Ordering::Release);
         let no_space = NoSpace {
             in_store: store.is_raised(AlarmKind::NoSpace),
-            in_cluster: store.is_raised_for_cluster(AlarmKind::NoSpace),
+            in_cluster: store.is_raised_except_quota(AlarmKind::NoSpace),
         };
         if *self.no_space.borrow() != no_space {
             self.no_space.send_replace(no_space);
@@ -251,7 +251,7 @@ impl Scope {
         let was_served = self.identities.serves_untrusted();
         self.identities.follow(store.auth());
         let Some(tenant) = store.tenant() else {
-            return self.identities.set_open(store.tenant_count() == 0);
+            return;
         };
         self.identities.set_open(tenant.is_open);
         if was_served && !self.identities.serves_untrusted() {
@@ -292,9 +292,9 @@ pub(crate) struct Scopes {
 
 impl Scopes {
     /// `identities` are those of the `default` store.
-    pub(crate) fn new(default: &Store, identities: Identities) -> Self {
+    pub(crate) fn new(default: &ReplicatedState, identities: Identities) -> Self {
         let scopes = Self {
-            default: Scope::new(StoreId::DEFAULT, default, identities),
+            default: Scope::new(StoreId::DEFAULT, default.default_store(), identities),
             tenants: Mutex::default(),
         };
         scopes.follow_tenants(default);
@@ -315,8 +315,9 @@ impl Scopes {
     }
 
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
-    pub(crate) fn follow_tenants(&self, default: &Store) {
-        self.default.follow_logins(default);
+    pub(crate) fn follow_tenants(&self, default: &ReplicatedState) {
+        self.default.follow_logins(default.default_store());
+        (self.default.identities).set_open(default.tenant_count() == 0);
         let mut scopes = self.tenants.lock();
         scopes.retain(|_, scope| {
             let store = scope.find(default);

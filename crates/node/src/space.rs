@@ -1,8 +1,8 @@
 //! The disk's reserve and the limits on writes, for [`quorate_member::admission`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, MutexGuard};
 
 use quorate_log::{Config, ReserveState};
 use quorate_member::StateLimits;
@@ -28,12 +28,9 @@ pub(super) struct Space {
     pub(super) shortages: Shortages,
     /// A permit for each KiB that the long responses of waiting writes may have together.
     pub(super) response_room: Arc<Semaphore>,
-    refusals: Mutex<quorate_member::Space>,
+    refusals: Mutex<BTreeMap<StoreId, quorate_member::Space>>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
-    /// The largest write that each tenant has refused because of its quota since the last decision,
-    /// in bytes.
-    pub(super) tenant_refusals: Mutex<BTreeMap<StoreId, u64>>,
 }
 
 impl Space {
@@ -58,7 +55,6 @@ impl Space {
             response_room: Arc::new(Semaphore::new(response_kib as usize)),
             refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
-            tenant_refusals: Mutex::default(),
         }
     }
 
@@ -96,32 +92,25 @@ impl Space {
         self.delayed_writes.load(Relaxed)
     }
 
-    /// The writes that were refused since the last [`Self::take`].
-    fn refusals(&self) -> MutexGuard<'_, quorate_member::Space> {
-        self.refusals.lock()
-    }
-
-    /// Notes a refused write for the next decision. A full disk concerns the default store.
-    pub(super) fn refuse(&self, store: StoreId, mut refusal: quorate_member::Space) {
-        if store != StoreId::DEFAULT {
-            let bytes = std::mem::take(&mut refusal.refused_for_quota);
-            let mut refusals = self.tenant_refusals.lock();
-            let largest = refusals.entry(store).or_default();
-            *largest = bytes.max(*largest);
-        }
-        self.refusals().merge(refusal);
+    /// Notes a refused write for the next decision.
+    pub(super) fn refuse(&self, store: StoreId, refusal: quorate_member::Space) {
+        let mut refusals = self.refusals.lock();
+        refusals.entry(store).or_default().merge(refusal);
     }
 
     /// Whether a write was refused, so that a decision is due.
     pub(super) fn has_refused(&self) -> bool {
-        self.refusals().has_refused() || !self.tenant_refusals.lock().is_empty()
+        !self.refusals.lock().is_empty()
     }
 
-    /// The space for the next decision about the alarm; `None` before the disk's reserve is known.
-    pub(super) fn take(&self) -> Option<quorate_member::Space> {
-        self.reserve().map(|reserve| quorate_member::Space {
-            is_low_on_space: reserve.is_low_on_space,
-            ..std::mem::take(&mut *self.refusals())
-        })
+    /// See [`quorate_driver::Host::take_refusals`]. A full disk concerns the default store.
+    pub(super) fn take(&self) -> Option<(quorate_member::Space, BTreeMap<StoreId, u64>)> {
+        let reserve = self.reserve()?;
+        let mut refusals = std::mem::take(&mut *self.refusals.lock());
+        let mut space = refusals.remove(&StoreId::DEFAULT).unwrap_or_default();
+        space.is_low_on_space = reserve.is_low_on_space;
+        space.refused_for_disk |= refusals.values().any(|refusal| refusal.refused_for_disk);
+        let sizes = (refusals.iter()).map(|(store, refusal)| (*store, refusal.refused_for_quota));
+        Some((space, sizes.collect()))
     }
 }

@@ -55,7 +55,7 @@ impl State {
         segments: Arc<Segments>,
     ) -> Self {
         Self {
-            scopes: Scopes::new(state_machine.store(), identities),
+            scopes: Scopes::new(state_machine.state(), identities),
             state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
             log,

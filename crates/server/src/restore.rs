@@ -16,7 +16,7 @@ use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
 use quorate_proto::time::rfc3339;
 use quorate_store::tenant::Phase;
-use quorate_store::{Cursor, Head, Revision, Store, TenantHeads};
+use quorate_store::{Cursor, Head, ReplicatedState, Revision, TenantHeads};
 
 use crate::bootstrap;
 use crate::config::RestoreBackup;
@@ -227,14 +227,14 @@ fn write(
         &values,
         &mut |_| {},
     )?;
-    let store = opened.state_machine.store();
+    let state = opened.state_machine.state();
     let id = restored_cluster_id(
         plan.cluster_id,
-        store.digest_with_history(),
+        state.digest_with_history(),
         opened.state_machine.time(),
     );
     identity.set_cluster(&disk, id)?;
-    let revision = store.revision().get();
+    let revision = state.default_store().revision().get();
     Ok(NewCluster {
         id,
         revision,
@@ -260,7 +260,7 @@ fn write_checkpoint(
     if is_incomplete && tenants.heads.is_empty() {
         return Err(format!("{reason} at that moment: restore a later one").into());
     }
-    restore_tenants(options, state_machine.store(), &mut tenants, &mut notes)?;
+    restore_tenants(options, state_machine.state(), &mut tenants, &mut notes)?;
     let versions = Cursor::of_versions(&head).with_tenants(tenants);
     let mut head = Head {
         members: plan.first_members().collect(),
@@ -277,14 +277,14 @@ fn write_checkpoint(
     }
     options.apply(&mut head, &mut notes)?;
     let writer = begin_restored(journal, state_machine.time())?;
-    write_rows(writer, &head, state_machine.store(), versions)?;
+    write_rows(writer, &head, state_machine.state(), versions)?;
     Ok(notes)
 }
 
-/// Bumps and compacts the revisions of all tenants as those of the `default` store.
+/// Bumps and compacts the revisions of all tenants as those of the default store.
 fn restore_tenants(
     options: Options,
-    default: &Store,
+    state: &ReplicatedState,
     tenants: &mut TenantHeads,
     notes: &mut Vec<String>,
 ) -> Result<(), RestoreError> {
@@ -300,9 +300,7 @@ fn restore_tenants(
             alarms: Vec::new(),
             ..head.clone()
         };
-        let is_mirror = default
-            .get(*id)
-            .is_some_and(|store| store.mirror().is_some());
+        let is_mirror = state.get(*id).is_some_and(|store| store.mirror().is_some());
         let warning = match tenant.phase {
             Phase::Filling(job) => Some(format!(
                 "had the unfinished job {job}: see `quoratectl job list`"

@@ -1,11 +1,10 @@
-//! Applies commands to the state.
+//! Applies commands to one store.
 //!
 //! A refusal is the same on every member. An unreadable value is a fault of this member only, which
 //! must stop before its state diverges from the others'.
 
 mod alarms;
 mod deletion;
-mod members;
 mod mirror;
 mod reply;
 mod slices;
@@ -24,8 +23,8 @@ pub use self::slices::{Paused, Sliced};
 use crate::command::{Command, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, MemberChange, Refusal,
-    Requester, Revision, Store, StoreId, V2Event, ValueError, Values, tree,
+    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Store, V2Event,
+    ValueError, Values, tree,
 };
 
 /// What follows the checks of a command.
@@ -35,8 +34,8 @@ enum Step {
 }
 
 impl Store {
-    /// Applies a command: the only way to change the replicated state. `values` must not make it
-    /// wait ([`Values::must_wait`]).
+    /// Applies a command to this store, whichever store it names, and refuses changes of the
+    /// cluster. `values` must not make it wait ([`Values::must_wait`]).
     ///
     /// # Errors
     /// [`ValueError`] if the command needs a value that cannot be read. This member must then stop,
@@ -47,32 +46,18 @@ impl Store {
         position: LogPosition,
         values: &dyn Values,
     ) -> Result<Outcome, ValueError> {
-        match self.apply_slice(command, position, values, &mut { usize::MAX })? {
-            Sliced::Done(outcome) => Ok(outcome),
-            Sliced::Paused(_) => unreachable!("the budget is unlimited, and the values never wait"),
-        }
+        let sliced = self.apply_slice(command, position, values, &mut { usize::MAX });
+        sliced.map(Sliced::expect_done)
     }
 
-    /// As [`Self::apply`], but subtracts the keys that deletions visit from `budget`, and pauses
-    /// the command if that does not suffice, or if it must wait for values.
-    ///
-    /// # Errors
-    /// As [`Self::apply`].
-    ///
-    /// # Panics
-    /// If a command is paused.
-    pub fn apply_slice(
+    pub(crate) fn apply_slice(
         &mut self,
-        mut command: Command,
+        command: Command,
         position: LogPosition,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
         assert!(!self.is_paused(), "commands are applied one after another");
-        let id = core::mem::take(&mut command.store);
-        if id != StoreId::DEFAULT {
-            return self.apply_to_tenant(id, command, position, values, budget);
-        }
         let (before, totals) = (self.summary(), self.totals());
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
@@ -96,41 +81,6 @@ impl Store {
         assert!(result.is_ok() || is_unchanged, "STORE-5: {result:?}");
         let revision = self.revision;
         Ok(Sliced::Done(Outcome { revision, result }))
-    }
-
-    /// TENANT-1.
-    fn apply_to_tenant(
-        &mut self,
-        mut id: StoreId,
-        mut command: Command,
-        position: LogPosition,
-        values: &dyn Values,
-        budget: &mut usize,
-    ) -> Result<Sliced, ValueError> {
-        if planted!(WritesToNeighbour) {
-            id = self.stores(id).next().map_or(id, |(next, _)| next);
-        }
-        if planted!(AcceptsLoginOfNeighbour) && self.is_permitted_anywhere(&command) {
-            command.requester = Requester::Member;
-        }
-        let refuse = |revision, refusal| {
-            let result = Err(refusal);
-            Ok(Sliced::Done(Outcome { revision, result }))
-        };
-        let alarm = self.check_alarms(&command.operation, Self::is_raised_for_cluster);
-        let applied = self.tenants.update(id, |store| match alarm {
-            Ok(()) => store.apply_slice(command, position, values, budget),
-            Err(refusal) => refuse(store.revision, refusal),
-        });
-        let closed = || refuse(Revision::ZERO, crate::tenant::Refusal::Closed.into());
-        Ok(applied.unwrap_or_else(closed)?.in_store(id))
-    }
-
-    /// Only for a planted bug.
-    fn is_permitted_anywhere(&self, command: &Command) -> bool {
-        self.stores(StoreId::DEFAULT).any(|(_, it)| {
-            it.auth.is_enabled() && it.permit(&command.requester, &command.operation).is_ok()
-        })
     }
 
     /// Values that show whether a command has changed something.
@@ -194,14 +144,6 @@ impl Store {
                 Ok(Reply::Done)
             }
             Operation::Tick => Ok(Reply::Done),
-            Operation::Member { id, change } => {
-                let is_recovery = matches!(change, MemberChange::Alone);
-                let changed = self.change_member(id, change);
-                if is_recovery && changed.is_ok() {
-                    self.tenants.suspend_held();
-                }
-                changed.map(|()| Reply::Done)
-            }
             Operation::Auth(change) => {
                 let done = self.auth.change(change);
                 done.map_err(Refusal::Auth).map(|(reply, revisions)| {
@@ -217,9 +159,8 @@ impl Store {
                 let done = self.change_mirror(change, batch);
                 done.map(|()| Reply::Done).map_err(Refusal::Mirror)
             }
-            Operation::Tenant(change) => {
-                let done = self.tenants.change(change, (batch.time, batch.wall));
-                done.map(|()| Reply::Done)
+            Operation::Member { .. } | Operation::Tenant(_) => {
+                Err(crate::tenant::Refusal::OperatorOnly.into())
             }
         };
         Ok(reply.map(Step::Done))

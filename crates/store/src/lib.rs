@@ -10,7 +10,8 @@
 //! A write begins as an [`Operation`], such as a put or a transaction. The member that received the
 //! request checks it ([`Operation::check`]) and encodes it as a [`Proposal`](command::Proposal).
 //! The leader stamps that with the cluster time, which makes it an entry of the log. Once the entry
-//! is committed, every member decodes it into a [`Command`] and passes it to [`Store::apply`].
+//! is committed, every member decodes it into a [`Command`] for [`ReplicatedState::apply`].
+//! That changes the members or the tenants, or passes the command to a [`Store`]: one key space.
 //!
 //! Applying can fail in two ways. A [`Refusal`], such as an unknown lease, follows from the state.
 //! It is the same on every member, and is the client's response. A [`ValueError`] means that this
@@ -39,7 +40,7 @@
 //! It reads past and new events in the same way, and a slow one falls behind without using memory.
 //!
 //! The same holds for a write in progress. A command that deletes very many keys is applied in
-//! slices ([`Store::apply_slice`]), and the revision advances only after the last one.
+//! slices ([`ReplicatedState::apply_slice`]), and the revision advances only after the last one.
 //!
 //! # Compaction and purge
 //!
@@ -64,11 +65,11 @@
 //!   only by a command.
 //! - Users and roles ([`auth`]), members and alarms are replicated like keys, but have no history.
 //! - A [`mirror`] repeats the writes of another cluster during a migration.
-//! - Each [`tenant`] has a store of its own within this one. A [`job`] restores or moves it.
+//! - Each [`tenant`] has a store of its own. A [`job`] restores or moves it.
 //!
-//! [`Store::walk`] encodes the state as rows, for a checkpoint or another member, while commands
-//! are still applied. A [`Loader`] builds a store from such rows. Members compare
-//! [`Store::digest`] to detect that their states have diverged.
+//! [`ReplicatedState::walk`] encodes the state as rows, for a checkpoint or another member, while
+//! commands are still applied. A [`Loader`] builds a state from such rows. Members compare
+//! [`ReplicatedState::digest`] to detect that their states have diverged.
 //!
 //! # Example
 //!
@@ -160,6 +161,7 @@ mod lease;
 mod load;
 mod map;
 mod member;
+mod membership;
 pub mod mirror;
 mod obsolete;
 mod path;
@@ -172,6 +174,7 @@ mod response_size;
 mod revision;
 mod selection;
 mod since;
+mod state;
 mod store;
 pub mod tenant;
 mod value;
@@ -191,12 +194,14 @@ pub use key_set::KeySet;
 pub use lease::{Lease, LeaseTime};
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
+pub use membership::Membership;
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
 pub use selection::{ReplayStep, Selection};
-pub use store::{KeyValue, Purged, Store};
+pub use state::{Purged, ReplicatedState};
+pub use store::{KeyValue, Store};
 pub use tenant::{StoreId, job};
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,

@@ -1,4 +1,4 @@
-//! Loads a store from the rows of a walk.
+//! Loads a state from the rows of a walk.
 //!
 //! Rows come from the disk or from peers, so an invalid state is refused, never asserted.
 
@@ -22,20 +22,32 @@ use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, dir_memory_bytes};
 use crate::selection::Selection;
+use crate::state::Tenants;
 use crate::tenant::Tenant;
 use crate::walk::unzigzag;
 use crate::{
     Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
-    KeyKind, KeyVersion, LeaseTime, MemberInfo, Revision, Store, StoreId, UnixMs, V2Event, Value,
-    ValueAt,
+    KeyKind, KeyVersion, LeaseTime, MemberInfo, Membership, ReplicatedState, Revision, Store,
+    StoreId, UnixMs, V2Event, Value, ValueAt,
 };
 
-/// Builds a store from the rows of a walk.
+/// Builds a state from the rows of a walk.
 ///
 /// Accepts only a valid state: the head comes first, and keys, directories and their versions are
 /// in order.
 #[derive(Debug, Default)]
 pub struct Loader {
+    membership: Membership,
+    default: StoreLoader,
+    tenants: Tenants,
+    /// The tenant whose rows are being read. They follow those of the default store.
+    tenant: Option<(StoreId, Box<StoreLoader>)>,
+    /// Decides `is_digest_only` for each tenant. Without it, they are like the default store.
+    selection: Option<Selection>,
+}
+
+#[derive(Debug, Default)]
+struct StoreLoader {
     store: Store,
     has_head: bool,
     /// The last key and directory. More of their versions may follow.
@@ -46,11 +58,7 @@ pub struct Loader {
     /// Rows of wall-clock times, by ascending revision, and their last revision.
     clock_times: Vec<Bytes>,
     timed: Revision,
-    /// The tenant whose rows are being read. They follow those of the default store.
-    tenant: Option<(StoreId, Box<Loader>)>,
     is_digest_only: bool,
-    /// Decides `is_digest_only` for each tenant. Without it, they are like the default store.
-    selection: Option<Selection>,
 }
 
 /// Changes that are read in the order of their keys, and sorted by revision.
@@ -93,21 +101,19 @@ impl Changes {
 
 impl Loader {
     /// Checks the rows like any loader, but discards keys, directories and history, and so needs
-    /// little memory. The resulting store is good only for [`Store::digest`].
+    /// little memory. The resulting state is good only for [`ReplicatedState::digest`].
     pub fn digest_only() -> Self {
-        Self {
-            is_digest_only: true,
-            ..Self::default()
-        }
+        let mut loader = Self::default();
+        loader.default.is_digest_only = true;
+        loader
     }
 
     /// Loads the selected stores, and the others as [`Self::digest_only`] does.
     pub fn of_selection(selection: Selection) -> Self {
-        Self {
-            is_digest_only: !selection.includes(None),
-            selection: Some(selection),
-            ..Self::default()
-        }
+        let mut loader = Self::default();
+        loader.default.is_digest_only = !selection.includes(None);
+        loader.selection = Some(selection);
+        loader
     }
 
     /// Whether the rows after this one are of another store.
@@ -117,8 +123,8 @@ impl Loader {
 
     /// Whether it discards the keys of the store whose rows it is reading.
     pub fn discards_keys(&self) -> bool {
-        let tenant = self.tenant.as_ref();
-        tenant.map_or(self.is_digest_only, |(_, loader)| loader.is_digest_only)
+        let tenant = self.tenant.as_ref().map(|(_, loader)| &**loader);
+        tenant.unwrap_or(&self.default).is_digest_only
     }
 
     /// Reads the next row.
@@ -127,25 +133,37 @@ impl Loader {
     /// [`DecodeError`] for invalid bytes.
     pub fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
         let mut read = Read::new(row);
-        match (read.u8()?, &mut self.tenant) {
-            (TENANT, _) => self.begin_tenant(read),
+        let (kind, membership) = (read.u8()?, &mut self.membership);
+        match (kind, &mut self.tenant) {
+            (TENANT, _) => return self.begin_tenant(read),
             (MEMBER | REMOVED | SIZE | LAST_STORE | JOB, Some(_)) => {
-                Err(DecodeError::Bad("row of a tenant"))
+                return Err(DecodeError::Bad("row of a tenant"));
             }
-            (kind, Some((_, tenant))) => tenant.own_row(kind, read),
-            (kind, None) => self.own_row(kind, read),
+            (_, Some((_, tenant))) => return tenant.row(kind, read),
+            _ if !self.default.has_head => return self.default.row(kind, read),
+            (MEMBER, None) => {
+                let member = MemberInfo::decode(&mut read)?;
+                membership.members.insert(member.id, member);
+            }
+            (REMOVED, None) => _ = membership.removed.insert(read.u64()?),
+            (SIZE, None) => membership.size = Some(crate::ClusterSize::decode(&mut read)?),
+            // A count that a cluster cannot have reached might overflow.
+            (LAST_STORE, None) => self.tenants.last = StoreId(read.revision()?.get()),
+            (JOB, None) => self.tenants.jobs.load(Job::decode(&mut read)?)?,
+            (_, None) => return self.default.row(kind, read),
         }
+        read.finish()
     }
 
     fn begin_tenant(&mut self, mut read: Read) -> Result<(), DecodeError> {
-        let (id, mut loader) = (StoreId(read.u64()?), Box::<Self>::default());
+        let (id, mut loader) = (StoreId(read.u64()?), Box::<StoreLoader>::default());
         loader.store.tenant = Some(Tenant::decode(&mut read)?);
         loader.is_digest_only = match &self.selection {
             Some(selection) => !selection.includes(loader.store.tenant()),
-            None => self.is_digest_only,
+            None => self.default.is_digest_only,
         };
         // TENANT-2
-        if id <= self.end_tenant()? || id > self.store.tenants.last {
+        if id <= self.end_tenant()? || id > self.tenants.last {
             return Err(DecodeError::Bad("order of stores"));
         }
         self.tenant = Some((id, loader));
@@ -157,11 +175,33 @@ impl Loader {
         let Some((id, loader)) = self.tenant.take() else {
             return Ok(StoreId::DEFAULT);
         };
-        let inserted = self.store.tenants.insert(id, loader.finish()?);
+        let (is_digest_only, mut store) = (loader.is_digest_only, loader.finish()?);
+        // Unlike those of the default store, its users decide no command of another store.
+        if is_digest_only {
+            let auth = core::mem::take(&mut store.auth);
+            store.digest = store.digest.wrapping_add(auth.digest());
+        }
+        let inserted = self.tenants.insert(id, store);
         inserted.map(|()| id).or(Err(DecodeError::Bad("tenant")))
     }
 
-    fn own_row(&mut self, kind: u8, mut read: Read) -> Result<(), DecodeError> {
+    /// Returns the state after the last row.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the head or a lease is missing.
+    pub fn finish(mut self) -> Result<ReplicatedState, DecodeError> {
+        self.end_tenant()?;
+        self.tenants.check_jobs()?;
+        Ok(ReplicatedState {
+            membership: self.membership,
+            default: self.default.finish()?,
+            tenants: self.tenants,
+        })
+    }
+}
+
+impl StoreLoader {
+    fn row(&mut self, kind: u8, mut read: Read) -> Result<(), DecodeError> {
         // Exactly one head, and first: the other rows are checked against its revision.
         if (kind == HEAD) == self.has_head {
             return Err(DecodeError::Bad("place of the head"));
@@ -169,21 +209,10 @@ impl Loader {
         match kind {
             HEAD => self.head(&mut read)?,
             LEASE => self.lease(&mut read)?,
-            MEMBER => {
-                let member = MemberInfo::decode(&mut read)?;
-                self.store.members.insert(member.id, member);
-            }
-            REMOVED => {
-                self.store.removed.insert(read.u64()?);
-            }
             ALARM => {
                 let alarm = Alarm::decode(&mut read)?;
                 self.store.alarms.insert(alarm, AlarmBy::decode(&mut read)?);
             }
-            SIZE => self.store.size = Some(crate::ClusterSize::decode(&mut read)?),
-            // A count that a cluster cannot have reached might overflow.
-            LAST_STORE => self.store.tenants.last = StoreId(read.revision()?.get()),
-            JOB => self.store.tenants.jobs.load(Job::decode(&mut read)?)?,
             MIRROR => self.store.mirror = Some(Mirror::decode(&mut read)?),
             AUTH | ROLE | USER => self.store.auth.take_row(kind, &mut read)?,
             CLOCK_TIMES => return self.clock_times(read),
@@ -205,22 +234,17 @@ impl Loader {
         read.finish()
     }
 
-    /// Returns the store after the last row.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the head or a lease is missing.
-    pub fn finish(mut self) -> Result<Store, DecodeError> {
+    fn finish(mut self) -> Result<Store, DecodeError> {
         if !self.has_head {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
-        self.end_tenant()?;
-        self.store.tenants.check_jobs()?;
         // No further row will complete the last key and the last directory.
         let (key, dir) = (self.key.take(), self.dir.take());
         self.take_key(key)?;
         self.take_dir(dir);
         if self.is_digest_only {
-            self.discard_leases_and_users();
+            // Their part of the digest stays.
+            self.store.leases.clear();
         }
         self.store.obsolete = self.obsolete.finish();
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
@@ -254,16 +278,6 @@ impl Loader {
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
         Ok(self.store)
-    }
-
-    /// Keeps their part of the digest. The users of the default store decide changes of the
-    /// tenants, so they stay.
-    fn discard_leases_and_users(&mut self) {
-        self.store.leases.clear();
-        if self.store.tenant.is_some() {
-            let auth = core::mem::take(&mut self.store.auth);
-            self.store.digest = self.store.digest.wrapping_add(auth.digest());
-        }
     }
 
     /// Adds a key whose versions are complete, without compacted ones that were not purged when the

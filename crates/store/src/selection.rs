@@ -17,7 +17,7 @@ use alloc::string::String;
 
 use crate::job::{Action, JobId, Kind, MAX_JOBS, Plan, Step};
 use crate::tenant::{Change, MAX_TENANTS, Tenant};
-use crate::{Command, Operation, Store, StoreId, mirror};
+use crate::{Command, Operation, ReplicatedState, Store, mirror};
 
 /// The stores that a [`Loader`](crate::Loader) and a replay keep.
 #[derive(Clone, Debug)]
@@ -74,30 +74,26 @@ impl Selection {
         })
     }
 
-    /// Whether [`Store::digest`] of the replayed state is still that of the cluster.
+    /// Whether [`ReplicatedState::digest`] of the replayed state is still that of the cluster.
     pub fn has_exact_digest(&self) -> bool {
         !self.drift.has_stale_stubs
     }
 
-    /// Decides about the next command. The `default` store must have applied all earlier changes of
+    /// Decides about the next command. The `state` must have applied all earlier changes of
     /// the tenants.
-    pub fn step(&mut self, default: &Store, command: &Command) -> ReplayStep {
-        let store = default.get(command.store);
-        let step = match &command.operation {
-            Operation::Tenant(change) if command.store == StoreId::DEFAULT => {
-                self.tenant_step(default, change)
-            }
-            _ if store.is_some_and(|store| self.includes(store.tenant())) => ReplayStep::Apply,
-            operation if command.store == StoreId::DEFAULT => self.default_step(operation),
-            operation => {
+    pub fn step(&mut self, state: &ReplicatedState, command: &Command) -> ReplayStep {
+        let step = match command.tenant_change() {
+            Some(change) => self.tenant_step(state, change),
+            None => match state.get(command.store).map(Store::tenant) {
+                Some(tenant) if self.includes(tenant) => ReplayStep::Apply,
+                Some(None) => self.default_step(&command.operation),
                 // The state of a mirror decides the start of a job.
-                if let (Operation::Mirror(_), Some(tenant)) =
-                    (operation, store.and_then(Store::tenant))
-                {
+                Some(Some(tenant)) if matches!(command.operation, Operation::Mirror(_)) => {
                     self.drift.add(tenant);
+                    ReplayStep::Skip
                 }
-                ReplayStep::Skip
-            }
+                Some(Some(_)) | None => ReplayStep::Skip,
+            },
         };
         match step {
             ReplayStep::Apply => {}
@@ -137,32 +133,32 @@ impl Selection {
         }
     }
 
-    fn tenant_step(&mut self, default: &Store, change: &Change) -> ReplayStep {
+    fn tenant_step(&mut self, state: &ReplicatedState, change: &Change) -> ReplayStep {
         match change {
             Change::Create(tenant) => {
-                let is_uncertain = self.drift.affects(default, tenant);
+                let is_uncertain = self.drift.affects(state, tenant);
                 self.creation_step(tenant, is_uncertain)
             }
             Change::Set { id, .. } | Change::Delete { id } => {
-                let store = default.find_by_id(*id).and_then(|id| default.get(id));
+                let store = state.find_by_id(*id).and_then(|id| state.get(id));
                 let changes_stub = store.is_some_and(|store| !self.includes(store.tenant()));
                 self.drift.has_stale_stubs |= changes_stub;
                 ReplayStep::Apply
             }
-            Change::Job { id, action } => self.job_step(default, *id, action),
+            Change::Job { id, action } => self.job_step(state, *id, action),
         }
     }
 
-    fn job_step(&mut self, default: &Store, id: JobId, action: &Action) -> ReplayStep {
+    fn job_step(&mut self, state: &ReplicatedState, id: JobId, action: &Action) -> ReplayStep {
         if self.drift.job_ids.is_empty() {
-            for job in default.jobs() {
+            for job in state.jobs() {
                 self.drift.job_ids.insert(job.id);
                 self.drift.max_unfinished_jobs +=
                     usize::from(!matches!(job.step, Step::Finished(_)));
             }
         }
         let reads_data = match action {
-            Action::Start(plan) => return self.start_step(default, id, plan),
+            Action::Start(plan) => return self.start_step(state, id, plan),
             Action::Prepare { .. } | Action::Commit { .. } => true,
             // The verdict of a move is never refused because of the data.
             Action::Serve
@@ -173,7 +169,7 @@ impl Selection {
             | Action::Acknowledge => false,
         };
         // A job reads only stores with the name and id of its tenant, so all or none are stubs.
-        if let Some(job) = default.job(id)
+        if let Some(job) = state.job(id)
             && !self.includes(Some(&job.plan.tenant))
         {
             self.drift.has_stale_stubs = true;
@@ -184,13 +180,13 @@ impl Selection {
         ReplayStep::Apply
     }
 
-    fn start_step(&mut self, default: &Store, id: JobId, plan: &Plan) -> ReplayStep {
+    fn start_step(&mut self, state: &ReplicatedState, id: JobId, plan: &Plan) -> ReplayStep {
         let (is_selected, drift) = (self.includes(Some(&plan.tenant)), &mut self.drift);
         drift.has_stale_stubs |= !is_selected;
         // The repeated start of a running job has no effect.
-        if let Some(job) = default.job(id)
+        if let Some(job) = state.job(id)
             && job.is_running()
-            && !drift.affects(default, &job.plan.tenant)
+            && !drift.affects(state, &job.plan.tenant)
         {
             return ReplayStep::Apply;
         }
@@ -198,7 +194,7 @@ impl Selection {
         let is_known = !drift.job_ids.insert(id);
         let depends_on_jobs = is_known || drift.max_unfinished_jobs >= MAX_JOBS;
         drift.max_unfinished_jobs += 1;
-        let is_uncertain = drift.affects(default, &plan.tenant)
+        let is_uncertain = drift.affects(state, &plan.tenant)
             || depends_on_jobs && !drift.uncertain_ids.is_empty();
         if plan.kind == Kind::MoveOut {
             // It creates no store.
@@ -237,11 +233,11 @@ impl Drift {
     }
 
     /// Whether the cluster may differ in the name or id of `tenant`, or in having room for it.
-    fn affects(&self, default: &Store, tenant: &Tenant) -> bool {
+    fn affects(&self, state: &ReplicatedState, tenant: &Tenant) -> bool {
         // A tenant has a second store while it is restored.
         let uncertain_stores = 2 * self.uncertain_ids.len();
         self.uncertain_ids.contains(&tenant.id)
             || self.uncertain_names.contains(&tenant.name)
-            || uncertain_stores > 0 && default.tenant_count() + uncertain_stores >= MAX_TENANTS
+            || uncertain_stores > 0 && state.tenant_count() + uncertain_stores >= MAX_TENANTS
     }
 }

@@ -1,27 +1,21 @@
-//! The replicated state, and the functions that change it.
+//! One key space, and the functions that change it.
 //!
 //! All writes of both APIs use [`Store::put_key`], [`Store::delete_key`], [`Store::put_dir`] or
 //! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts
 //! consistent.
 
-mod history_digest;
-mod jobs;
 mod leases;
 mod locations;
 mod mirror;
 mod sizes;
-mod tenants;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use quorate_planted::planted;
 
-use self::jobs::Jobs;
-pub use self::tenants::Purged;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::command::Blob;
@@ -34,9 +28,9 @@ use crate::quota::{dir_bytes, dir_memory_bytes};
 use crate::tenant::Tenant;
 use crate::value::UnsyncedValue;
 use crate::{
-    Alarm, AlarmBy, AlarmKind, Change, ClusterSize, ClusterTime, Deadline, DirVersion, ExpiresBy,
-    Expiry, InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, MemberInfo, Position,
-    Revision, Role, StoreId, UnixMs, V2Event, Value, ValueAt, ValueError, Values,
+    Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
+    InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, Position, Revision, UnixMs, V2Event,
+    Value, ValueAt, ValueError, Values,
 };
 
 /// One version of a key, as etcd's `KeyValue`.
@@ -56,7 +50,8 @@ pub struct KeyValue {
     pub value: Bytes,
 }
 
-/// The replicated state.
+/// One key space, with its history, leases, users and alarms. It cannot reach the cluster or
+/// another store (TENANT-1).
 #[derive(Debug)]
 pub struct Store {
     pub(crate) keys: KeyMap<Chain<KeyVersion>>,
@@ -76,16 +71,11 @@ pub struct Store {
     pub(crate) deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
     /// Deadlines that are not in `deadlines`, because they are paused (MIRROR-3).
     pub(crate) paused_deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
-    pub(crate) members: BTreeMap<u64, MemberInfo>,
-    pub(crate) size: Option<ClusterSize>,
-    /// Ids of removed members.
-    pub(crate) removed: BTreeSet<u64>,
     pub(crate) alarms: BTreeMap<Alarm, AlarmBy>,
     pub(crate) auth: Auth,
     pub(crate) mirror: Option<Mirror>,
     /// Whose store this is; `None` for the default store.
     pub(crate) tenant: Option<Tenant>,
-    pub(crate) tenants: Tenants,
     pub(crate) live_bytes: u64,
     pub(crate) obsolete: Obsolete,
     /// Approximate memory of all stored versions of keys and directories, and of the live ones.
@@ -99,36 +89,14 @@ pub struct Store {
     pub(crate) written: Option<u64>,
     /// Stored versions of keys, including compacted ones not yet purged.
     versions: u64,
-    /// See [`Store::bytes_by_segment`].
-    segment_bytes: BTreeMap<u32, u64>,
+    /// See [`crate::ReplicatedState::bytes_by_segment`].
+    pub(crate) segment_bytes: BTreeMap<u32, u64>,
     /// The versions that have a [`Value::Unsynced`], unless they were purged since.
-    unsynced: Vec<(Key, Revision)>,
+    pub(crate) unsynced: Vec<(Key, Revision)>,
     /// A command is partly applied (SLICE-1).
     pub(crate) is_paused: bool,
     /// The wall clock of the newest change, if a loader has discarded the history.
     pub(crate) discarded_wall: Option<UnixMs>,
-}
-
-/// The stores of the tenants. Empty, except in the default store.
-#[derive(Debug, Default)]
-pub(crate) struct Tenants {
-    /// With the part that each has in `digest`.
-    stores: BTreeMap<StoreId, (Store, u64)>,
-    /// These two lack the stores that jobs are filling.
-    by_id: BTreeMap<u64, StoreId>,
-    by_name: BTreeMap<String, StoreId>,
-    pub(crate) jobs: Jobs,
-    /// The newest store, also if it no longer exists (TENANT-2).
-    pub(crate) last: StoreId,
-    digest: u64,
-    /// Stores that were deleted or replaced. A walk may still read them, so a purge frees them.
-    deleted: BTreeMap<StoreId, Store>,
-    /// Deleted stores that no walk needs. They are partly freed, so nothing may read them.
-    garbage: Vec<Store>,
-    /// Stores that have compacted versions, or are in `deleted`.
-    unpurged: BTreeSet<StoreId>,
-    /// Stores that have values which are not in the log yet.
-    unsynced: BTreeSet<StoreId>,
 }
 
 /// The fields of the store that a write changes, and that have no versions.
@@ -153,14 +121,10 @@ impl Default for Store {
             leases: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             paused_deadlines: BTreeSet::new(),
-            members: BTreeMap::new(),
-            size: None,
-            removed: BTreeSet::new(),
             alarms: BTreeMap::new(),
             auth: Auth::default(),
             mirror: None,
             tenant: None,
-            tenants: Tenants::default(),
             live_bytes: 0,
             obsolete: Obsolete::default(),
             memory: 0,
@@ -249,13 +213,15 @@ pub(crate) struct NewVersion {
 }
 
 impl Store {
-    /// The state of a new cluster with these members.
-    pub fn with_members(members: impl IntoIterator<Item = MemberInfo>) -> Self {
-        let members = members.into_iter().map(|member| (member.id, member));
-        Self {
-            members: members.collect(),
-            ..Self::default()
-        }
+    /// The tenant of this store, or the one for which a job fills it; `None` for the default store.
+    pub fn tenant(&self) -> Option<&Tenant> {
+        self.tenant.as_ref()
+    }
+
+    /// Whether leases and v2 TTLs expire. They do not in a mirror, whose source reports what has
+    /// expired, nor while a tenant is not served.
+    pub fn is_time_running(&self) -> bool {
+        self.mirror().is_none() && self.tenant().is_none_or(Tenant::is_served)
     }
 
     /// The latest revision.
@@ -279,43 +245,20 @@ impl Store {
         self.unpurged
     }
 
-    /// Digest of the live keys, directories, leases and users, the revision, all past writes, and
-    /// the same of all tenants.
+    /// Digest of the live keys, directories, leases and users, the revision, and all past writes.
     ///
     /// Equal on all members that applied the same commands, regardless of compaction. Not
     /// cryptographic.
     pub fn digest(&self) -> u64 {
+        self.digest_with(0)
+    }
+
+    /// [`Self::digest`] with the digest of further state.
+    pub(crate) fn digest_with(&self, other: u64) -> u64 {
         let state = self.digest.wrapping_add(self.auth.digest());
-        let state = state.wrapping_add(self.tenants.digest());
+        let state = state.wrapping_add(other);
         // The revision is included, because some commands change nothing else.
         state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
-    }
-
-    /// The members, by id.
-    pub fn members(&self) -> &BTreeMap<u64, MemberInfo> {
-        &self.members
-    }
-
-    /// Whether the member with this id is a read replica.
-    pub fn is_replica(&self, id: u64) -> bool {
-        (self.members.get(&id)).is_some_and(|member| member.role == Role::Replica)
-    }
-
-    /// Ids of the voting members.
-    pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
-        let voting = self.members.values().filter(|m| m.role == Role::Voter);
-        voting.map(|member| member.id)
-    }
-
-    /// Ids of the members that do not vote.
-    pub fn learners(&self) -> impl Iterator<Item = u64> + '_ {
-        let learners = self.members.values().filter(|m| m.role != Role::Voter);
-        learners.map(|member| member.id)
-    }
-
-    /// Ids of the members that were removed.
-    pub fn removed(&self) -> &BTreeSet<u64> {
-        &self.removed
     }
 
     /// The raised alarms, and who raised them.
@@ -643,8 +586,30 @@ impl Store {
         }
     }
 
-    /// [`Self::purge`] for this store alone.
-    fn purge_own(&mut self, max: usize) -> bool {
+    /// Whether this store has no compacted versions left.
+    pub fn is_purged(&self) -> bool {
+        self.purged == self.oldest()
+    }
+
+    /// Frees a part of a deleted store, which is invalid afterwards. Returns the number of its
+    /// items; `None` if nothing large is left.
+    pub(crate) fn free_piece(&mut self) -> Option<usize> {
+        (self.history.pop_piece())
+            .or_else(|| {
+                self.leases
+                    .pop_first()
+                    .map(|(_, lease)| 1 + lease.keys.len())
+            })
+            .or_else(|| self.deadlines.pop_first().map(|_| 1))
+            .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
+            .or_else(|| self.keys.pop_block())
+            .or_else(|| self.dirs.pop_block())
+    }
+
+    /// Removes up to `max` compacted changes, and versions that can no longer be read.
+    ///
+    /// Not part of the replicated state: reads return the same. Returns whether more is left.
+    pub fn purge(&mut self, max: usize) -> bool {
         let oldest = self.oldest();
         // From now on, reads that began before the compaction cannot continue.
         if core::mem::replace(&mut self.unpurged, oldest) != oldest {

@@ -1,9 +1,8 @@
 //! Tenants: further stores behind the same log.
 //!
-//! A cluster starts with one store, the *default* one. It has the members, and the list of tenants.
-//! Each tenant has a [`Store`](crate::Store) of its own, with its keys, revision, history, leases,
-//! users and alarms. A command names its store by a [`StoreId`], and the default store passes it
-//! on. A tenant's store has no reference to any other.
+//! A cluster starts with one store, the *default* one. Each tenant has a [`Store`](crate::Store) of
+//! its own, with its keys, revision, history, leases, users and alarms. A command names its store
+//! by a [`StoreId`]. No store has a reference to any other.
 //!
 //! A tenant has two numbers. Its id is public: it is in certificates and tokens, and clients see it
 //! as the id of their cluster. It stays the same when the tenant is restored or moved. The

@@ -29,7 +29,7 @@ impl LogPosition {
     const UNSYNCED: u32 = u32::MAX;
 
     /// The position of an entry that is not in the log yet. Its values stay in memory until
-    /// [`crate::Store::locate`] finds a position for the number `entry`.
+    /// [`crate::ReplicatedState::locate`] finds a position for the number `entry`.
     pub fn unsynced(entry: u32) -> Self {
         let (segment, offset) = (Self::UNSYNCED, entry);
         Self { segment, offset }

@@ -23,7 +23,7 @@ use crate::mirror::Mirror;
 use crate::tenant::Tenant;
 use crate::{
     Alarm, AlarmBy, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime,
-    MemberInfo, Revision, Store, StoreId, UnixMs, V2Event, Value, ValueAt,
+    MemberInfo, ReplicatedState, Revision, Store, StoreId, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// The position of a walk.
@@ -43,7 +43,7 @@ pub struct Cursor {
 pub struct TenantHeads {
     /// The newest store, also if it no longer exists.
     last: StoreId,
-    /// In the order of [`Store::jobs`].
+    /// In the order of [`ReplicatedState::jobs`].
     jobs: Vec<Job>,
     /// The tenants by their stores, also those for which jobs are filling one.
     pub heads: Vec<(StoreId, Tenant, Head)>,
@@ -95,11 +95,22 @@ enum Stage {
     Done,
 }
 
-impl Store {
+impl ReplicatedState {
     /// Begins a walk of the current state, with all tenants.
     pub fn begin_walk(&self) -> Cursor {
-        let cursor = Cursor::new(self.head(), Stage::Head);
+        let cursor = Cursor::new(self.head_of(&self.default), Stage::Head);
         cursor.with_tenants(self.tenant_heads())
+    }
+
+    /// The head of one of its stores. That of the default store has the members (TENANT-4).
+    pub fn head_of(&self, store: &Store) -> Head {
+        let mut head = store.head();
+        if store.tenant.is_none() {
+            head.members = self.membership.members.values().cloned().collect();
+            head.removed = self.membership.removed.iter().copied().collect();
+            head.size.clone_from(&self.membership.size);
+        }
+        head
     }
 
     /// Copies what has no versions in the stores of all tenants.
@@ -114,7 +125,31 @@ impl Store {
         }
     }
 
-    /// Copies what has no versions in this store.
+    /// Emits the next rows: at most `max` versions (not 0), and as many keys. Returns whether more
+    /// are left. All rows of a step are of the store [`Cursor::store`].
+    pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
+        let store = self.get_walked(cursor.store());
+        let store = store.expect("nothing is purged during a walk");
+        if !matches!(cursor.stage, Stage::Done) && !store.walk(cursor, max, out) {
+            let tenants = &cursor.tenants;
+            // These rows precede the first tenant, if there ever was one (TENANT-4).
+            if cursor.begun_tenants == 0 && tenants.last.0 > 0 {
+                head_row(out, LAST_STORE, |row| row.u64(tenants.last.0));
+                for job in &tenants.jobs {
+                    head_row(out, JOB, |row| job.encode(row));
+                }
+            }
+            if cursor.begun_tenants < tenants.heads.len() {
+                cursor.begun_tenants += 1;
+                cursor.stage = Stage::Head;
+            }
+        }
+        !matches!(cursor.stage, Stage::Done)
+    }
+}
+
+impl Store {
+    /// Copies what has no versions in this store. [`ReplicatedState::head_of`] adds the members.
     pub fn head(&self) -> Head {
         let is_valid = self.compacted <= self.revision.to_wire();
         assert!(is_valid, "the loader refuses a later compaction");
@@ -123,56 +158,33 @@ impl Store {
             compacted: self.compacted,
             written: self.written,
             leases: self.lease_times().collect(),
-            members: self.members.values().cloned().collect(),
-            removed: self.removed.iter().copied().collect(),
-            size: self.size.clone(),
             alarms: self.alarms.clone().into_iter().collect(),
             auth: self.auth.clone(),
             mirror: self.mirror,
+            ..Head::default()
         }
     }
 
-    /// Emits the next rows: at most `max` versions (not 0), and as many keys. Returns whether more
-    /// are left. All rows of a step are of the store [`Cursor::store`].
+    /// As [`ReplicatedState::walk`], but ends with the last row of this store.
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
         assert!(max > 0, "a step leads on");
-        let id = cursor.store();
-        let store = self
-            .get_walked(id)
-            .expect("nothing is purged during a walk");
-        let tenants = &cursor.tenants;
-        let current = cursor.begun_tenants.checked_sub(1);
-        let current = current.map(|position| &tenants.heads[position]);
-        let mut head = current.map_or(&*cursor.head, |(_, _, head)| head);
-        if let (Stage::Head, Some((_, tenant, _))) = (&cursor.stage, current) {
+        let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
+        let mut head = cursor.tenant().map_or(&*cursor.head, |(_, _, head)| head);
+        if let (Stage::Head, Some((id, tenant, _))) = (&stage, cursor.tenant()) {
             head_row(out, TENANT, |row| {
                 row.u64(id.0);
                 tenant.encode(row);
             });
-            head = tenants.replaced.get(&id).unwrap_or(head);
+            head = cursor.tenants.replaced.get(id).unwrap_or(head);
         }
-        let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
-        let was_done = matches!(stage, Stage::Done);
-        cursor.stage = match store.walk_stage(head, stage, max, out) {
+        cursor.stage = match self.walk_stage(head, stage, max, out) {
             Stage::Keys(None) if cursor.one_stage => Stage::Done,
-            Stage::Done if !was_done => {
-                // TENANT-4
-                if id == StoreId::DEFAULT && tenants.last > id {
-                    head_row(out, LAST_STORE, |row| row.u64(tenants.last.0));
-                    for job in &tenants.jobs {
-                        head_row(out, JOB, |row| job.encode(row));
-                    }
-                }
-                let has_more = cursor.begun_tenants < tenants.heads.len();
-                cursor.begun_tenants += usize::from(has_more);
-                if has_more { Stage::Head } else { Stage::Done }
-            }
             stage => stage,
         };
         !matches!(cursor.stage, Stage::Done)
     }
 
-    /// Emits the next rows of this store alone, and returns the stage that follows them.
+    /// Emits the next rows, and returns the stage that follows them.
     fn walk_stage(
         &self,
         head: &Head,
@@ -314,8 +326,11 @@ impl Cursor {
 
     /// The store whose rows the next step emits.
     pub fn store(&self) -> StoreId {
-        let current = self.begun_tenants.checked_sub(1);
-        current.map_or(StoreId::DEFAULT, |position| self.tenants.heads[position].0)
+        self.tenant().map_or(StoreId::DEFAULT, |(id, ..)| *id)
+    }
+
+    fn tenant(&self) -> Option<&(StoreId, Tenant, Head)> {
+        Some(&self.tenants.heads[self.begun_tenants.checked_sub(1)?])
     }
 
     /// A walk of only the wall-clock times up to this revision.

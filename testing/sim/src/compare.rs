@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_store::command::Range;
 use quorate_store::tree::View;
-use quorate_store::{ClusterTime, KeyRange, ReadError, Refusal, Revision, Store, StoreId, Values};
+use quorate_store::{
+    ClusterTime, KeyRange, ReadError, Refusal, ReplicatedState, Revision, Store, StoreId, Values,
+};
 
 use crate::rng::Rng;
 use crate::workload::{DIRS, PAIR};
@@ -24,11 +26,6 @@ pub(crate) fn check_state(model: &Model, store: &Store, values: &dyn Values, rng
     assert_eq!(store.revision().get(), model.revision, "the revision");
     assert_eq!(store.compacted(), model.compacted, "the last compaction");
     assert_eq!(store.is_incomplete(), model.is_incomplete(), "the copy");
-    let jobs = store.jobs().map(|job| (&job.id, job));
-    assert!(
-        jobs.collect::<BTreeMap<_, _>>().into_iter().eq(&model.jobs),
-        "the jobs"
-    );
     // Nobody can read it yet.
     if store.is_incomplete() {
         return;
@@ -62,16 +59,22 @@ pub(crate) fn check_state(model: &Model, store: &Store, values: &dyn Values, rng
     assert_eq!(store.next_deadline(), next, "the next deadline");
 }
 
+/// Compares the jobs with the model of the cluster.
+pub(crate) fn check_jobs(model: &Model, state: &ReplicatedState) {
+    let jobs: BTreeMap<_, _> = state.jobs().map(|job| (&job.id, job)).collect();
+    assert!(jobs.into_iter().eq(&model.jobs), "the jobs");
+}
+
 /// Whether a command of any store is paused.
-pub(crate) fn is_paused(default: &Store) -> bool {
-    let mut stores = default.stores(StoreId::DEFAULT);
+pub(crate) fn is_paused(state: &ReplicatedState) -> bool {
+    let mut stores = state.stores(StoreId::DEFAULT);
     stores.any(|(_, store)| store.is_paused())
 }
 
-pub(crate) fn rows(store: &Store) -> Vec<Vec<u8>> {
+pub(crate) fn rows(state: &ReplicatedState) -> Vec<Vec<u8>> {
     let mut rows = Vec::new();
-    let mut cursor = store.begin_walk();
-    while store.walk(&mut cursor, usize::MAX, &mut |row| rows.push(row.to_vec())) {}
+    let mut cursor = state.begin_walk();
+    while state.walk(&mut cursor, usize::MAX, &mut |row| rows.push(row.to_vec())) {}
     rows
 }
 

@@ -17,11 +17,11 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, Purged, StateMachine};
 use quorate_store::command::{Operation, RequestId, TENANT_FORMAT};
 use quorate_store::{
-    AlarmBy, BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, StoreId,
-    Value, ValueAt, Values, key_row, key_versions,
+    AlarmBy, BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, ReplicatedState,
+    StoreId, Value, ValueAt, Values, key_row, key_versions,
 };
 
-use crate::compare::{check_revision, check_state, is_paused, rows};
+use crate::compare::{check_jobs, check_revision, check_state, is_paused, rows};
 use crate::member::SimMember;
 use crate::rng::Rng;
 use quorate_model::{Model, Times};
@@ -73,8 +73,8 @@ impl Ledger {
         FIRST - 1 + self.entries.len() as u64
     }
 
-    pub(crate) fn store(&self) -> &Store {
-        self.reference.store()
+    pub(crate) fn state(&self) -> &ReplicatedState {
+        self.reference.state()
     }
 
     pub(crate) fn time(&self) -> ClusterTime {
@@ -151,22 +151,22 @@ impl Ledger {
         let command = command.map(|command| command.expect("a committed entry is a command"));
         let sent = command.as_ref().map_or(0, sent_ms);
         let is_own = (command.as_ref()).is_none_or(|command| command.id.counter == 0);
-        let known = |outcome, store: &Store| {
+        let known = |outcome, state: &ReplicatedState| {
             Arc::new(Entry {
                 entry: entry.clone(),
                 outcome,
-                digest: store.digest(),
-                revision: store.revision().get(),
+                digest: state.digest(),
+                revision: state.default_store().revision().get(),
                 sent_ms: if is_own { 0 } else { sent },
             })
         };
-        self.entries.push(known(None, self.reference.store()));
+        self.entries.push(known(None, self.reference.state()));
         let before = self.time();
         let batch = [entry.clone()];
         let applied = self.reference.apply(&batch, &Archive(&self.entries));
         let mut outcomes = applied.expect("a committed entry can be applied").outcomes;
         let outcome = outcomes.pop();
-        let known = known(outcome.clone(), self.reference.store());
+        let known = known(outcome.clone(), self.reference.state());
         self.entries.pop();
         self.entries.push(known.clone());
         let Some(((_, outcome), command)) = outcome.zip(command) else {
@@ -219,29 +219,67 @@ impl Ledger {
     /// Compares reads of one store with its model: fully if the member has applied everything,
     /// otherwise at two revisions.
     pub(crate) fn check_reads(&self, member: &SimMember, id: StoreId, rng: &mut Rng) {
-        let (default, (applied, _)) =
-            (member.state_machine.store(), member.state_machine.applied());
-        if is_paused(default) && !member.has_diverged {
+        let (state, (applied, _)) = (member.state_machine.state(), member.state_machine.applied());
+        if is_paused(state) && !member.has_diverged {
             let digest = self.digest_at(applied);
             assert!(
-                digest.is_none_or(|it| it == default.digest()),
+                digest.is_none_or(|it| it == state.digest()),
                 "SLICE-1: the digest"
             );
         }
-        let is_current = applied == self.last_index() && !is_paused(default);
+        let is_current = applied == self.last_index() && !is_paused(state);
         if is_current {
-            let found = default.stores(StoreId::DEFAULT).map(|(id, _)| id);
+            let found = state.stores(StoreId::DEFAULT).map(|(id, _)| id);
             let expected = self.model.stores().map(|(id, _)| id);
             assert!(found.eq(expected), "TENANT-2: the stores that exist");
         }
-        let (Some(store), Some(model)) = (default.get(id), self.model.get(id)) else {
+        let (Some(store), Some(model)) = (state.get(id), self.model.get(id)) else {
             return;
         };
         if is_current {
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
+            if id == StoreId::DEFAULT {
+                check_jobs(model, state);
+            }
             check_state(model, store, &member.values, rng);
         } else if store.revision().get() > 0
             && !store.is_incomplete()
-            && !default.members().is_empty()
+            && !state.members().is_empty()
         {
             let oldest = store.oldest().get().max(1);
             let span = store.revision().get() - oldest + 1;
@@ -259,9 +297,9 @@ impl Ledger {
         while self.reference.purge(usize::MAX) == Purged::Part {}
         let (found, expected) = (&member.state_machine, &self.reference);
         assert_eq!(found.time(), expected.time(), "cluster time of {member_id}");
-        let (found, expected) = (found.store(), expected.store());
-        let sizes = |default: &Store| {
-            let stores = default.walked_stores();
+        let (found, expected) = (found.state(), expected.state());
+        let sizes = |state: &ReplicatedState| {
+            let stores = state.walked_stores();
             Vec::from_iter(stores.map(|(id, store)| (id, store.live_bytes(), store.key_count())))
         };
         assert_eq!(
@@ -291,8 +329,8 @@ impl Clone for Ledger {
 }
 
 /// The rows of a store, with the positions of all values made equal.
-fn placeless(store: &Store) -> Vec<Bytes> {
-    let rows = rows(store).into_iter().map(Bytes::from);
+fn placeless(state: &ReplicatedState) -> Vec<Bytes> {
+    let rows = rows(state).into_iter().map(Bytes::from);
     let placeless = rows.map(|row| {
         let Some((key, mut versions)) = key_versions(&row).expect("a walk's own row") else {
             return row;

@@ -111,7 +111,7 @@ impl Oracle {
     /// Delivers the events of up to `max` changes to each watcher.
     pub(crate) fn poll_watchers(&mut self, member: &SimMember, max: usize) -> usize {
         let (store, values, model) = (
-            member.state_machine.store(),
+            member.state_machine.default_store(),
             &member.values,
             &self.ledger.model,
         );
@@ -125,19 +125,19 @@ impl Oracle {
     /// Compares the complete retained history with the model, and the state with the ledger's.
     pub(crate) fn check_all(&mut self, member: &SimMember) {
         let (model, values) = (&self.ledger.model, &member.values);
-        let store = member.state_machine.store();
+        let store = member.state_machine.default_store();
         let from = model.oldest().max(1);
         Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
         TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
         self.ledger.check_full_state(member);
-        let store = member.state_machine.store();
+        let state = member.state_machine.state();
         let values = member.logged().into_iter();
         let needed: BTreeSet<u32> = values.map(|value| value.at.segment).collect();
         let last = self.positions.values().next_back();
         for segment in 0..=last.map_or(0, |place| place.segment) {
             let is_needed = needed.contains(&segment);
             assert_eq!(
-                store.bytes_by_segment().contains_key(&segment),
+                state.bytes_by_segment().contains_key(&segment),
                 is_needed,
                 "segment {segment}"
             );

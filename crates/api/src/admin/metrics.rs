@@ -25,7 +25,7 @@ use quorate_net::limits::Role;
 use quorate_net::tls::MAX_HANDSHAKES;
 use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
-use quorate_store::Store;
+use quorate_store::ReplicatedState;
 use tenants::Tenants;
 
 /// Answers `/metrics`. Only a metrics port has series by tenant: tenants can reach the others.
@@ -33,8 +33,7 @@ pub(super) async fn respond(node: &Node, config: &Config, port: Role) -> Respons
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
     let (reader, node) = (node.reader(), node.clone());
     let tenants = Tenants::collect(&node).await;
-    reader
-        .view(|store| state(&mut out, &node, store, &tenants))
+    node.view_cluster(|replicated| state(&mut out, &node, replicated, &tenants))
         .await;
     out.gauge("quorate_data_format", reader.format().await);
     out.gauge("quorate_state_holds", node.state().hold_count().await);
@@ -266,8 +265,9 @@ fn shortages(out: &mut Text, node: &Node) {
     out.gauge("quorate_keys_memory_bytes_bound", memory.max_keys_bytes);
 }
 
-fn state(out: &mut Text, node: &Node, store: &Store, tenants: &Tenants) {
-    let is_voter = store.voters().any(|id| id == node.member_id());
+fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants) {
+    let (store, membership) = (state.default_store(), state.membership());
+    let is_voter = membership.voters().any(|id| id == node.member_id());
     out.gauge("etcd_server_is_learner", u8::from(!is_voter));
     let (config, metrics) = (node.config(), node.metrics());
     let live = EMPTY_BYTES + store.live_bytes();

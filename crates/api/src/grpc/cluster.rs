@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use quorate_proto::method::ClusterMethod;
-use quorate_store::{MemberChange, Requester, Revision, Role, Store};
+use quorate_store::{MemberChange, ReplicatedState, Requester, Revision, Role};
 use tonic::Status;
 
 use super::unary::{decode, framed};
@@ -141,7 +141,7 @@ impl ClusterApi<'_> {
         if target == own {
             return Ok(());
         }
-        let is_voter = |store: &Store| store.voters().any(|id| id == target);
+        let is_voter = |state: &ReplicatedState| state.membership().voters().any(|id| id == target);
         if !node.view_cluster(is_voter).await {
             let reason = "etcdserver: bad leader transferee";
             return Err(Status::failed_precondition(reason));

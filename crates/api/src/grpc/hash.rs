@@ -14,7 +14,7 @@ use quorate_store::{Key, KeyVersion, ReadError, Revision};
 use tonic::Status;
 
 use super::status;
-use quorate_node::{Reader, Scan};
+use quorate_node::{Reader, Scan, StoreHandle};
 
 /// Number of versions processed in one step.
 const STEP: usize = 1_000;
@@ -66,12 +66,10 @@ pub(super) async fn keys(
 ///
 /// # Errors
 /// Those of a read.
-pub(super) async fn state(reader: &Arc<Reader>) -> Result<u32, Status> {
-    let (mut digest, _) = digest(reader, 0).await?;
-    // The first step of a walk covers everything but keys: leases, members, alarms.
-    let walked =
-        reader.view(|store| store.walk(&mut store.begin_walk(), 1, &mut |row| digest.update(row)));
-    walked.await;
+pub(super) async fn state(node: &StoreHandle) -> Result<u32, Status> {
+    let (mut digest, _) = digest(node.reader(), 0).await?;
+    // The head has everything but keys: leases, members, alarms.
+    node.head().await.rows(&mut |row| digest.update(row));
     Ok(sum(&digest))
 }
 

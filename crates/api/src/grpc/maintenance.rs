@@ -46,7 +46,7 @@ impl Api {
             // Space is reclaimed automatically.
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
-                let hash = hash::state(self.node.reader()).await?;
+                let hash = hash::state(&self.node).await?;
                 let header = self.latest_header();
                 framed(&HashResponse { header, hash })
             }

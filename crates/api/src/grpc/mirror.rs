@@ -54,12 +54,12 @@ impl MirrorApi<'_> {
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| status::refused(refusal.into()))?;
         let requester = self.api.requester(caller).await?;
-        let would_stop_tenants = |store: &Store| {
-            store.tenant_count() > 0
-                && store.revision() == Revision::FIRST
-                && store.mirror().is_none()
-        };
-        if method == MirrorMethod::Begin && self.api.view(would_stop_tenants).await {
+        let is_unused =
+            |store: &Store| store.revision() == Revision::FIRST && store.mirror().is_none();
+        if method == MirrorMethod::Begin
+            && self.api.node.has_tenants().await
+            && self.api.view(is_unused).await
+        {
             return Err(Status::failed_precondition(
                 "this cluster has tenants, and no member would be ready during a copy into its \
                  default store: create a tenant, and use --to-tenant",

@@ -169,9 +169,9 @@ impl ClusterApi<'_> {
             let instance = u64::from_str_radix(instance, 16).map_err(|_| {
                 Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
             })?;
-            let store = self.node.view_cluster(|default| {
-                let store = convert::tenant::find(default, name)?;
-                let tenant = default.get(store).and_then(Store::tenant);
+            let store = self.node.view_cluster(|state| {
+                let store = convert::tenant::find(state, name)?;
+                let tenant = state.get(store).and_then(Store::tenant);
                 if instance != 0 && tenant.is_some_and(|tenant| tenant.instance != instance) {
                     return Err(job::Refusal::OtherInstance(name.to_owned()).into());
                 }
@@ -182,7 +182,7 @@ impl ClusterApi<'_> {
             let job = u64::from_str_radix(name, 16).map(JobId).map_err(|_| {
                 Status::invalid_argument("the header quorate-job is not an id in hexadecimal")
             })?;
-            let store = self.node.view_cluster(|default| default.job_store(job));
+            let store = self.node.view_cluster(|state| state.job_store(job));
             (store.await.map_err(Into::into), Access::Job(job))
         };
         let store = store.map_err(status::refused)?;

@@ -20,7 +20,6 @@ use futures_util::{Stream, StreamExt, stream};
 use http::HeaderValue;
 use quorate_etcd_files::{SnapshotHeader, SnapshotWriter, WriteError};
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use quorate_store::Store;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
@@ -45,7 +44,7 @@ const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 /// has named that tenant, and needs no header.
 pub(super) async fn check_store(api: &StoreApi, header: Option<HeaderValue>) -> Result<(), Status> {
     let Some(store) = header else {
-        if api.view(Store::tenant_count).await == 0 {
+        if !api.node.has_tenants().await {
             return Ok(());
         }
         return Err(Status::failed_precondition(

@@ -9,7 +9,7 @@ use http::header::{HeaderMap, HeaderName};
 use http::{Method, Response, StatusCode};
 use quorate_net::Url;
 use quorate_store::command::Operation;
-use quorate_store::{Refusal, Requester, Store};
+use quorate_store::{Refusal, ReplicatedState, Requester};
 
 use super::members::peer_members;
 use crate::audit::{AuditEntry, Outcome, Source};
@@ -32,9 +32,9 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
         return text_response(StatusCode::BAD_REQUEST, "no valid peer URLs given\n");
     };
     let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
-    let checked = node.reader().view(|store| {
-        let is_permitted = header(TOKEN).is_some_and(|token| is_token_of(store, token));
-        let exists = store.members().values().any(|it| it.peer_urls == texts);
+    let checked = node.view_cluster(|state| {
+        let is_permitted = header(TOKEN).is_some_and(|token| is_token_of(state, token));
+        let exists = state.members().values().any(|it| it.peer_urls == texts);
         (is_permitted, exists)
     });
     let (is_permitted, exists) = checked.await;
@@ -80,8 +80,8 @@ async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> 
 
 /// Whether the cluster was created with this discovery token. Only a URL is accepted: ids can also
 /// be derived from a value of `--initial-cluster-token`, but that can be guessed.
-fn is_token_of(store: &Store, token: &str) -> bool {
-    let mut members = store.members().values();
+fn is_token_of(state: &ReplicatedState, token: &str) -> bool {
+    let mut members = state.members().values();
     token.contains("://")
         && members.any(|member| {
             let urls = Url::parse_all(&member.peer_urls);

@@ -5,7 +5,7 @@
 use axum_core::body::Body;
 use http::{Method, Response, StatusCode};
 use quorate_node::Node;
-use quorate_store::{MemberInfo, Role, Store};
+use quorate_store::{MemberInfo, ReplicatedState, Role};
 
 use crate::web::json::{encode, list};
 use crate::web::method_not_allowed;
@@ -16,8 +16,8 @@ pub(super) async fn peer_members(node: &Node, method: &Method) -> Response<Body>
     if method != Method::GET {
         return method_not_allowed("GET");
     }
-    let members = |store: &Store| list(store.members().values().map(peer_member));
-    let members = node.reader().view(members).await;
+    let members = |state: &ReplicatedState| list(state.members().values().map(peer_member));
+    let members = node.view_cluster(members).await;
     json_response(node, StatusCode::OK, members + "\n")
 }
 

@@ -20,7 +20,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use quorate_net::tls::InvalidTenantUri;
 use quorate_net::{ClientInfo, OpenConnection};
 use quorate_node::{Access, Node, StoreHandle, Unavailable};
-use quorate_store::Store;
+use quorate_store::ReplicatedState;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -208,8 +208,8 @@ impl Selector {
             return tenant;
         }
         let name = host_name(host);
-        let is_member = self.node().view_cluster(|store| {
-            let mut urls = store.members().values().flat_map(|it| &it.client_urls);
+        let is_member = self.node().view_cluster(|state| {
+            let mut urls = state.members().values().flat_map(|it| &it.client_urls);
             urls.any(|url| host_name(url) == name)
         });
         if is_member.await { Ok(None) } else { tenant }
@@ -267,9 +267,9 @@ impl Selector {
     /// Looks a tenant up in this member's state: by its `id`, or else by its `name`.
     async fn find_tenant(&self, id: Option<u64>, name: Option<&str>) -> Result<Target, Refusal> {
         let node = self.node();
-        let find = |store: &Store| match id {
-            Some(id) => store.find_by_id(id),
-            None => store.find_by_name(name?),
+        let find = |state: &ReplicatedState| match id {
+            Some(id) => state.find_by_id(id),
+            None => state.find_by_name(name?),
         };
         let store = node.view_cluster(find).await;
         let node = store.and_then(|store| node.for_tenant(store, Access::Client));

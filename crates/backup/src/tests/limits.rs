@@ -8,7 +8,7 @@ fn a_copy_of_a_thousand_parts_is_restored() {
     let mut source = Source::new();
     source.write_up_to(1_000, 0);
     let mut sending = Sending::begin(&mut source.state_machine, HoldPurpose::FullCopy);
-    let digest = source.state_machine.store().digest();
+    let digest = source.state_machine.state().digest();
     // Each frame is longer than a part.
     let mut upload = CopyUpload::new(source.repository.clone(), source.now(), digest, 20);
     upload.add(&sending.head()).unwrap();

@@ -20,7 +20,7 @@ fn round(source: &Source, writer: &mut BackupWriter, second: u64, directories: &
         now: Duration::from_secs(second),
         role: MemberRole::Leader,
         applied: source.now(),
-        digest: source.state_machine.store().digest(),
+        digest: source.state_machine.state().digest(),
         cluster_time: source.state_machine.time(),
         cluster_id: 1,
         directories: directories.to_vec(),

@@ -4,7 +4,7 @@ use quorate_log::Disk;
 use quorate_store::auth::User;
 use quorate_store::job::{Action, JobId, Kind, Plan};
 use quorate_store::tenant::{Change, Tenant};
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Auth, Store, mirror};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Auth, ReplicatedState, Store, mirror};
 
 use super::*;
 
@@ -23,7 +23,7 @@ impl Reading {
 
     /// The stores that have any version in memory.
     fn loaded_stores(&self) -> Vec<u64> {
-        let stores = self.restored.state_machine.store().walked_stores();
+        let stores = self.restored.state_machine.state().walked_stores();
         let loaded = stores.filter(|(_, store)| store.history_len() > 0);
         loaded.map(|(id, _)| id.0).collect()
     }
@@ -77,7 +77,7 @@ impl Source {
 
     /// Copies one key into the store of a job, at revision 2.
     fn fill(&mut self, job: u64) {
-        let store = self.state_machine.store().job_store(JobId(job)).unwrap();
+        let store = self.state_machine.state().job_store(JobId(job)).unwrap();
         let after = quorate_store::Revision::FIRST;
         let revision = after.next();
         let write = mirror::Write {
@@ -134,19 +134,19 @@ impl Source {
         let (restored, mut journal) = restore_store(backup, tenant, Latest, &new_journal)?;
         journal.sync().unwrap();
 
-        let cluster = self.state_machine.store();
+        let cluster = self.state_machine.state();
         let id = tenant.map_or(Some(StoreId::DEFAULT), |name| cluster.find_by_name(name));
         assert_eq!(Some(restored.store), id);
-        let content = |default: &Store, values: &dyn Values| {
-            let store = default.get(restored.store).unwrap();
+        let content = |state: &ReplicatedState, values: &dyn Values| {
+            let store = state.get(restored.store).unwrap();
             let versions = store.changes(store.oldest_unpurged()).map(|change| {
                 let version = store.version_at(&change.key, change.revision).unwrap();
                 Store::key_value(&change.key, version, values).unwrap()
             });
-            (store.head(), versions.collect::<Vec<_>>())
+            (state.head_of(store), versions.collect::<Vec<_>>())
         };
         let values = DiskValues(journal.disk().clone());
-        let actual = content(restored.state_machine.store(), &values);
+        let actual = content(restored.state_machine.state(), &values);
         assert_eq!(actual, content(cluster, &self.log));
         assert_eq!(restored.state_machine.time(), self.state_machine.time());
 

@@ -29,7 +29,7 @@ fn the_log_of_a_killed_etcd_is_replayed() {
         "{notes:?}"
     );
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (10, 4));
     let long = "x".repeat(40);
     let before = [format!("a={long} 2/3/2 0"), "b=2 4/4/1 0".to_owned()];
@@ -56,7 +56,7 @@ fn the_log_of_a_killed_etcd_is_replayed() {
     // The directories of all members must be equal.
     let again = Case::new();
     imported(&again, "v3", Some(""));
-    assert_eq!(again.opened().unwrap().0.store().digest(), store.digest());
+    assert_eq!(again.opened().unwrap().0.state().digest(), store.digest());
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
     let case = Case::new();
     imported(&case, "v2", Some(""));
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     // etcd's X-Etcd-Index was 21.
     assert_eq!((store.revision().get(), store.compacted()), (21, 21));
     let long = "y".repeat(40);
@@ -105,7 +105,7 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     let case = Case::new();
     imported(&case, "v2", Some("/from/v2"));
     let (state_machine, _) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     assert!(store.live_version(b"/from/v2/a").is_some() && store.live_version(b"/a").is_none());
     let view = View::new(store, store.revision());
     let entries: Vec<_> = view
@@ -126,7 +126,7 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     let case = Case::new();
     imported(&case, "v2", None);
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.store();
+    let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (7, -1));
     assert_eq!(keys_at(store, &values, 7), ["/three=6 2/7/6 0"]);
 }

@@ -113,7 +113,8 @@ impl Nodes {
         }
         let mut loader = Loader::default();
         let loaded = rows.into_iter().try_for_each(|row| loader.row(row));
-        loaded.and_then(|()| loader.finish()).map_err(invalid)
+        let state = loaded.and_then(|()| loader.finish()).map_err(invalid)?;
+        Ok(state.into_default_store())
     }
 }
 

@@ -30,6 +30,27 @@ const STAMP_EVERY_MS: u64 = 60_000;
 /// Minimum time between two such entries, in milliseconds.
 const STAMP_APART_MS: u64 = 1000;
 
+/// Limits on the commands that the timers of one store propose at once.
+struct Round {
+    revocations: usize,
+    expire_commands: usize,
+    note_entries: usize,
+}
+
+impl Round {
+    fn of(store: StoreId) -> Self {
+        let (revocations, expire_commands, note_entries) = match store {
+            StoreId::DEFAULT => (REVOCATION_ROUND, EXPIRE_ROUND, NOTE_ENTRIES),
+            _ => (TENANT_REVOCATION_ROUND, 1, 1),
+        };
+        Self {
+            revocations,
+            expire_commands,
+            note_entries,
+        }
+    }
+}
+
 /// Queues the commands that the timers of one store ask for.
 struct Expirations<'a> {
     member: u64,
@@ -46,11 +67,7 @@ impl Expirations<'_> {
     }
 
     fn log_lease_ends(&mut self, is_loggable: bool) {
-        let entries = if self.store == StoreId::DEFAULT {
-            NOTE_ENTRIES
-        } else {
-            1
-        };
+        let entries = Round::of(self.store).note_entries;
         let leases = &mut self.timers.leases;
         let unlogged = leases.take_unlogged(self.time, entries * LEASE_NOTES, is_loggable);
         if !planted!(LeaseTimesNotLogged) {
@@ -62,10 +79,7 @@ impl Expirations<'_> {
     }
 
     fn revoke_expired(&mut self) {
-        let round = match self.store {
-            StoreId::DEFAULT => REVOCATION_ROUND,
-            _ => TENANT_REVOCATION_ROUND,
-        };
+        let round = Round::of(self.store).revocations;
         let expired = self.timers.leases.take_expired(self.time, round);
         // In reverse, so that they end up at the front in the order of their expiration.
         for id in expired.into_iter().rev() {
@@ -185,11 +199,7 @@ impl Consensus {
                     due.revoke_expired();
                 }
                 if has_overdue_nodes {
-                    due.expire_nodes(if store == StoreId::DEFAULT {
-                        EXPIRE_ROUND
-                    } else {
-                        1
-                    });
+                    due.expire_nodes(Round::of(store).expire_commands);
                 }
             }
         }

@@ -112,7 +112,7 @@ impl Force {
             let reason = opened.rejected.last().map(ToString::to_string);
             return Err(ForceError::Corrupt(reason.unwrap_or_default()));
         }
-        let members = opened.state_machine.store().members();
+        let members = opened.state_machine.membership().members();
         if !members.contains_key(&member) {
             return Err(ForceError::NotAMember);
         }

@@ -28,8 +28,8 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
 }
 
 /// The id of a cluster that starts from restored or imported data, with this
-/// [`quorate_store::Store::digest_with_history`] and cluster time. Without data, its id would be
-/// `empty_id`.
+/// [`quorate_store::ReplicatedState::digest_with_history`] and cluster time. Without data, its id
+/// would be `empty_id`.
 ///
 /// Raft assumes that members with the same log have the same state, and all restored logs are
 /// equal. So members with different states must refuse each other, and so must the members of the

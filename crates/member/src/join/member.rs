@@ -12,10 +12,10 @@ pub fn member_status(
     (name, peer_urls): (String, Vec<String>),
     caller: Option<&ServerStatus>,
 ) -> ServerStatus {
-    let ((cluster, member), store) = (handshake.ids(), view.state_machine.store());
+    let ((cluster, member), membership) = (handshake.ids(), view.state_machine.membership());
     let caller = caller.and_then(|caller| member_id(cluster, caller));
     // A learner remembers its last leader until another one contacts it.
-    let is_voter = store.voters().any(|voter| voter == member);
+    let is_voter = membership.voters().any(|voter| voter == member);
     ServerStatus {
         name,
         peer_urls,
@@ -23,10 +23,10 @@ pub fn member_status(
         standing: Standing::Member {
             cluster,
             member,
-            members: store.members().keys().copied().collect(),
+            members: membership.members().keys().copied().collect(),
             has_leader: is_voter && view.consensus.status().leader.is_some(),
             log_end: view.consensus.log_end(),
-            has_removed_caller: caller.is_some_and(|id| store.removed().contains(&id)),
+            has_removed_caller: caller.is_some_and(|id| membership.removed().contains(&id)),
         },
     }
 }
@@ -58,7 +58,7 @@ pub fn note_status(
     handshake.locate(peer, urls);
     // A known peer reports the removal in the handshake, which also compares the lineages. But all
     // known peers may have been replaced.
-    let is_known = view.state_machine.store().members().contains_key(&peer);
+    let is_known = view.state_machine.state().members().contains_key(&peer);
     !is_known
         && matches!(
             theirs.standing,
@@ -85,14 +85,14 @@ pub fn consider(
         peer_urls,
         is_replica,
     } = application;
-    let store = view.state_machine.store();
+    let membership = view.state_machine.membership();
     let admit = |member| {
         // The ids of directories are secrets of the members.
         let public = |member: &MemberInfo| MemberInfo {
             storage: Default::default(),
             ..member.clone()
         };
-        let members = store.members().values().map(public).collect();
+        let members = membership.members().values().map(public).collect();
         Ok(Verdict::Admitted { member, members })
     };
     // An empty directory may take only an id that has never had a vote or a directory.
@@ -106,13 +106,13 @@ pub fn consider(
             "another cluster has taken the address".to_owned(),
         ));
     }
-    match store.members().get(token) {
+    match membership.members().get(token) {
         Some(member) if is_unused(member) => return admit(member.id),
-        None if !store.removed().contains(token) => {}
+        None if !membership.removed().contains(token) => {}
         Some(_) | None => return Ok(Verdict::UsedToken),
     }
     // An operator has added a member with this address.
-    if let Some(added) = store
+    if let Some(added) = membership
         .members()
         .values()
         .filter(is_added)
@@ -121,7 +121,7 @@ pub fn consider(
         return admit(added.id);
     }
     // Checked here, too, so that a server that waits for days does not fill the log.
-    let advice = match store.check_join(name, *is_replica) {
+    let advice = match membership.check_join(name, *is_replica) {
         Ok(_) => {
             let (name, peer_urls) = (name.clone(), peer_urls.clone());
             let change = MemberChange::Join {

@@ -13,7 +13,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use quorate_store::{Change, KeyKind, Position, Revision, Store, StoreId, UnixMs, Value};
+use quorate_store::{
+    Change, KeyKind, Position, ReplicatedState, Revision, Store, StoreId, UnixMs, Value,
+};
 
 use super::shortage::{APPLY_MS, DiskSize, EarlyCompaction, Shortage, can_compact, previous};
 use crate::clocks::Monotonic;
@@ -65,17 +67,17 @@ impl DiskUpkeep {
     pub(super) fn decide(
         &mut self,
         now: Monotonic,
-        default: &Store,
+        state: &ReplicatedState,
         disk: DiskSize,
         usage: DiskUse,
     ) -> Vec<EarlyCompaction> {
         if self.search.is_none() && now.0 >= self.next_check_ms {
-            self.search = maybe_begin_search(default, disk, usage);
+            self.search = maybe_begin_search(state, disk, usage);
         }
         let Some(mut search) = self.search.take() else {
             return Vec::new();
         };
-        match search.advance(default) {
+        match search.advance(state) {
             SearchResult::Unfinished => self.search = Some(search),
             SearchResult::Outdated => {}
             SearchResult::Found => {
@@ -93,14 +95,14 @@ impl DiskUpkeep {
                 let goal = search
                     .fallback_goal
                     .filter(|goal| search.footprint <= *goal);
-                self.search = goal.map(|goal| Search::new(default, usage.segment_bytes, goal));
+                self.search = goal.map(|goal| Search::new(state, usage.segment_bytes, goal));
             }
         }
         Vec::new()
     }
 }
 
-fn maybe_begin_search(default: &Store, disk: DiskSize, usage: DiskUse) -> Option<Search> {
+fn maybe_begin_search(state: &ReplicatedState, disk: DiskSize, usage: DiskUse) -> Option<Search> {
     // A member needs three checkpoints, the next segment and a spare one to be no longer low on
     // space. To stay so, it also needs the log between the checkpoints that free a segment, and a
     // margin.
@@ -108,27 +110,27 @@ fn maybe_begin_search(default: &Store, disk: DiskSize, usage: DiskUse) -> Option
     let min_headroom = 2 * usage.segment_bytes + 3 * interval;
     let headroom = min_headroom + 2 * interval + usage.segment_bytes;
     // Until the purge, the effect of an earlier compaction is unknown.
-    let mut stores = default.stores(StoreId::DEFAULT);
+    let mut stores = state.stores(StoreId::DEFAULT);
     if disk.free_bytes >= headroom || !stores.all(|(_, store)| store.is_purged()) {
         return None;
     }
     let max_footprint = disk.total_bytes.saturating_sub(headroom);
     let goal = max_footprint.saturating_sub(usage.segment_bytes);
-    let mut search = Search::new(default, usage.segment_bytes, goal);
+    let mut search = Search::new(state, usage.segment_bytes, goal);
     let fallback_goal = disk.total_bytes.checked_sub(min_headroom);
     search.fallback_goal = fallback_goal.filter(|_| usage.is_low_on_space);
     (search.footprint > max_footprint).then_some(search)
 }
 
 impl Search {
-    fn new(default: &Store, segment_bytes: u64, goal: u64) -> Self {
-        let segments = default.bytes_by_segment();
+    fn new(state: &ReplicatedState, segment_bytes: u64, goal: u64) -> Self {
+        let segments = state.bytes_by_segment();
         let footprints = segments
             .values()
             .map(|bytes| footprint(*bytes, segment_bytes));
-        let stores = default.stores(StoreId::DEFAULT);
+        let stores = state.stores(StoreId::DEFAULT);
         let cursors = stores
-            .filter(|(_, store)| can_compact(default, store))
+            .filter(|(_, store)| can_compact(state, store))
             .filter_map(|(id, store)| {
                 let first = store.changes(store.oldest().next()).next()?;
                 Some(Cursor::at(first, id, store.revision()))
@@ -144,7 +146,7 @@ impl Search {
         }
     }
 
-    fn advance(&mut self, default: &Store) -> SearchResult {
+    fn advance(&mut self, state: &ReplicatedState) -> SearchResult {
         for _ in 0..SEARCH_CHANGES {
             if self.footprint <= self.goal {
                 return SearchResult::Found;
@@ -152,7 +154,7 @@ impl Search {
             let Some(Reverse(cursor)) = self.cursors.pop() else {
                 return SearchResult::Insufficient;
             };
-            let (revision, store) = (cursor.position.revision, default.get(cursor.store));
+            let (revision, store) = (cursor.position.revision, state.get(cursor.store));
             let Some(store) = store.filter(|store| store.oldest() < revision) else {
                 return SearchResult::Outdated;
             };

@@ -11,7 +11,7 @@
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
-use quorate_store::{Revision, Store, StoreId};
+use quorate_store::{ReplicatedState, Revision, Store, StoreId};
 
 use super::shortage::{APPLY_MS, EarlyCompaction, Shortage, can_compact, previous};
 use crate::clocks::Monotonic;
@@ -43,27 +43,27 @@ impl MemoryUpkeep {
     pub(super) fn decide(
         &mut self,
         now: Monotonic,
-        default: &Store,
+        state: &ReplicatedState,
         (state_bytes, min_bytes): (u64, u64),
         leads: bool,
     ) -> Vec<EarlyCompaction> {
         // Fast writes can fill the memory again before the time for a compaction is over.
         let is_applied = self
             .proposed_at
-            .is_some_and(|oldest| oldest < default.oldest());
+            .is_some_and(|oldest| oldest < state.default_store().oldest());
         if now.0 < self.next_check_ms && !is_applied {
             return Vec::new();
         }
         self.proposed_at = None;
-        self.next_check_ms = now.0 + default.tenant_count() as u64 / STORES_PER_MS;
+        self.next_check_ms = now.0 + state.tenant_count() as u64 / STORES_PER_MS;
         let (mut keys_bytes, mut pinned_bytes, mut histories) = (0, 0, Vec::new());
-        for (id, store) in default.stores(StoreId::DEFAULT) {
+        for (id, store) in state.stores(StoreId::DEFAULT) {
             keys_bytes += store.live_memory_bytes();
             // UPKEEP-5. Another compaction would not help either.
             if !store.is_purged() {
                 continue;
             }
-            if can_compact(default, store) {
+            if can_compact(state, store) {
                 histories.push((store.history_memory_bytes(), id, store));
             } else {
                 pinned_bytes += store.history_memory_bytes();
@@ -91,7 +91,7 @@ impl MemoryUpkeep {
             return Vec::new();
         }
         self.next_check_ms += APPLY_MS;
-        self.proposed_at = Some(default.oldest());
+        self.proposed_at = Some(state.default_store().oldest());
         shorten(histories, max_bytes / 4 * 3)
     }
 }

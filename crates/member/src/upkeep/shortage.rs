@@ -1,7 +1,6 @@
 //! The inputs and outputs of the decisions about a disk or memory that is too small.
 
-use quorate_store::tenant::Tenant;
-use quorate_store::{AlarmKind, Operation, Revision, Store, StoreId};
+use quorate_store::{AlarmKind, Operation, ReplicatedState, Revision, Store, StoreId};
 
 /// Time for an early compaction to be applied, in milliseconds. One that is proposed twice is
 /// refused the second time.
@@ -55,10 +54,10 @@ impl EarlyCompaction {
 
 /// A mirror repeats the compactions of its source, and a tenant that is not served stays unchanged.
 /// A CORRUPT alarm refuses compactions, so all members would propose them until it is cleared.
-pub(super) fn can_compact(default: &Store, store: &Store) -> bool {
+pub(super) fn can_compact(state: &ReplicatedState, store: &Store) -> bool {
     let is_corrupt =
-        store.is_raised(AlarmKind::Corrupt) || default.is_raised_for_cluster(AlarmKind::Corrupt);
-    !is_corrupt && store.mirror().is_none() && store.tenant().is_none_or(Tenant::is_served)
+        store.is_raised(AlarmKind::Corrupt) || state.is_raised_for_cluster(AlarmKind::Corrupt);
+    !is_corrupt && store.is_time_running()
 }
 
 pub(super) fn previous(revision: Revision) -> Revision {

@@ -59,7 +59,7 @@ fn default_compaction_keeps_one_hour_and_at_least_1000_revisions() {
 #[test]
 fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
     let mut upkeep = upkeep(MINUTE, 0);
-    let mut store = Store::default();
+    let mut state = ReplicatedState::default();
     let (alarm, low_on_space) = (
         upkeep.own,
         Space {
@@ -75,49 +75,61 @@ fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
         })
     };
     assert_eq!(
-        upkeep.alarm(at(0), &store, low_on_space, true),
+        upkeep.alarm(at(0), state.default_store(), low_on_space, true),
         raised(true)
     );
     assert_eq!(
-        upkeep.alarm(at(0), &store, low_on_space, true),
+        upkeep.alarm(at(0), state.default_store(), low_on_space, true),
         None,
         "it is proposed"
     );
     assert_eq!(
-        upkeep.alarm(at(1), &store, low_on_space, true),
+        upkeep.alarm(at(1), state.default_store(), low_on_space, true),
         raised(true),
         "it was lost"
     );
-    apply(&mut store, raised(true));
-    assert_eq!(upkeep.alarm(at(2), &store, low_on_space, true), None);
+    apply(&mut state, raised(true));
+    assert_eq!(
+        upkeep.alarm(at(2), state.default_store(), low_on_space, true),
+        None
+    );
     apply(
-        &mut store,
+        &mut state,
         Some(Operation::Alarm {
             alarm,
             raise: false,
             by: AlarmBy::Client,
         }),
     );
-    assert_eq!(upkeep.alarm(at(3), &store, low_on_space, true), None);
+    assert_eq!(
+        upkeep.alarm(at(3), state.default_store(), low_on_space, true),
+        None
+    );
     let refused = Space {
         refused_for_disk: true,
         ..low_on_space
     };
-    assert_eq!(upkeep.alarm(at(4), &store, refused, true), raised(true));
-    apply(&mut store, raised(true));
     assert_eq!(
-        upkeep.alarm(at(5), &store, Space::default(), true),
+        upkeep.alarm(at(4), state.default_store(), refused, true),
+        raised(true)
+    );
+    apply(&mut state, raised(true));
+    assert_eq!(
+        upkeep.alarm(at(5), state.default_store(), Space::default(), true),
         raised(false)
     );
     apply(
-        &mut store,
+        &mut state,
         Some(Operation::Alarm {
             alarm,
             raise: true,
             by: AlarmBy::Client,
         }),
     );
-    assert_eq!(upkeep.alarm(at(6), &store, Space::default(), true), None);
+    assert_eq!(
+        upkeep.alarm(at(6), state.default_store(), Space::default(), true),
+        None
+    );
 }
 
 fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
@@ -129,15 +141,15 @@ fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
 // UPKEEP-2.
 #[test]
 fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
-    let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::default());
-    apply(&mut store, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
+    let (mut upkeep, mut state) = (upkeep(MINUTE, 0), ReplicatedState::default());
+    apply(&mut state, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
     for member in 1..=3 {
-        apply(&mut store, no_space(member, true, AlarmBy::Member));
+        apply(&mut state, no_space(member, true, AlarmBy::Member));
     }
-    apply(&mut store, no_space(4, true, AlarmBy::Client));
+    apply(&mut state, no_space(4, true, AlarmBy::Client));
     let mut cleared = |minute, quota_bytes| {
         upkeep.limits.quota_bytes = Some(quota_bytes);
-        upkeep.clear_orphaned_alarms(at(minute), &store, |member| member != 2)
+        upkeep.clear_orphaned_alarms(at(minute), state.default_store(), |member| member != 2)
     };
     assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
     assert_eq!(cleared(1, 65), [], "the quota is almost full");
@@ -153,70 +165,84 @@ fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
         id,
         ..Default::default()
     };
-    let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::with_members([1, 2].map(member)));
+    let (mut upkeep, mut state) = (
+        upkeep(MINUTE, 0),
+        ReplicatedState::with_members([1, 2].map(member)),
+    );
     let full = Space {
         is_low_on_space: true,
         ..Space::default()
     };
     let raise = no_space(1, true, AlarmBy::Member);
-    assert_eq!(upkeep.alarm(at(0), &store, full, true), raise);
-    apply(&mut store, raise.clone());
-    assert_eq!(upkeep.alarm(at(1), &store, full, true), None);
-    apply(&mut store, no_space(1, false, AlarmBy::Member));
-    apply(&mut store, put("key", 5));
-    assert_eq!(upkeep.alarm(at(2), &store, full, true), raise);
+    assert_eq!(
+        upkeep.alarm(at(0), state.default_store(), full, true),
+        raise
+    );
+    apply(&mut state, raise.clone());
+    assert_eq!(upkeep.alarm(at(1), state.default_store(), full, true), None);
+    apply(&mut state, no_space(1, false, AlarmBy::Member));
+    apply(&mut state, put("key", 5));
+    assert_eq!(
+        upkeep.alarm(at(2), state.default_store(), full, true),
+        raise
+    );
 }
 
 // UPKEEP-5, ADMISSION-3.
 #[test]
 fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
-    let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::default());
+    let (mut upkeep, mut state) = (upkeep(MINUTE, 0), ReplicatedState::default());
     upkeep.limits.quota_bytes = Some(100_000);
-    let admit = |store: &Store, limits: &StateLimits| {
+    let admit = |state: &ReplicatedState, limits: &StateLimits| {
         let mut check = SpaceCheck::of(&put("key", 5_000).unwrap()).unwrap();
-        let mut steps = (0..4).map(|_| check.advance(1, limits, (store, store), false));
+        let mut steps =
+            (0..4).map(|_| check.advance(1, limits, (state, state.default_store()), false));
         steps.position(|step| matches!(step, SpaceStep::Admit))
     };
     for minute in 0..2_000 {
-        assert!(admit(&store, &upkeep.limits).is_some());
-        apply(&mut store, put("key", 5_000));
+        assert!(admit(&state, &upkeep.limits).is_some());
+        apply(&mut state, put("key", 5_000));
         if minute % 10 == 0 {
-            let revision = store.revision().to_wire();
-            apply(&mut store, Some(Operation::Compact { revision }));
+            let revision = state.default_store().revision().to_wire();
+            apply(&mut state, Some(Operation::Compact { revision }));
         }
         assert_eq!(
-            upkeep.alarm(at(minute), &store, Space::default(), true),
+            upkeep.alarm(at(minute), state.default_store(), Space::default(), true),
             None
         );
     }
-    assert!(store.live_bytes() > 100 * 100_000);
-    assert_eq!(admit(&store, &upkeep.limits), Some(0), "it waits in vain");
-    (0..20).for_each(|_| apply(&mut store, put("key", 5_000)));
-    assert_eq!(admit(&store, &upkeep.limits), None);
-    let alarm = upkeep.alarm(at(2_000), &store, Space::default(), true);
+    assert!(state.default_store().live_bytes() > 100 * 100_000);
+    assert_eq!(admit(&state, &upkeep.limits), Some(0), "it waits in vain");
+    (0..20).for_each(|_| apply(&mut state, put("key", 5_000)));
+    assert_eq!(admit(&state, &upkeep.limits), None);
+    let alarm = upkeep.alarm(at(2_000), state.default_store(), Space::default(), true);
     assert_eq!(alarm, no_space(1, true, AlarmBy::Member));
-    let estimate = store.live_bytes_after_purge();
-    while store.purge(100) {}
-    assert_eq!(store.live_bytes(), estimate);
+    let estimate = state.default_store().live_bytes_after_purge();
+    while state.purge(100) {}
+    assert_eq!(state.default_store().live_bytes(), estimate);
 }
 
 const SEGMENT_BYTES: u64 = 100_000;
 
 /// A store that has written values of 100 bytes to these keys, into consecutive segments.
-fn logged(keys: impl Iterator<Item = u64>) -> Store {
-    let mut store = Store::default();
+fn logged(keys: impl Iterator<Item = u64>) -> ReplicatedState {
+    let mut state = ReplicatedState::default();
     for (number, key) in (0..).zip(keys) {
         let position = LogPosition {
             segment: 1 + number / 1_000,
             ..LogPosition::default()
         };
-        apply_at(&mut store, put(&key.to_string(), 100), position);
+        apply_at(&mut state, put(&key.to_string(), 100), position);
     }
-    store
+    state
 }
 
 /// The revision of the early compaction on a full disk of this number of segments.
-fn compaction_for_disk(store: &Store, segments: u64, is_low_on_space: bool) -> Option<u64> {
+fn compaction_for_disk(
+    state: &ReplicatedState,
+    segments: u64,
+    is_low_on_space: bool,
+) -> Option<u64> {
     let disk = DiskSize {
         free_bytes: 0,
         total_bytes: segments * SEGMENT_BYTES,
@@ -228,7 +254,7 @@ fn compaction_for_disk(store: &Store, segments: u64, is_low_on_space: bool) -> O
     };
     let mut upkeep = DiskUpkeep::default();
     let mut compactions =
-        (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), store, disk, usage));
+        (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), state, disk, usage));
     compactions
         .next()
         .map(|compaction| compaction.revision.get())
@@ -236,22 +262,22 @@ fn compaction_for_disk(store: &Store, segments: u64, is_low_on_space: bool) -> O
 
 #[test]
 fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
-    let mut store = logged((0..100_000).map(|_| 0));
-    assert_eq!(compaction_for_disk(&store, 108, false), None);
-    assert_eq!(compaction_for_disk(&store, 107, false), Some(2_002));
-    assert_eq!(compaction_for_disk(&store, 19, false), Some(90_002));
-    apply(&mut store, Some(Operation::Compact { revision: 9 }));
-    assert_eq!(compaction_for_disk(&store, 18, true), None, "not purged");
+    let mut state = logged((0..100_000).map(|_| 0));
+    assert_eq!(compaction_for_disk(&state, 108, false), None);
+    assert_eq!(compaction_for_disk(&state, 107, false), Some(2_002));
+    assert_eq!(compaction_for_disk(&state, 19, false), Some(90_002));
+    apply(&mut state, Some(Operation::Compact { revision: 9 }));
+    assert_eq!(compaction_for_disk(&state, 18, true), None, "not purged");
 }
 
 #[test]
 fn no_compaction_is_proposed_that_a_corrupt_alarm_would_refuse() {
-    let mut store = logged((0..100_000).map(|_| 0));
+    let mut state = logged((0..100_000).map(|_| 0));
     let (member, kind, by) = (1, AlarmKind::Corrupt, AlarmBy::Client);
     for (raise, expected) in [(true, None), (false, Some(2_002))] {
         let alarm = Alarm { member, kind };
-        apply(&mut store, Some(Operation::Alarm { alarm, raise, by }));
-        assert_eq!(compaction_for_disk(&store, 107, false), expected);
+        apply(&mut state, Some(Operation::Alarm { alarm, raise, by }));
+        assert_eq!(compaction_for_disk(&state, 107, false), expected);
     }
 }
 
@@ -261,32 +287,32 @@ fn upkeep_6_history_stays_if_its_compaction_would_not_end_the_shortage() {
     let mixed = logged((0..20_000).map(|number| number * u64::from(number % 3 > 0)));
     assert_eq!(compaction_for_disk(&mixed, 24, true), None);
     // Two segments of history are enough to resume writes, but not to avoid the alarm.
-    let store = logged((0..20_000_u64).map(|number| number.saturating_sub(2_000)));
-    assert_eq!(compaction_for_disk(&store, 24, false), None);
-    assert_eq!(compaction_for_disk(&store, 24, true), Some(1_002));
-    assert_eq!(compaction_for_disk(&store, 22, true), None);
+    let state = logged((0..20_000_u64).map(|number| number.saturating_sub(2_000)));
+    assert_eq!(compaction_for_disk(&state, 24, false), None);
+    assert_eq!(compaction_for_disk(&state, 24, true), Some(1_002));
+    assert_eq!(compaction_for_disk(&state, 22, true), None);
 }
 
 const STATE_BYTES: u64 = 100_000;
 
 /// Writes to each of these keys, and compacts as a leader does.
 fn write_within_memory(
-    store: &mut Store,
+    state: &mut ReplicatedState,
     upkeep: &mut MemoryUpkeep,
     keys: impl Iterator<Item = u64>,
 ) {
     for key in keys {
-        apply(store, put(&key.to_string(), 1));
+        apply(state, put(&key.to_string(), 1));
         for compaction in upkeep.decide(
-            at(store.revision().get()),
-            store,
+            at(state.default_store().revision().get()),
+            state,
             (STATE_BYTES, STATE_BYTES),
             true,
         ) {
-            apply(store, Some(compaction.operation()));
-            while store.purge(100) {}
+            apply(state, Some(compaction.operation()));
+            while state.purge(100) {}
             assert!(
-                store.history_memory_bytes() > STATE_BYTES / 16,
+                state.default_store().history_memory_bytes() > STATE_BYTES / 16,
                 "too little is left"
             );
         }
@@ -295,14 +321,15 @@ fn write_within_memory(
 
 #[test]
 fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
-    let (mut store, mut upkeep) = (Store::default(), MemoryUpkeep::default());
+    let (mut state, mut upkeep) = (ReplicatedState::default(), MemoryUpkeep::default());
     for keys in [1, 100, 500] {
         write_within_memory(
-            &mut store,
+            &mut state,
             &mut upkeep,
             (0..50_000).map(|number| number % keys),
         );
-        let bytes = store.live_memory_bytes() + store.history_memory_bytes();
+        let bytes = state.default_store().live_memory_bytes()
+            + state.default_store().history_memory_bytes();
         assert!(
             (STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes),
             "{bytes}"
@@ -313,18 +340,18 @@ fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
 
 #[test]
 fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
-    let (mut store, mut upkeep) = (Store::default(), MemoryUpkeep::default());
-    write_within_memory(&mut store, &mut upkeep, 1_000..1_600);
+    let (mut state, mut upkeep) = (ReplicatedState::default(), MemoryUpkeep::default());
+    write_within_memory(&mut state, &mut upkeep, 1_000..1_600);
     assert!(upkeep.usage.is_full);
     // Without a purge.
     for (minute, end, is_full) in [(10_000, "1020", true), (10_001, "1100", false)] {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(
-            &mut store,
+            &mut state,
             Some(Operation::DeleteRange(DeleteRange { range, prev_kv })),
         );
-        upkeep.decide(at(minute), &store, (STATE_BYTES, STATE_BYTES), true);
+        upkeep.decide(at(minute), &state, (STATE_BYTES, STATE_BYTES), true);
         assert_eq!(upkeep.usage.is_full, is_full);
     }
 }
@@ -340,11 +367,11 @@ fn put(key: &str, value_bytes: usize) -> Option<Operation> {
     }))
 }
 
-fn apply(store: &mut Store, operation: Option<Operation>) {
-    apply_at(store, operation, LogPosition::default());
+fn apply(state: &mut ReplicatedState, operation: Option<Operation>) {
+    apply_at(state, operation, LogPosition::default());
 }
 
-fn apply_at(store: &mut Store, operation: Option<Operation>, position: LogPosition) {
+fn apply_at(state: &mut ReplicatedState, operation: Option<Operation>, position: LogPosition) {
     let proposal = Proposal::new(
         RequestId::default(),
         UnixMs(0),
@@ -352,5 +379,5 @@ fn apply_at(store: &mut Store, operation: Option<Operation>, position: LogPositi
     );
     let command = Command::decode(&proposal.stamp(ClusterTime(0))).expect("valid");
     let values = crate::DiskValues(quorate_log::MemoryDisk::default());
-    store.apply(command, position, &values).expect("no values");
+    state.apply(command, position, &values).expect("no values");
 }

@@ -129,13 +129,13 @@ fn reading_operations() -> Vec<Operation> {
 fn a_command_pauses_for_its_values_and_has_the_same_result() {
     for operation in reading_operations() {
         let (mut state, mut log) = three_keys();
-        let (before, batch) = (state.store().digest(), log.append(&operation));
+        let (before, batch) = (state.state().digest(), log.append(&operation));
         let mut applied = log.apply(&mut state, batch.clone(), usize::MAX);
         assert!(applied.notice.is_paused, "{operation:?}");
         while applied.notice.is_paused {
             // A turn during the load changes nothing.
             assert!(log.apply(&mut state, Vec::new(), 0).notice.is_paused);
-            assert_eq!(state.store().digest(), before);
+            assert_eq!(state.state().digest(), before);
             applied = log.apply(&mut state, Vec::new(), usize::MAX);
         }
         assert_eq!(log.blocking_reads.get(), 0, "{operation:?}");
@@ -144,7 +144,7 @@ fn a_command_pauses_for_its_values_and_has_the_same_result() {
         let (mut warm, _) = three_keys();
         let expected = log.apply(&mut warm, batch, usize::MAX);
         assert_eq!(applied.outcomes, expected.outcomes);
-        assert_eq!(state.store().digest(), warm.store().digest());
+        assert_eq!(state.state().digest(), warm.state().digest());
     }
 }
 

@@ -112,7 +112,7 @@ impl Leader {
     }
 
     fn leases(&self) -> usize {
-        self.state_machine.store().leases().len()
+        self.state_machine.default_store().leases().len()
     }
 }
 
@@ -160,12 +160,15 @@ fn expire_v2_keys(count: u64, late_ms: u64) {
             op: tree::Op::Set { dir: false, write },
         })
     }));
-    let revision = leader.state_machine.store().revision().get();
+    let revision = leader.state_machine.default_store().revision().get();
     leader.run(TTL_MS - SYNC_MS - 1);
-    assert_eq!(leader.state_machine.store().revision().get(), revision);
+    assert_eq!(
+        leader.state_machine.default_store().revision().get(),
+        revision
+    );
     leader.run(late_ms);
     assert_eq!(
-        leader.state_machine.store().revision().get(),
+        leader.state_machine.default_store().revision().get(),
         revision + count
     );
 }
@@ -183,10 +186,13 @@ fn leases_with_many_keys_expire_in_bounded_rounds() {
 fn lease_with_more_keys_than_a_round_expires_at_one_revision() {
     let mut leader = Leader::start();
     leader.grant(1, 100_000);
-    let revision = leader.state_machine.store().revision();
+    let revision = leader.state_machine.default_store().revision();
     leader.run(TTL_MS + LATE_MS);
     assert_eq!((leader.leases(), leader.max_changes), (0, 100_000));
-    assert_eq!(leader.state_machine.store().revision(), revision.next());
+    assert_eq!(
+        leader.state_machine.default_store().revision(),
+        revision.next()
+    );
 }
 
 #[test]

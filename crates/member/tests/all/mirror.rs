@@ -44,7 +44,7 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
     let leases = vec![(7, 60), (8, 5)];
     assert_eq!(apply(&mut state_machine, begin), []);
     assert_eq!(apply(&mut state_machine, Change::Leases(leases)), []);
-    assert_eq!(state_machine.store().running_leases().count(), 0);
+    assert_eq!(state_machine.default_store().running_leases().count(), 0);
     let revision = Revision::FIRST;
     let v2 = V2Tree::default();
     let end = Change::End {
@@ -62,7 +62,7 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
         })
         .concat();
     assert_eq!(started, granted);
-    assert_eq!(state_machine.store().running_leases().count(), 2);
+    assert_eq!(state_machine.default_store().running_leases().count(), 2);
     let stopped = [7, 8].map(|id| LeaseEvent::Ended { id });
     assert_eq!(apply(&mut state_machine, Change::Freeze), stopped);
     assert_eq!(apply(&mut state_machine, Change::Freeze), []);

@@ -14,7 +14,7 @@ fn member() -> Member {
     let (disk, segment_bytes) = (MemoryDisk::default(), 4_096);
     let config = Config { segment_bytes };
     let identity = Identity::create(&disk, config, [7; 16], 1, 1).unwrap();
-    let members = genesis(3).store().members().clone().into_values();
+    let members = genesis(3).membership().members().clone().into_values();
     write_genesis(disk.clone(), identity.directory, members).unwrap();
     let values = DiskValues(disk.clone());
     let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {});

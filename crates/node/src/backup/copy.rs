@@ -43,7 +43,7 @@ pub(super) fn take_full_copy(
     runtime.block_on(tick).map_err(member_error)?;
     let mut state_machine = backups.state.write(unlocked);
     let point = Point::of(&state_machine, wall_clock());
-    let digest = state_machine.store().digest();
+    let digest = state_machine.state().digest();
     let sending = Sending::begin(&mut state_machine, HoldPurpose::FullCopy);
     drop(state_machine);
     job.revoke_if_abandoned(sending.revoker());

@@ -122,8 +122,8 @@ impl BackupDriver {
     fn step(&self, writer: &mut BackupWriter, input: Input, unlocked: &mut Unlocked) -> Effect {
         let (backups, state_machine) = (&*self.backups, self.backups.state.read(unlocked));
         let applied = Point::of(&state_machine, wall_clock());
-        let digest = state_machine.store().digest();
-        let members = state_machine.store().members().values();
+        let digest = state_machine.state().digest();
+        let members = state_machine.membership().members().values();
         let directories = members.map(|member| member.storage.directory).collect();
         let (now, cluster_time) = (backups.started.elapsed(), state_machine.time());
         drop(state_machine);

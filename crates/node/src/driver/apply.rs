@@ -112,9 +112,9 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let store = self.state_machine.as_ref().expect("DRIVER-1").store();
+        let state = self.state_machine.as_ref().expect("DRIVER-1").state();
         let values = self.values.take().expect("DRIVER-1");
-        self.event_loop.publish(store, &values, &applied.notice);
+        self.event_loop.publish(state, &values, &applied.notice);
         self.has_new_members = applied.notice.members.is_some();
     }
 

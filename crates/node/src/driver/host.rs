@@ -1,7 +1,6 @@
 //! The server as the driver's [`Host`].
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::Ordering;
 
@@ -11,7 +10,7 @@ use quorate_log::ReserveState;
 use quorate_member::{
     Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
 };
-use quorate_store::{Store, StoreId, ValueAt};
+use quorate_store::{ReplicatedState, StoreId, ValueAt};
 
 use super::EventLoop;
 use crate::disk::FsDisk;
@@ -62,10 +61,13 @@ impl Shared for Server<'_> {
 }
 
 impl Host for Server<'_> {
-    fn view<T>(&mut self, work: impl FnOnce(&Store, &Member, Now) -> T + RefUnwindSafe) -> T {
+    fn view<T>(
+        &mut self,
+        work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
+    ) -> T {
         let state_machine = self.parts.state.read(self.unlocked);
-        let store = state_machine.store();
-        (self.parts.cluster).with_member(|member, now| work(store, member, now))
+        let state = state_machine.state();
+        (self.parts.cluster).with_member(|member, now| work(state, member, now))
     }
 
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {
@@ -82,7 +84,7 @@ impl Host for Server<'_> {
             let mut current = parts.state.write(self.unlocked);
             let old = current.replace(state_machine);
             parts.state.installs.fetch_add(1, Ordering::Relaxed);
-            parts.publish_replacement(current.store());
+            parts.publish_replacement(current.state());
             old
         };
         // Dropping an index of millions of keys takes a while.
@@ -106,8 +108,7 @@ impl Host for Server<'_> {
     }
 
     fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)> {
-        let space = &self.parts.space;
-        Some((space.take()?, mem::take(&mut *space.tenant_refusals.lock())))
+        self.parts.space.take()
     }
 
     fn is_awaited(&mut self, counter: u64) -> bool {

@@ -3,7 +3,7 @@
 use std::task::Waker;
 
 use quorate_member::{Notice, Quarantine};
-use quorate_store::{Action, Change, KeyKind, Store, V2Event, Values, tree};
+use quorate_store::{Action, Change, KeyKind, ReplicatedState, Store, V2Event, Values, tree};
 
 use super::EventLoop;
 use crate::quarantine::describe;
@@ -14,12 +14,12 @@ memory and disk";
 
 impl EventLoop {
     /// Called before the state machine's lock is released.
-    pub(super) fn publish(&self, default: &Store, values: &dyn Values, notice: &Notice) {
+    pub(super) fn publish(&self, state: &ReplicatedState, values: &dyn Values, notice: &Notice) {
         if notice.has_changed_tenants {
-            self.state.scopes.follow_tenants(default);
+            self.state.scopes.follow_tenants(state);
         }
         for (id, changed) in &notice.stores {
-            let Some((store, scope)) = default.get(*id).zip(self.state.scopes.get(*id)) else {
+            let Some((store, scope)) = state.get(*id).zip(self.state.scopes.get(*id)) else {
                 continue;
             };
             let changes_from = scope.revision().next();
@@ -35,10 +35,10 @@ impl EventLoop {
     }
 
     /// The same for a state that has replaced this member's.
-    pub(super) fn publish_replacement(&self, default: &Store) {
-        self.state.scopes.follow_tenants(default);
+    pub(super) fn publish_replacement(&self, state: &ReplicatedState) {
+        self.state.scopes.follow_tenants(state);
         for scope in self.state.scopes.all() {
-            let before = scope.follow(scope.find(default).expect("SCOPE-1"));
+            let before = scope.follow(scope.find(state).expect("SCOPE-1"));
             scope.hubs.publish_replacement(before);
         }
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_driver::{Event, Work};
 use quorate_member::Committed;
-use quorate_store::StoreId;
 
 use super::EventLoop;
 use crate::cluster::Cluster;
@@ -40,7 +39,6 @@ impl EventLoop {
                 self.inbox.lock().waiters.complete(counter, Err(error));
             }
             Event::Quarantine(reason) => self.set_quarantine(reason),
-            Event::Propose(StoreId::DEFAULT, operation) => self.proposer.propose_own(operation),
             Event::Propose(store, operation) => {
                 let scope = self.state.scopes.get(store).expect("SCOPE-1");
                 let identities = scope.identities.clone();

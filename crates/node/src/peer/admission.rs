@@ -102,7 +102,7 @@ impl Admission {
         let id = self.process.member_id();
         let own = self
             .state
-            .view(|state_machine| state_machine.store().members().get(&id).cloned());
+            .view(|state_machine| state_machine.membership().members().get(&id).cloned());
         match own.await {
             Some(own) if self.process.config().join_urls.is_empty() => own.peer_urls,
             Some(_) | None => {
@@ -128,7 +128,7 @@ impl Admission {
     pub(crate) async fn is_removed(&self) -> bool {
         let is_removed = self
             .state
-            .view(|state_machine| self.handshake().is_removed(state_machine.store()));
+            .view(|state_machine| self.handshake().is_removed(state_machine.membership()));
         is_removed.await
     }
 }

@@ -12,7 +12,7 @@ use quorate_net::{long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
 use quorate_store::command::Txn;
 use quorate_store::tenant::Tenant;
-use quorate_store::{Revision, Store, StoreId, Values};
+use quorate_store::{ReplicatedState, Revision, Store, StoreId, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -59,7 +59,7 @@ impl Reader {
     /// This reader's store, unless that is closed.
     #[inline]
     pub(crate) fn store_in<'a>(&self, state_machine: &'a StateMachine) -> Option<&'a Store> {
-        let store = self.scope.find(state_machine.store())?;
+        let store = self.scope.find(state_machine.state())?;
         let is_active = store.tenant().is_none_or(Tenant::is_served);
         (is_active || self.is_operator).then_some(store)
     }
@@ -121,9 +121,9 @@ impl Reader {
         pending().await
     }
 
-    /// Looks at the default store, which has the members and the tenants. Not public (HANDLE-1).
-    pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        self.state.view(|it| look(it.store())).await
+    /// Looks at the members, the jobs and all stores. Not public (HANDLE-1).
+    pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
+        self.state.view(|it| look(it.state())).await
     }
 
     /// [`Self::view`] for a `poll` function; `None` if the store is closed.
@@ -140,14 +140,14 @@ impl Reader {
     /// client then.
     pub fn view_inactive_in_poll(&self, context: &mut Context<'_>, look: impl FnOnce(&Store)) {
         let state_machine = self.state.read(Unlocked::of(context));
-        if let Some(store) = self.scope.find(state_machine.store()) {
+        if let Some(store) = self.scope.find(state_machine.state()) {
             look(store);
         }
     }
 
     /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
     pub async fn purged(&self) {
-        if !self.view_cluster(Store::has_had_tenants).await {
+        if !self.view_cluster(ReplicatedState::has_had_tenants).await {
             return self.state.purged().await;
         }
         let _awaited = self.scope.long_reads.await_purge();
@@ -329,7 +329,7 @@ impl Reader {
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
             waits.poll(context, &self.state, |state_machine, values| {
-                let store = state_machine.store().get(store);
+                let store = state_machine.state().get(store);
                 let version = store.and_then(|it| it.version_written_at(&key, revision));
                 let value = version
                     .map(|version| version.read(&key, values))
@@ -355,7 +355,7 @@ impl Reader {
         });
         for scope in scopes {
             if scope
-                .find(state_machine.store())
+                .find(state_machine.state())
                 .is_some_and(Store::is_purged)
             {
                 scope.long_reads.purged();

@@ -30,7 +30,8 @@ impl Reader {
             let mut state_machine = self.state.write(thread);
             let hold = state_machine.hold(HoldPurpose::Snapshot(self.scope.store()));
             let header = self.store_in(&state_machine).map(|store| {
-                let (head, (index, term)) = (store.head(), state_machine.applied());
+                let head = state_machine.state().head_of(store);
+                let (index, term) = state_machine.applied();
                 // The index of the log would reveal how much other tenants write.
                 let index = store.tenant().map_or(index, |_| store.revision().get());
                 SnapshotHeader {
@@ -68,7 +69,7 @@ fn await_own_purge(reader: &Reader, thread: &mut Unlocked) {
 
 /// The store is missing only if the whole state was replaced, which fails the snapshot in the end.
 fn with_walked<R>(state_machine: &StateMachine, id: StoreId, work: impl FnOnce(&Store) -> R) -> R {
-    match state_machine.store().get_walked(id) {
+    match state_machine.state().get_walked(id) {
         Some(store) => work(store),
         None => work(&Store::default()),
     }

@@ -2,19 +2,19 @@
 
 use quorate_store::job::{Action, Job, JobId, Kind, Outcome, Plan, Progress, Refusal, Step};
 use quorate_store::tenant::Change;
-use quorate_store::{Revision, Store};
+use quorate_store::{ReplicatedState, Revision};
 
 use super::tenant::settings;
 use crate::inspect::change_job_request::Action as WireAction;
 use crate::inspect::{self, ChangeJobRequest, JobProgress, JobsRequest, job};
 
 /// The jobs that a request asks for, the oldest first.
-pub fn list(default: &Store, request: &JobsRequest) -> Vec<inspect::Job> {
+pub fn list(state: &ReplicatedState, request: &JobsRequest) -> Vec<inspect::Job> {
     let is_requested = |job: &&Job| {
         [0, job.id.0].contains(&request.id)
             && ["", &job.plan.tenant.name].contains(&request.tenant.as_str())
     };
-    let mut jobs: Vec<_> = default.jobs().filter(is_requested).map(describe).collect();
+    let mut jobs: Vec<_> = state.jobs().filter(is_requested).map(describe).collect();
     jobs.sort_by_key(|job| job.started_at);
     jobs
 }

@@ -1,7 +1,7 @@
 //! Conversions for the calls about tenants, which the server and the simulator share.
 
 use quorate_store::tenant::{Change, Limit, Phase, Refusal, Tenant};
-use quorate_store::{AlarmKind, Store, StoreId};
+use quorate_store::{AlarmKind, ReplicatedState, Store, StoreId};
 
 use crate::inspect::change_tenant_request::{Action, Openness};
 use crate::inspect::tenant::Status;
@@ -11,20 +11,20 @@ use crate::inspect::{self, ChangeTenantRequest, TenantLimit};
 ///
 /// # Errors
 /// [`Refusal::NameNotFound`].
-pub fn find(default: &Store, name: &str) -> Result<StoreId, quorate_store::Refusal> {
+pub fn find(state: &ReplicatedState, name: &str) -> Result<StoreId, quorate_store::Refusal> {
     let not_found = || Refusal::NameNotFound(name.to_owned()).into();
-    default.find_by_name(name).ok_or_else(not_found)
+    state.find_by_name(name).ok_or_else(not_found)
 }
 
 /// The tenant of `store`, without its load. `None` for the `default` store, and for one that a job
 /// is filling.
-pub fn describe(default: &Store, store: &Store) -> Option<inspect::Tenant> {
+pub fn describe(state: &ReplicatedState, store: &Store) -> Option<inspect::Tenant> {
     let tenant = store.tenant().filter(|tenant| tenant.is_listed())?;
     let limits = Limit::ALL.map(|limit| TenantLimit {
         name: limit.name().to_owned(),
         value: tenant.limits.get(limit),
     });
-    let job = default.job_of(tenant.id).map_or(0, |job| job.id.0);
+    let job = state.job_of(tenant.id).map_or(0, |job| job.id.0);
     let (status, job) = match tenant.phase {
         Phase::Moved(job) => (Status::Moved, job.0),
         Phase::Serving if !tenant.is_suspended => (Status::Active, job),
@@ -60,7 +60,7 @@ pub fn describe(default: &Store, store: &Store) -> Option<inspect::Tenant> {
 /// # Errors
 /// [`Refusal`] if the request is invalid, or its tenant does not exist.
 pub fn change(
-    default: &Store,
+    state: &ReplicatedState,
     request: ChangeTenantRequest,
     random: [u64; 2],
 ) -> Result<(u64, Change), quorate_store::Refusal> {
@@ -87,7 +87,7 @@ pub fn change(
         tenant.limits.set(limits);
         return Ok((id, Change::Create(tenant)));
     }
-    let store = default.get(find(default, &request.name)?);
+    let store = state.get(find(state, &request.name)?);
     let id = store.and_then(Store::tenant).map_or(0, |tenant| tenant.id);
     if ![0, id].contains(&request.id) {
         return Err(Refusal::NotFound(request.id).into());

@@ -19,7 +19,7 @@
 
 use quorate_member::handshake;
 use quorate_node::Node;
-use quorate_store::{MemberInfo, Store};
+use quorate_store::{MemberInfo, ReplicatedState, Revision};
 
 use super::{BootError, rules};
 use crate::config::{ClusterState, Config, InitialCluster, PeerUrls, peer_urls_text};
@@ -30,30 +30,30 @@ use crate::config::{ClusterState, Config, InitialCluster, PeerUrls, peer_urls_te
 /// # Errors
 /// [`BootError::OtherData`].
 pub async fn check_alone(config: &Config, node: &Node) -> Result<Option<String>, BootError> {
-    let check = |store: &Store| check_only_member(config, node.cluster_id(), store);
-    node.reader().view(check).await
+    let check = |state: &ReplicatedState| check_only_member(config, node.cluster_id(), state);
+    node.view_cluster(check).await
 }
 
 fn check_only_member(
     config: &Config,
     cluster_id: u64,
-    store: &Store,
+    state: &ReplicatedState,
 ) -> Result<Option<String>, BootError> {
     if let Some(join) = &config.join {
-        return check_size(config, join.size, cluster_id, store);
+        return check_size(config, join.size, cluster_id, state);
     }
     let Some(named) = compared_setting(config, cluster_id) else {
         return Ok(None);
     };
-    let mut members = store.members().values();
-    let (Some(own), None, true) = (members.next(), members.next(), store.removed().is_empty())
-    else {
+    let mut members = state.members().values();
+    let removed = state.membership().removed();
+    let (Some(own), None, true) = (members.next(), members.next(), removed.is_empty()) else {
         return Ok(None);
     };
     let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
     let member = member_text(own);
     let may_grow = config.initial_cluster_state == ClusterState::Existing && contains(named, own);
-    if is_unused(store) && !may_grow {
+    if is_unused(state) && !may_grow {
         return Err(BootError::OtherData {
             directory: directory.to_string(),
             member,
@@ -72,17 +72,17 @@ fn check_size(
     config: &Config,
     founders: u32,
     cluster_id: u64,
-    store: &Store,
+    state: &ReplicatedState,
 ) -> Result<Option<String>, BootError> {
-    let ids = Vec::from_iter(store.members().keys().copied());
+    let ids = Vec::from_iter(state.members().keys().copied());
     // A cluster that was formed with --join has a random id.
     let is_unconfigured = ids.len() == 1 && cluster_id == handshake::cluster_id(&ids);
-    if is_unconfigured && founders > 1 && is_unused(store) {
+    if is_unconfigured && founders > 1 && is_unused(state) {
         return Err(BootError::Unconfigured(
             config.member.data_dir.display().to_string(),
         ));
     }
-    let size = store.cluster_size().map_or(founders, |size| size.voters);
+    let size = (state.membership().cluster_size()).map_or(founders, |size| size.voters);
     Ok(if ids.len() == 1 && size < founders {
         Some(format!(
             "the data is that of a cluster of one, so --cluster-size is ignored. To let empty servers join it, run \
@@ -102,8 +102,9 @@ fn check_size(
 pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
     let named = compared_setting(config, node.cluster_id())?;
     let has_never_had_leader = node.cluster().has_never_had_leader();
-    let members = |store: &Store| Vec::from_iter(store.members().values().map(member_text));
-    let members = node.reader().view(members).await;
+    let members =
+        |state: &ReplicatedState| Vec::from_iter(state.members().values().map(member_text));
+    let members = node.view_cluster(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {
         let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
         format!(
@@ -127,10 +128,10 @@ fn compared_setting(config: &Config, cluster_id: u64) -> Option<&PeerUrls> {
 }
 
 /// Whether nothing was ever written by clients.
-fn is_unused(store: &Store) -> bool {
-    store.revision() == Store::default().revision()
-        && store.auth().users().is_empty()
-        && !store.has_had_tenants()
+fn is_unused(state: &ReplicatedState) -> bool {
+    state.default_store().revision() == Revision::FIRST
+        && state.default_store().auth().users().is_empty()
+        && !state.has_had_tenants()
 }
 
 /// Whether one of these members has a peer URL of `own`.

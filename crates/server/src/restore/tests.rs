@@ -2,7 +2,7 @@ use std::fs;
 
 use quorate_backup::{KeyFile, REVISION_BUMP};
 use quorate_store::tenant::Tenant;
-use quorate_store::{MemberInfo, StoreId};
+use quorate_store::{MemberInfo, ReplicatedState, StoreId};
 use tempfile::TempDir;
 
 use super::*;
@@ -43,7 +43,7 @@ fn found(location: &Location, end: BackupEnd, cluster_id: u64, member_id: u64) -
     let identity = Identity::load(&disk).unwrap().unwrap();
     let (config, values) = (JournalConfig::default(), DiskValues(disk.clone()));
     let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {}).unwrap();
-    let store = opened.state_machine.store();
+    let store = opened.state_machine.default_store();
     assert_eq!(store.oldest(), store.revision(), "it is marked compacted");
     let version = store.version_at(b"k", store.revision()).unwrap();
     let value = version.read(b"k", &values).unwrap();
@@ -102,7 +102,13 @@ fn a_tenant_without_room_for_the_bump_does_not_fail_the_restore() {
         mark_compacted: true,
         without_auth: false,
     };
-    restore_tenants(options, &Store::default(), &mut tenants, &mut notes).unwrap();
+    restore_tenants(
+        options,
+        &ReplicatedState::default(),
+        &mut tenants,
+        &mut notes,
+    )
+    .unwrap();
     let revisions = tenants.replaced.values().map(|head| head.revision.get());
     assert!(revisions.eq([5 + REVISION_BUMP, max, max + 1]));
     assert!(

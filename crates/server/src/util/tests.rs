@@ -85,7 +85,7 @@ fn a_directory_is_made_for_each_member_of_a_new_cluster() {
         quorate_member::DiskValues(disk.clone()),
     );
     let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {}).unwrap();
-    let members = opened.state_machine.store().members().values();
+    let members = opened.state_machine.membership().members().values();
     let mut urls: Vec<_> = members.map(|member| member.peer_urls.join(",")).collect();
     urls.sort();
     assert_eq!(urls, ["http://b:2380", "http://localhost:2380"]);

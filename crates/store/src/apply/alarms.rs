@@ -20,16 +20,9 @@ impl Store {
         Reply::Alarm(affected.then_some(alarm))
     }
 
-    /// The alarms of this default store that also stop its tenants: the disks and the agreement of
-    /// the members concern all stores.
-    pub fn cluster_alarms(&self) -> impl Iterator<Item = &Alarm> {
-        let alarms = self.alarms.iter().filter(|(_, by)| **by != AlarmBy::Quota);
-        alarms.map(|(alarm, _)| alarm)
-    }
-
-    /// Whether one of the [`Self::cluster_alarms`] is of this kind.
-    pub fn is_raised_for_cluster(&self, kind: AlarmKind) -> bool {
-        self.cluster_alarms().any(|alarm| alarm.kind == kind)
+    /// As [`Self::is_raised`], without the alarms of [`AlarmBy::Quota`].
+    pub fn is_raised_except_quota(&self, kind: AlarmKind) -> bool {
+        (self.alarms.iter()).any(|(alarm, by)| alarm.kind == kind && *by != AlarmBy::Quota)
     }
 
     /// Refuses a command that one of the alarms forbids for which `is_raised` returns true.

@@ -21,13 +21,20 @@ use crate::{Action, Key, Outcome, Reply, Store, StoreId, V2Event, ValueError, Va
 pub enum Sliced {
     /// The command is complete.
     Done(Outcome),
-    /// The command is invisible so far. Pass it to [`Store::resume`] before any other.
+    /// The command is invisible so far. Call [`crate::ReplicatedState::resume`] next.
     Paused(Box<Paused>),
 }
 
 impl Sliced {
-    /// Notes that the command is for the store of a tenant.
-    pub(super) fn in_store(mut self, id: StoreId) -> Self {
+    pub(crate) fn expect_done(self) -> Outcome {
+        match self {
+            Self::Done(outcome) => outcome,
+            Self::Paused(_) => unreachable!("the budget is unlimited, and the values never wait"),
+        }
+    }
+
+    /// Records in which store a paused command continues.
+    pub(crate) fn in_store(mut self, id: StoreId) -> Self {
         if let Self::Paused(paused) = &mut self {
             paused.store = id;
         }
@@ -38,7 +45,7 @@ impl Sliced {
 /// A command that is partly applied.
 #[derive(Debug)]
 pub struct Paused {
-    store: StoreId,
+    pub(crate) store: StoreId,
     remainder: Remainder,
     batch: WriteBatch,
     /// With its writes so far.
@@ -56,31 +63,17 @@ pub(crate) enum Remainder {
 }
 
 impl Store {
-    /// Whether a command is partly applied; see [`Self::apply_slice`].
+    /// Whether a command is partly applied; see [`crate::ReplicatedState::apply_slice`].
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// Applies the next slice of the command that [`Self::apply_slice`] has begun.
-    ///
-    /// # Errors
-    /// As [`Self::apply`].
-    ///
-    /// # Panics
-    /// If no command is paused.
-    pub fn resume(
+    pub(crate) fn resume(
         &mut self,
-        mut paused: Paused,
+        paused: Paused,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
-        let id = core::mem::take(&mut paused.store);
-        if id != StoreId::DEFAULT {
-            let resumed = self
-                .tenants
-                .update(id, |it| it.resume(paused, values, budget));
-            return Ok(resumed.expect("no other command was applied")?.in_store(id));
-        }
         let Paused {
             remainder,
             batch,

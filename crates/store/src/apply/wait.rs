@@ -7,26 +7,23 @@
 
 use alloc::vec::Vec;
 
-use crate::command::{Command, Op, Operand, Operation, Put, Txn};
+use crate::command::{Op, Operand, Operation, Put, Txn};
 use crate::{KeyRange, KeyVersion, Store, Value, Values, tree};
 
 impl Store {
     /// Whether a command must not begin yet, because it first reads values that are not in memory.
-    pub fn must_wait(&self, command: &Command, values: &dyn Values) -> bool {
-        let Some(store) = self.get(command.store) else {
-            return false;
-        };
-        match &command.operation {
-            Operation::Put(put) => store.put_must_wait(put, values),
+    pub fn must_wait(&self, operation: &Operation, values: &dyn Values) -> bool {
+        match operation {
+            Operation::Put(put) => self.put_must_wait(put, values),
             Operation::Txn(txn) => {
                 let mut ranges = Vec::new();
                 add_compared(txn, &mut ranges);
-                let compared = ranges.into_iter().flat_map(|range| store.live_in(range));
+                let compared = ranges.into_iter().flat_map(|range| self.live_in(range));
                 must_wait_for(compared.map(|(_, version)| version), values)
             }
             // The response has the previous value.
             Operation::Tree(request) if !matches!(request.op, tree::Op::Create { .. }) => {
-                must_wait_for(store.live_version(request.path.as_bytes()), values)
+                must_wait_for(self.live_version(request.path.as_bytes()), values)
             }
             _ => false,
         }

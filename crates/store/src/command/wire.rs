@@ -146,14 +146,11 @@ impl Proposal {
     /// `Some(true)` if it may stop the time of a tenant's leases, `Some(false)` if it may let that
     /// run again.
     pub fn stops_time(&self) -> Option<bool> {
-        if self.bytes[1] != TENANT || self.store() != StoreId::DEFAULT {
+        if self.bytes[1] != TENANT {
             return None;
         }
         let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
-        match command.operation {
-            Operation::Tenant(change) => change.stops_time(),
-            _ => None,
-        }
+        command.tenant_change()?.stops_time()
     }
 
     /// The store that it is for.
@@ -218,6 +215,15 @@ impl Command {
     /// Whether an encoded command changes the members. The store of a tenant refuses that.
     pub fn changes_members(entry: &[u8]) -> bool {
         Self::kind_of(entry) == Some(MEMBER) && Self::store_of(entry) == StoreId::DEFAULT
+    }
+
+    /// Its change of the tenants, unless the store of a tenant will refuse that.
+    #[inline]
+    pub fn tenant_change(&self) -> Option<&crate::tenant::Change> {
+        match &self.operation {
+            Operation::Tenant(change) if self.store == StoreId::DEFAULT => Some(change),
+            _ => None,
+        }
     }
 
     /// Decodes a command. Strings share the entry's bytes.

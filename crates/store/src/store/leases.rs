@@ -1,6 +1,7 @@
 //! Leases in the store.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use super::Store;
 use crate::quota::LEASE_BYTES;
@@ -54,5 +55,15 @@ impl Store {
         self.digest = self.digest.wrapping_sub(digest(before));
         self.digest = self.digest.wrapping_add(digest(ends));
         Some(ttl_s)
+    }
+
+    /// Gives all leases their full TTL again: clients cannot renew them while they are refused.
+    pub(crate) fn restart_leases(&mut self) {
+        let logged = self
+            .lease_times()
+            .filter(|it| it.ends.is_some() && !it.is_paused());
+        for lease in Vec::from_iter(logged) {
+            self.set_lease_end(lease.id, None);
+        }
     }
 }

@@ -1,32 +1,10 @@
 //! Where the stored values are in this member's log. Not part of the replicated state.
 
-use alloc::collections::BTreeMap;
-
 use super::Store;
-use crate::{LogPosition, Revision, StoreId, Value, ValueAt};
+use crate::{LogPosition, Revision, Value, ValueAt};
 
 impl Store {
-    /// The [`ValueAt::copy_bytes`] of the stored values of all stores, by segment of this member's
-    /// log. A segment that is missing is not needed.
-    pub fn bytes_by_segment(&self) -> BTreeMap<u32, u64> {
-        let mut sums = BTreeMap::new();
-        for (segment, bytes) in self.walked_stores().flat_map(|(_, it)| &it.segment_bytes) {
-            *sums.entry(*segment).or_default() += bytes;
-        }
-        sums
-    }
-
-    /// Records the new position of a value that this member has copied within its log.
-    ///
-    /// Not part of the replicated state. Does nothing if the version no longer exists, or if the
-    /// length or checksum of `to` differs.
-    pub fn moved(&mut self, store: StoreId, key: &[u8], revision: Revision, to: ValueAt) {
-        if store != StoreId::DEFAULT {
-            if let Some(store) = self.tenants.get_mut(store) {
-                store.moved(StoreId::DEFAULT, key, revision, to);
-            }
-            return;
-        }
+    pub(crate) fn moved(&mut self, key: &[u8], revision: Revision, to: ValueAt) {
         // If length and checksum are the same, the copy has this version's value.
         let chain = self.keys.get_mut(key);
         if let Some(version) = chain.and_then(|chain| chain.written_at_mut(revision))
@@ -40,21 +18,7 @@ impl Store {
         }
     }
 
-    /// Replaces values in memory by their positions, once their entries are in the log. `position`
-    /// gets the number that was passed to [`LogPosition::unsynced`].
-    pub fn locate(&mut self, position: impl Fn(u32) -> Option<LogPosition>) {
-        self.locate_own(&position);
-        for id in core::mem::take(&mut self.tenants.unsynced) {
-            if let Some(store) = self.tenants.get_mut(id) {
-                store.locate_own(&position);
-                if !store.unsynced.is_empty() {
-                    self.tenants.unsynced.insert(id);
-                }
-            }
-        }
-    }
-
-    fn locate_own(&mut self, position: &impl Fn(u32) -> Option<LogPosition>) {
+    pub(crate) fn locate(&mut self, position: &impl Fn(u32) -> Option<LogPosition>) {
         let (keys, segment_bytes) = (&mut self.keys, &mut self.segment_bytes);
         self.unsynced.retain(|(key, revision)| {
             let chain = keys.get_mut(key);

@@ -22,7 +22,7 @@ impl Store {
     }
 
     /// Approximate memory of the live keys and directories, leases and users, in bytes. No
-    /// compaction frees it. The stores of tenants do not count.
+    /// compaction frees it.
     pub fn live_memory_bytes(&self) -> u64 {
         self.live_memory + self.leases.len() as u64 * LEASE_MEMORY_BYTES + self.auth.bytes()
     }

@@ -24,6 +24,11 @@ pub struct StoreId(pub u64);
 impl StoreId {
     /// The store of clients that select no tenant.
     pub const DEFAULT: Self = Self(0);
+
+    /// The number in a message to a peer. Messages about the default store have none (TENANT-4).
+    pub fn to_wire(self) -> Option<u64> {
+        (self != Self::DEFAULT).then_some(self.0)
+    }
 }
 
 /// The identity and the settings of a tenant.

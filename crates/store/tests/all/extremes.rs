@@ -105,8 +105,8 @@ fn mirror_at(revision: u64) -> World {
 
 /// Does what a cluster will do with the state: writes, expirations, a compaction.
 fn keep_working(world: &mut World) {
-    let (revision, v2) = (world.store.revision(), mirror::V2Tree::default());
-    let attempt = world.store.mirror().map_or(0, |mirror| mirror.attempt);
+    let (revision, v2) = (world.store().revision(), mirror::V2Tree::default());
+    let attempt = world.store().mirror().map_or(0, |mirror| mirror.attempt);
     let end = Operation::Mirror(mirror::Change::End {
         revision,
         v2,
@@ -116,12 +116,12 @@ fn keep_working(world: &mut World) {
     let (range, prev_kv) = (KeyRange::from_parts("".into(), "\0".into()), false);
     let mut operations = vec![end, put("key"), put("key"), put("key"), Operation::Expire];
     operations.push(Operation::Auth(auth::Change::AddRole { name }));
-    let leases = world.store.leases().keys();
+    let leases = world.store().leases().keys();
     operations.extend(leases.map(|id| Operation::LeaseRevoke { id: *id }));
     operations.push(Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let revision = revision.to_wire();
     operations.push(Operation::Compact { revision });
-    for change in world.store.changes(Revision::ZERO) {
+    for change in world.store().changes(Revision::ZERO) {
         assert!(change.sub < u32::MAX, "no position follows {change:?}");
     }
     for operation in operations {
@@ -133,7 +133,7 @@ fn keep_working(world: &mut World) {
         );
         apply(world, &proposal.stamp(ClusterTime(u64::MAX)));
     }
-    while world.store.purge(100) {}
+    while world.state.purge(100) {}
 }
 
 /// Returns whether the entry is a command that succeeds.
@@ -142,8 +142,8 @@ fn apply(world: &mut World, entry: &Bytes) -> bool {
         return false;
     };
     let position = world.log.append(entry);
-    world.store.response_bytes(&command.operation, u64::MAX);
-    let outcome = world.store.apply(command, position, &world.log);
+    world.store().response_bytes(&command.operation, u64::MAX);
+    let outcome = world.state.apply(command, position, &world.log);
     outcome.is_ok_and(|outcome| outcome.result.is_ok())
 }
 
@@ -163,7 +163,7 @@ fn extreme_integers_in_commands_are_applied_or_refused() {
                     if apply(&mut world, &entry) {
                         applied += 1;
                         keep_working(&mut world);
-                        let loaded = load(&rows(&world.store, 100));
+                        let loaded = load(&rows(&world.state, 100));
                         assert!(loaded.is_ok(), "{name}: no restart after {entry:?}");
                     }
                 }
@@ -185,7 +185,7 @@ fn extreme_integers_in_a_state_are_loaded_or_refused() {
                 if let Ok(store) = load(&changed) {
                     loaded += 1;
                     let mut world = World::default();
-                    world.store = store;
+                    world.state = store;
                     keep_working(&mut world);
                 }
             }

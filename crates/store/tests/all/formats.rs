@@ -147,13 +147,11 @@ fn commands_and_rows_of_tenants_are_stable() {
     assert_eq!(golden.line("command of a job", &entry), entry);
     assert_eq!(Command::decode(&entry).unwrap().requester, worker);
     let mut world = World::default();
-    changes
-        .iter()
-        .for_each(|(_, change)| drop(world.apply(change)));
-    for (row, number) in rows(&world.store, 100).iter().zip(1..) {
+    (changes.iter()).for_each(|(_, change)| drop(world.apply(change)));
+    for (row, number) in rows(&world.state, 100).iter().zip(1..) {
         assert_eq!(golden.line(&format!("row {number}"), row), row);
     }
-    let digest = Bytes::from(world.store.digest().to_le_bytes().to_vec());
+    let digest = Bytes::from(world.state.digest().to_le_bytes().to_vec());
     assert_eq!(golden.line("digest", &digest), digest);
     golden.close();
 }
@@ -220,7 +218,7 @@ fn rows_are(name: &str, world: &World) {
     // The head's row has become longer since the first.
     for (format, is_written) in [("golden_v1", false), ("golden_v2", true)] {
         let mut golden = Golden::open(&format!("{format}/{name}"));
-        let written = rows(&world.store, 100);
+        let written = rows(&world.state, 100);
         let stored = written.iter().zip(1..).map(|(row, number): (_, u32)| {
             let stored = golden.line(&format!("row {number}"), row);
             let is_same = *row == stored || number == 1 && !is_written;
@@ -228,11 +226,11 @@ fn rows_are(name: &str, world: &World) {
             stored
         });
         let loaded = load(&stored.collect::<Vec<_>>()).expect("rows of this format");
-        let [old, new] = [&world.store, &loaded].map(|store| everything(store, &world.log));
+        let [old, new] = [&world.state, &loaded].map(|state| everything(state, &world.log));
         assert_eq!(old, new);
-        assert_eq!(loaded.auth(), world.store.auth());
+        assert_eq!(loaded.default_store().auth(), world.store().auth());
         if is_written {
-            assert_eq!(loaded.digest(), world.store.digest());
+            assert_eq!(loaded.digest(), world.state.digest());
         }
         golden.close();
     }
@@ -393,10 +391,11 @@ fn alarm(kind: AlarmKind, raise: bool, by: AlarmBy) -> Operation {
 fn alarm_row_is_stable() {
     let mut world = World::default();
     world.apply(&alarm(AlarmKind::Corrupt, true, AlarmBy::Member));
-    let rows = rows(&world.store, 1);
+    let rows = rows(&world.state, 1);
     let row: &[u8] = &[6, 0x4d, 0x69, 0x64, 0x21, 0xc5, 0x05, 0x9e, 0x8e, 2, 1];
     assert_eq!(&rows[1][..], row);
-    assert_eq!(load(&rows).expect("rows").alarms(), world.store.alarms());
+    let loaded = load(&rows).expect("rows");
+    assert_eq!(loaded.default_store().alarms(), world.store().alarms());
 }
 
 #[test]
@@ -406,14 +405,14 @@ fn row_of_a_lease_with_a_logged_end_is_stable() {
     world.apply(&Operation::LeaseGrant { id, ttl_s });
     let leases = vec![(id, ClusterTime(0x1234))];
     world.apply(&Operation::LeaseEnds { leases });
-    let rows = rows(&world.store, 1);
+    let rows = rows(&world.state, 1);
     let row: &[u8] = &[
         2, 7, 0, 0, 0, 0, 0, 0, 0, 60, 0, 0, 0, 0, 0, 0, 0, 0x34, 0x12, 0, 0, 0, 0, 0, 0,
     ];
     assert_eq!(&rows[1][..], row);
     let loaded = load(&rows).expect("rows");
-    assert_eq!(loaded.leases(), world.store.leases());
-    assert_eq!(loaded.digest(), world.store.digest());
+    assert_eq!(loaded.default_store().leases(), world.store().leases());
+    assert_eq!(loaded.digest(), world.state.digest());
 }
 
 /// Every kind of command of format 1, with every kind of part.
@@ -564,13 +563,14 @@ fn mirror_bodies() -> Vec<(&'static str, Operation)> {
 fn mirror_row_is_stable() {
     let mut world = World::default();
     world.apply(&mirror_bodies()[0].1);
-    let rows = rows(&world.store, 1);
+    let rows = rows(&world.state, 1);
     let row: &[u8] = &[
         12, 0x2b, 0x5c, 0xa3, 0xe3, 0x18, 0x18, 0xf8, 0xcd, 0x2c, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
         0, 0, 0, 0, 0, 0,
     ];
     assert_eq!(&rows[1][..], row);
-    assert_eq!(load(&rows).expect("rows").mirror(), world.store.mirror());
+    let loaded = load(&rows).expect("rows");
+    assert_eq!(loaded.default_store().mirror(), world.store().mirror());
 }
 
 fn member_changes() -> [(&'static str, MemberChange); 6] {

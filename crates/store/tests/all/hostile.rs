@@ -9,8 +9,8 @@ use quorate_store::command::{
     Range, Relation, RequestId, SortTarget, Txn,
 };
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyRange, Loader, ReadError, Refusal, Revision, Store,
-    UnixMs, ValueAt, ValueError, Values, mirror, tree,
+    BytesError, ClusterTime, Command, KeyRange, Loader, ReadError, Refusal, ReplicatedState,
+    Revision, UnixMs, ValueAt, ValueError, Values, mirror, tree,
 };
 
 use crate::allocator::measure_peak;
@@ -37,11 +37,11 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
     let mut entries = Vec::new();
     for _ in 0..commands {
         let rng = &mut rng;
-        let revision = world.store.revision().to_wire();
+        let revision = world.store().revision().to_wire();
         let operation = Generator { rng, revision }.operation();
         if operation.check(Limits { max_txn_ops: 128 }).is_ok() {
             let entry = world.append(&operation);
-            crate::support::apply(&mut world.store, &entry, &world.log);
+            crate::support::apply(&mut world.state, &entry, &world.log);
             entries.push(entry.1);
         }
     }
@@ -54,7 +54,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
         };
         let op = tree::Op::Set { dir: true, write };
         let entry = world.append(&Operation::Tree(tree::Request { path, op }));
-        crate::support::apply(&mut world.store, &entry, &world.log);
+        crate::support::apply(&mut world.state, &entry, &world.log);
         entries.push(entry.1);
     }
     entries.push(world.append(&mirror_write()).1);
@@ -146,7 +146,7 @@ fn commands_are_decoded_or_refused() {
 fn rows_are_loaded_or_refused() {
     let mut rng = Rng(2);
     let (world, _) = lived(2, 300);
-    let rows = rows(&world.store, 10);
+    let rows = rows(&world.state, 10);
     let mut loaded = 0;
     for case in 0..CASES {
         let valid = &rows[rng.below(rows.len() as u64) as usize];
@@ -170,7 +170,7 @@ fn state_loaded_from_mutated_rows_still_applies_commands() {
     let mut loaded = 0;
     for case in 0..3000 {
         let (mut world, _) = lived(case % 50, 10 + case as usize % 60);
-        let mut rows = rows(&world.store, 10);
+        let mut rows = rows(&world.state, 10);
         for _ in 0..=rng.below(2) {
             let at = rng.below(rows.len() as u64) as usize;
             let other = rng.below(rows.len() as u64) as usize;
@@ -183,7 +183,7 @@ fn state_loaded_from_mutated_rows_still_applies_commands() {
         }
         if let Ok(store) = load(&rows) {
             loaded += 1;
-            world.store = store;
+            world.state = store;
             use_up(world);
         }
     }
@@ -192,7 +192,7 @@ fn state_loaded_from_mutated_rows_still_applies_commands() {
 
 /// Does to a store all that touches what its rows said.
 fn use_up(mut world: World) {
-    let leases: Vec<i64> = world.store.leases().keys().copied().collect();
+    let leases: Vec<i64> = world.store().leases().keys().copied().collect();
     let all = || KeyRange::from_parts(Bytes::new(), Bytes::from_static(b"\0"));
     world.time = ClusterTime(u64::MAX);
     let mut operations = vec![
@@ -216,20 +216,26 @@ fn use_up(mut world: World) {
         let (position, entry) = world.append(operation);
         let command = Command::decode(&entry).expect("a command");
         // A reference may be bad: that is told, not read.
-        let _ = world.store.apply(command, position, &world.log);
+        let _ = world.state.apply(command, position, &world.log);
     }
-    let again = load(&rows(&world.store, 3)).expect("a walk's rows");
-    assert_eq!(again.live_bytes() > 0, again.key_count() > 0);
-    compact(&mut world);
-    while world.store.purge(1) {}
+    let again = load(&rows(&world.state, 3)).expect("a walk's rows");
     assert_eq!(
-        world.store.changes(world.store.revision().next()).count(),
+        again.default_store().live_bytes() > 0,
+        again.default_store().key_count() > 0
+    );
+    compact(&mut world);
+    while world.state.purge(1) {}
+    assert_eq!(
+        world
+            .store()
+            .changes(world.store().revision().next())
+            .count(),
         0
     );
 }
 
 fn compact(world: &mut World) {
-    let revision = world.store.revision().to_wire();
+    let revision = world.store().revision().to_wire();
     world.apply(&Operation::Compact { revision });
 }
 
@@ -328,7 +334,7 @@ fn corrupt_values_are_never_returned() {
                 matches!(refused, Err(ValueError::Corrupt(_))),
                 "{operation:?}"
             );
-            let refused = world.store.range(&sorted, &corrupt).map(drop);
+            let refused = world.store().range(&sorted, &corrupt).map(drop);
             assert!(matches!(refused, Err(ReadError::Value(_))), "{refused:?}");
         }
     }
@@ -360,6 +366,6 @@ fn newer_formats_are_refused_as_needing_an_upgrade() {
         let refused = Command::decode(&bytes.into());
         assert!(matches!(refused, Err(DecodeError::Newer(_))), "{refused:?}");
     }
-    let empty: Result<Store, DecodeError> = load(&[]);
+    let empty: Result<ReplicatedState, DecodeError> = load(&[]);
     assert!(empty.is_err());
 }

@@ -13,7 +13,8 @@ use quorate_store::tenant::import::{
 use quorate_store::tenant::{self, Limit, Limits, MAX_AUTH_BYTES, MAX_KEY_BYTES, Tenant};
 use quorate_store::tree::Path;
 use quorate_store::{
-    Auth, ClusterTime, Command, KeyRange, Requester, Revision, Store, StoreId, UnixMs,
+    Auth, ClusterTime, Command, KeyRange, ReplicatedState, Requester, Revision, Store, StoreId,
+    UnixMs,
 };
 
 use crate::support::FakeLog;
@@ -24,7 +25,7 @@ const LEASE: i64 = 7;
 /// A cluster with one tenant.
 #[derive(Default)]
 struct Target {
-    default: Store,
+    state: ReplicatedState,
     log: FakeLog,
 }
 
@@ -44,7 +45,7 @@ impl Target {
     }
 
     fn store(&self) -> &Store {
-        self.default.get(STORE).expect("the test is valid")
+        self.state.get(STORE).expect("the test is valid")
     }
 
     fn apply(
@@ -61,7 +62,7 @@ impl Target {
             self.log.append(&entry),
         );
         let outcome = self
-            .default
+            .state
             .apply(command, position, &self.log)
             .expect("the test is valid");
         match outcome.result {

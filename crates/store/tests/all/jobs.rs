@@ -9,8 +9,8 @@ use quorate_store::job::{
 };
 use quorate_store::tenant::{self, Change, Limit, Phase, Tenant};
 use quorate_store::{
-    ClusterTime, Command, MemberChange, MemberInfo, Requester, Revision, Store, StoreId, UnixMs,
-    mirror,
+    ClusterTime, Command, MemberChange, MemberInfo, ReplicatedState, Requester, Revision, Store,
+    StoreId, UnixMs, mirror,
 };
 
 use crate::support::{FakeLog, Rng, load, rows};
@@ -113,7 +113,7 @@ fn refused(refusal: impl Into<quorate_store::Refusal>) -> Verdict {
 
 #[derive(Default)]
 struct Cluster {
-    default: Store,
+    state: ReplicatedState,
     log: FakeLog,
     time: u64,
     /// If set, each command is compared with it.
@@ -134,8 +134,8 @@ impl Cluster {
         let entry = Proposal::for_store(store, requester, id, wall, operation);
         let entry = entry.stamp(ClusterTime(self.time));
         let command = Command::decode(&entry).expect("it was encoded");
-        let (position, digest) = (self.log.append(&entry), self.default.digest());
-        let outcome = self.default.apply(command.clone(), position, &self.log);
+        let (position, digest) = (self.log.append(&entry), self.state.digest());
+        let outcome = self.state.apply(command.clone(), position, &self.log);
         let outcome = outcome.expect("values of the log");
         if let Some(model) = &mut self.model {
             assert_eq!(
@@ -144,7 +144,7 @@ impl Cluster {
                 "{command:?}"
             );
         }
-        let is_unchanged = self.default.digest() == digest;
+        let is_unchanged = self.state.digest() == digest;
         assert!(outcome.result.is_ok() || is_unchanged, "STORE-5");
         outcome.result.map(drop)
     }
@@ -164,7 +164,7 @@ impl Cluster {
 
     /// Sends a command as the worker of a job, to the store that this has or had.
     fn work(&mut self, job: u64, operation: &Operation) -> Verdict {
-        let store = self.default.job(JobId(job)).expect("a job").store;
+        let store = self.state.job(JobId(job)).expect("a job").store;
         self.apply(store, &Requester::Job(JobId(job)), operation)
     }
 
@@ -177,12 +177,12 @@ impl Cluster {
     }
 
     fn step(&self, job: u64) -> Step {
-        self.default.job(JobId(job)).expect("a job").step
+        self.state.job(JobId(job)).expect("a job").step
     }
 
     fn store_of(&self, tenant: u64) -> &Store {
-        let store = self.default.find_by_id(tenant).expect("a tenant");
-        self.default.get(store).expect("its store")
+        let store = self.state.find_by_id(tenant).expect("a tenant");
+        self.state.get(store).expect("its store")
     }
 
     fn tenant(&self, id: u64) -> &Tenant {
@@ -190,10 +190,10 @@ impl Cluster {
     }
 
     fn reload(&mut self) {
-        let loaded = load(&rows(&self.default, 100)).expect("valid rows");
-        assert_eq!(loaded.digest(), self.default.digest());
-        assert!(loaded.jobs().eq(self.default.jobs()));
-        self.default = loaded;
+        let loaded = load(&rows(&self.state, 100)).expect("valid rows");
+        assert_eq!(loaded.digest(), self.state.digest());
+        assert!(loaded.jobs().eq(self.state.jobs()));
+        self.state = loaded;
     }
 }
 
@@ -214,7 +214,7 @@ fn restore_swaps_the_store_keeps_the_settings_and_compacts_earlier_revisions() {
 
     cluster.act(ONE, commit(3)).unwrap();
     assert_eq!(cluster.operate(1, &put()), refused(tenant::Refusal::Closed));
-    while cluster.default.purge(100) {}
+    while cluster.state.purge(100) {}
     cluster.reload();
     let store = cluster.store_of(1);
     assert_eq!(store.tenant(), Some(&expected));
@@ -259,8 +259,8 @@ fn clone_is_no_tenant_until_its_commit_but_reserves_name_and_id() {
     (clone.is_open, clone.instance) = (true, 0);
     cluster.fill(ONE, Kind::Clone, clone.clone());
     cluster.reload();
-    assert_eq!(cluster.default.find_by_name("t2"), None);
-    assert_eq!(cluster.default.find_by_id(2), None);
+    assert_eq!(cluster.state.find_by_name("t2"), None);
+    assert_eq!(cluster.state.find_by_id(2), None);
     let busy = refused(Refusal::Busy("t2".into(), JobId(ONE)));
     for rival in [Tenant::new(2, "other"), Tenant::new(3, "t2")] {
         assert_eq!(cluster.change(Change::Create(rival.clone())), busy);
@@ -345,7 +345,7 @@ fn job_expires_only_at_the_deadline_of_its_last_renewal() {
     cluster.act(ONE, renew()).unwrap();
     let deadline = ClusterTime(11 * TTL_MS);
     assert_eq!(
-        cluster.default.job_deadlines(),
+        cluster.state.job_deadlines(),
         [(JobId(ONE), deadline)].into()
     );
     let expired = Step::Finished(Outcome::Expired);
@@ -358,10 +358,10 @@ fn job_expires_only_at_the_deadline_of_its_last_renewal() {
             [step, Step::Copying]
         );
     }
-    assert!(cluster.default.get(StoreId(2)).is_none());
+    assert!(cluster.state.get(StoreId(2)).is_none());
     assert!(cluster.store_of(1).live_version(b"old").is_some());
     let ended = Refusal::Ended(JobId(ONE), Outcome::Expired);
-    assert_eq!(cluster.default.job_store(JobId(ONE)), Err(ended));
+    assert_eq!(cluster.state.job_store(JobId(ONE)), Err(ended));
 }
 
 /// PHASE-2
@@ -414,7 +414,7 @@ fn suspension_of_a_held_tenant_cancels_its_move() {
 #[test]
 fn recovery_suspends_a_held_tenant_because_its_commit_may_be_lost() {
     let mut cluster = Cluster {
-        default: Store::with_members([MemberInfo {
+        state: ReplicatedState::with_members([MemberInfo {
             id: 1,
             ..MemberInfo::default()
         }]),
@@ -500,12 +500,9 @@ fn later_move_takes_over_a_copy_that_can_follow_and_fences_its_worker() {
         assert_eq!(cluster.step(ONE), Step::Finished(Outcome::Superseded));
         assert!(cluster.work(ONE, &begin(3)).is_err());
         assert_eq!(cluster.work(TWO, &begin(3)), Ok(()));
-        let store = cluster.default.job_store(JobId(TWO)).unwrap();
-        assert_eq!(
-            cluster.default.get(store).unwrap().revision().get(),
-            revision
-        );
-        assert_eq!(cluster.default.tenant_count(), 2);
+        let store = cluster.state.job_store(JobId(TWO)).unwrap();
+        assert_eq!(cluster.state.get(store).unwrap().revision().get(), revision);
+        assert_eq!(cluster.state.tenant_count(), 2);
     }
 }
 
@@ -614,7 +611,7 @@ fn only_the_last_finished_jobs_are_kept() {
             cluster.reload();
         }
     }
-    let ids = cluster.default.jobs().map(|job| job.id.0);
+    let ids = cluster.state.jobs().map(|job| job.id.0);
     assert!(ids.eq([u64::MAX].into_iter().chain((1..=max).rev())));
 }
 
@@ -644,9 +641,9 @@ fn texts_of_a_job_are_limited() {
 fn rows_whose_jobs_and_phases_disagree_are_refused() {
     const JOB_ROW: u8 = 16;
     let mut cluster = Cluster::new();
-    let idle = rows(&cluster.default, 100);
+    let idle = rows(&cluster.state, 100);
     cluster.act(ONE, start(Kind::MoveOut, tenant(1))).unwrap();
-    let held = rows(&cluster.default, 100);
+    let held = rows(&cluster.state, 100);
     let position = held.iter().position(|row| row[0] == JOB_ROW).unwrap();
     let with_job = |rows: &[Bytes], position| {
         let mut rows = rows.to_vec();
@@ -669,15 +666,13 @@ fn rows_whose_jobs_and_phases_disagree_are_refused() {
 /// Sends one random command about three tenants and the last few jobs.
 fn send_random_command(cluster: &mut Cluster, rng: &mut Rng, next_job: &mut u64) {
     let mut subject = tenant(1 + rng.below(3));
-    subject.instance = match cluster.default.find_by_id(subject.id) {
+    subject.instance = match cluster.state.find_by_id(subject.id) {
         Some(_) if !rng.one_in(5) => cluster.tenant(subject.id).instance,
         Some(_) | None => rng.below(2),
     };
     let job = *next_job - 1 - rng.below(3);
-    let known = cluster.default.job(JobId(job)).cloned();
-    let store = known
-        .as_ref()
-        .and_then(|job| cluster.default.get(job.store));
+    let known = cluster.state.job(JobId(job)).cloned();
+    let store = known.as_ref().and_then(|job| cluster.state.get(job.store));
     let revision = store.map_or(1, |store| store.revision().get()) + u64::from(rng.one_in(10));
     let planned = known
         .as_ref()
@@ -693,7 +688,7 @@ fn send_random_command(cluster: &mut Cluster, rng: &mut Rng, next_job: &mut u64)
             cluster.change(set(subject.id, Some(rng.one_in(2)), &limits))
         }
         3 => {
-            let store = cluster.default.find_by_id(subject.id);
+            let store = cluster.state.find_by_id(subject.id);
             cluster.operate(store.map_or(0, |store| store.0), &put())
         }
         4..=7 => cluster.act(*next_job, start).map(|()| *next_job += 1),
@@ -726,7 +721,7 @@ fn random_actions_have_the_effects_that_the_model_predicts() {
             if rng.one_in(20) {
                 cluster.reload();
             }
-            let (default, model) = (&cluster.default, cluster.model.as_ref().unwrap());
+            let (default, model) = (&cluster.state, cluster.model.as_ref().unwrap());
             assert_eq!(default.jobs().count(), model.jobs.len(), "seed {seed}");
             for job in default.jobs() {
                 assert_eq!(job, &model.jobs[&job.id], "seed {seed}");
@@ -737,7 +732,7 @@ fn random_actions_have_the_effects_that_the_model_predicts() {
             let models = models.map(|(id, model)| (id, model.tenant.as_ref(), model.revision));
             assert!(stores.eq(models), "seed {seed}");
         }
-        steps.extend(cluster.default.jobs().map(|job| format!("{:?}", job.step)));
+        steps.extend(cluster.state.jobs().map(|job| format!("{:?}", job.step)));
     }
     assert_eq!(steps.len(), 11, "{steps:?}");
 }

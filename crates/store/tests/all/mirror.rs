@@ -27,12 +27,12 @@ fn mirror_returns_the_same_reads_as_its_source() {
                 change(&mut source, &mut rng);
             }
             gaps += usize::from(catch_up(&source, &mut copy, &mut rng));
-            copy.store = copy.reloaded(3);
+            copy.state = copy.reloaded(3);
             // MIRROR-1
             let [old, new] = [&source, &copy].map(all_reads);
             assert_eq!(old, new, "seed {seed}, round {round}");
         }
-        let revision = source.store.revision();
+        let revision = source.store().revision();
         let v2 = V2Tree::default();
         mirror(
             &mut copy,
@@ -42,7 +42,7 @@ fn mirror_returns_the_same_reads_as_its_source() {
                 attempt: 0,
             },
         );
-        assert_eq!(copy.store.mirror(), None);
+        assert_eq!(copy.store().mirror(), None);
     }
     assert!(gaps > 30, "only {gaps} gaps were closed");
 }
@@ -63,20 +63,20 @@ fn every_valid_v2_batch_leaves_a_valid_tree() {
             },
         );
         for _ in 0..4 * ROUNDS {
-            let change = Change::WriteV2(v2_batch(copy.store.revision(), &mut rng));
+            let change = Change::WriteV2(v2_batch(copy.store().revision(), &mut rng));
             if change.check().is_err() {
                 continue;
             }
             mirror(&mut copy, change);
             applied += 1;
-            copy.store.purge(rng.below(9) as usize);
+            copy.state.purge(rng.below(9) as usize);
             assert_eq!(
                 copy.reloaded(3).digest(),
-                copy.store.digest(),
+                copy.state.digest(),
                 "seed {seed}"
             );
             // TREE-1
-            let view = View::new(&copy.store, copy.store.revision());
+            let view = View::new(copy.store(), copy.store().revision());
             let entries = BTreeSet::from_iter(view.entries_below(b"").map(|(path, _)| &path[..]));
             let mut above = entries.iter().flat_map(|path| ancestors(path));
             assert!(above.all(|path| entries.contains(path)), "seed {seed}");
@@ -107,7 +107,7 @@ fn v2_batch(after: Revision, rng: &mut Rng) -> V2Batch {
 
 /// Applies a random v3 request.
 fn change(source: &mut World, rng: &mut Rng) {
-    let revision = source.store.revision().to_wire();
+    let revision = source.store().revision().to_wire();
     let operation = Generator { rng, revision }.operation();
     let operation = match operation {
         Operation::LeaseGrant { id, ttl_s } => Operation::LeaseGrant {
@@ -131,7 +131,7 @@ fn change(source: &mut World, rng: &mut Rng) {
 /// Does what `quorate migrate` does. Returns whether the source had compacted changes that were not
 /// copied.
 fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
-    let (store, after) = (&source.store, copy.store.revision());
+    let (store, after) = (source.store(), copy.store().revision());
     let compacted = store.compacted();
     let has_gap = after.to_wire() < compacted;
     let mut writes = versions(source);
@@ -140,13 +140,13 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
         .filter(|write| write.revision.to_wire() <= compacted);
     let retained: BTreeSet<Bytes> = retained.map(|write| write.key.clone()).collect();
     writes.retain(|write| write.revision > after);
-    if has_gap || copy.store.mirror().is_none() {
+    if has_gap || copy.store().mirror().is_none() {
         let begin = Change::Begin {
             source: 7,
             complete_at: store.revision(),
             attempt: 0,
         };
-        let deleted = live(&copy.store).into_iter();
+        let deleted = live(copy.store()).into_iter();
         mirror(copy, begin);
         let deleted = deleted.filter(|key| !retained.contains(&key[..]));
         let revision = after.next();
@@ -167,7 +167,7 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
 
 /// Sends whole revisions, some of them together.
 fn send(source: &World, copy: &mut World, mut writes: Vec<Write>, rng: &mut Rng) {
-    let latest = source.store.revision();
+    let latest = source.store().revision();
     loop {
         let end = writes
             .get(rng.below(5) as usize)
@@ -176,7 +176,7 @@ fn send(source: &World, copy: &mut World, mut writes: Vec<Write>, rng: &mut Rng)
         let leases = writes.iter().map(|write| write.lease).filter(|id| *id != 0);
         let ttl = |id| {
             source
-                .store
+                .store()
                 .leases()
                 .get(&id)
                 .map_or(99, |lease| lease.ttl_s)
@@ -184,9 +184,9 @@ fn send(source: &World, copy: &mut World, mut writes: Vec<Write>, rng: &mut Rng)
         mirror(
             copy,
             Change::Write(Batch {
-                after: copy.store.revision(),
+                after: copy.store().revision(),
                 revision: end,
-                compacted: source.store.compacted(),
+                compacted: source.store().compacted(),
                 leases: leases.map(|id| (id, ttl(id))).collect(),
                 writes,
             }),
@@ -217,7 +217,7 @@ fn deletion(key: &Key, revision: Revision, sub: u32) -> Write {
 
 /// All versions that the source has kept, as in a snapshot.
 fn versions(source: &World) -> Vec<Write> {
-    let rows = rows(&source.store, 100);
+    let rows = rows(&source.state, 100);
     let keys = rows
         .iter()
         .filter_map(|row| key_versions(row).expect("a row"));
@@ -258,7 +258,7 @@ fn all_keys(revision: i64) -> Range {
 
 /// All that v3 clients can see, as text.
 fn all_reads(world: &World) -> String {
-    let World { store, log, .. } = world;
+    let (store, log) = (world.store(), &world.log);
     let mut out = format!("{} compacted {}\n", store.revision(), store.compacted());
     for revision in store.oldest().get().max(1)..=store.revision().get() {
         let found = store.range_reply(&all_keys(revision as i64), log);

@@ -140,7 +140,7 @@ impl Run {
 
     fn command(&mut self, seen: &mut Seen) {
         self.world.time = ClusterTime(self.world.time.0 + self.rng.below(500));
-        let revision = self.world.store.revision().to_wire();
+        let revision = self.world.store().revision().to_wire();
         let rng = &mut self.rng;
         let operation = Generator { rng, revision }.operation();
         let checked = operation.check(LIMITS);
@@ -154,7 +154,7 @@ impl Run {
             return;
         }
         let entry = self.world.append(&operation);
-        let outcome = apply(&mut self.world.store, &entry, &self.world.log);
+        let outcome = apply(&mut self.world.state, &entry, &self.world.log);
         let revision = self.model.revision;
         let command = Command::decode(&entry.1).expect("it was decoded before");
         let now = command.time.0;
@@ -180,7 +180,7 @@ impl Run {
         match self.rng.below(40) {
             0..8 => {
                 let max = self.rng.pick(&[1, 3, 1000]);
-                let more = self.world.store.purge(max);
+                let more = self.world.state.purge(max);
                 if !more && self.purged_to != self.model.compacted {
                     self.purged_to = self.model.compacted;
                     self.check_everything(&self.model, self.purged_to);
@@ -188,12 +188,12 @@ impl Run {
                 }
             }
             8 | 9 => {
-                self.world.log.free(&self.world.store);
+                self.world.log.free(&self.world.state);
                 seen.freed += 1;
             }
             10 => {
                 self.walk = Some(Walk {
-                    cursor: self.world.store.begin_walk(),
+                    cursor: self.world.state.begin_walk(),
                     rows: Vec::new(),
                     model: self.model.clone(),
                     since: Vec::new(),
@@ -211,26 +211,26 @@ impl Run {
         let chunk = 1 + self.rng.below(3) as usize;
         let rows = &mut walk.rows;
         let mut take = |row: &[u8]| rows.push(Bytes::copy_from_slice(row));
-        if self.world.store.walk(&mut walk.cursor, chunk, &mut take) {
+        if self.world.state.walk(&mut walk.cursor, chunk, &mut take) {
             self.walk = Some(walk);
             return;
         }
         let loaded = load(&walk.rows).expect("a walk's rows");
-        let present = std::mem::replace(&mut self.world.store, loaded);
+        let present = std::mem::replace(&mut self.world.state, loaded);
         let loaded_to = walk.model.compacted;
         self.check_everything(&walk.model, loaded_to);
         for (entry, outcome) in &walk.since {
-            let again = apply(&mut self.world.store, entry, &self.world.log);
+            let again = apply(&mut self.world.state, entry, &self.world.log);
             assert_eq!(again, *outcome, "STORE-1");
         }
         self.check_everything(&self.model, loaded_to);
         assert_eq!(
-            self.world.store.live_memory_bytes(),
-            present.live_memory_bytes()
+            self.world.store().live_memory_bytes(),
+            present.default_store().live_memory_bytes()
         );
         seen.loaded += 1;
         if self.rng.one_in(2) {
-            self.world.store = present;
+            self.world.state = present;
         } else {
             self.purged_to = loaded_to;
         }

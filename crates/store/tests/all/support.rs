@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use quorate_store::command::{Operation, Proposal, Range, RequestId};
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyRange, Loader, LogPosition, Outcome, Requester, Store,
-    UnixMs, ValueAt, Values,
+    BytesError, ClusterTime, Command, KeyRange, Loader, LogPosition, Membership, Outcome,
+    ReplicatedState, Requester, Store, UnixMs, ValueAt, Values,
 };
 
 /// Segments of the fake log are small, so that a test has many.
@@ -49,11 +49,11 @@ impl FakeLog {
         1..=self.segments.len() as u32
     }
 
-    /// Frees what `store` does not need; the last one still takes entries.
-    pub(crate) fn free(&mut self, store: &Store) {
+    /// Frees what `state` does not need; the last one still takes entries.
+    pub(crate) fn free(&mut self, state: &ReplicatedState) {
         let full_segments = self.segments.len().saturating_sub(1);
         for (segment, number) in self.segments[..full_segments].iter_mut().zip(1..) {
-            if !store.bytes_by_segment().contains_key(&number) {
+            if !state.bytes_by_segment().contains_key(&number) {
                 *segment = None;
             }
         }
@@ -75,7 +75,7 @@ impl Values for FakeLog {
 /// A member without its machinery: commands go through their bytes into log and store.
 #[derive(Default)]
 pub(crate) struct World {
-    pub(crate) store: Store,
+    pub(crate) state: ReplicatedState,
     pub(crate) log: FakeLog,
     /// In milliseconds.
     pub(crate) time: ClusterTime,
@@ -88,10 +88,14 @@ pub(crate) struct World {
 pub(crate) type Entry = (LogPosition, Bytes);
 
 impl World {
+    pub(crate) fn store(&self) -> &Store {
+        self.state.default_store()
+    }
+
     /// Encodes, stamps, logs, decodes and applies.
     pub(crate) fn apply(&mut self, operation: &Operation) -> Outcome {
         let entry = self.append(operation);
-        apply(&mut self.store, &entry, &self.log)
+        apply(&mut self.state, &entry, &self.log)
     }
 
     pub(crate) fn append(&mut self, operation: &Operation) -> Entry {
@@ -113,43 +117,47 @@ impl World {
     }
 
     /// The store as it is after a restart.
-    pub(crate) fn reloaded(&self, chunk: usize) -> Store {
-        load(&rows(&self.store, chunk)).expect("a walk's rows")
+    pub(crate) fn reloaded(&self, chunk: usize) -> ReplicatedState {
+        load(&rows(&self.state, chunk)).expect("a walk's rows")
     }
 }
 
-pub(crate) fn apply(store: &mut Store, (position, bytes): &Entry, values: &FakeLog) -> Outcome {
+pub(crate) fn apply(
+    state: &mut ReplicatedState,
+    (position, bytes): &Entry,
+    values: &FakeLog,
+) -> Outcome {
     let command = Command::decode(bytes).expect("it was decoded before");
-    let before = store.revision();
-    let outcome = store
+    let before = state.default_store().revision();
+    let outcome = state
         .apply(command, *position, values)
         .expect("values of the log");
-    assert_eq!(outcome.revision, store.revision());
+    assert_eq!(outcome.revision, state.default_store().revision());
     assert!(
-        outcome.result.is_ok() || before == store.revision(),
+        outcome.result.is_ok() || before == state.default_store().revision(),
         "STORE-5"
     );
     outcome
 }
 
 /// All rows of a walk.
-pub(crate) fn rows(store: &Store, chunk: usize) -> Vec<Bytes> {
-    let mut cursor = store.begin_walk();
+pub(crate) fn rows(state: &ReplicatedState, chunk: usize) -> Vec<Bytes> {
+    let mut cursor = state.begin_walk();
     let mut rows = Vec::new();
     let mut take = |row: &[u8]| rows.push(Bytes::copy_from_slice(row));
-    while store.walk(&mut cursor, chunk, &mut take) {}
+    while state.walk(&mut cursor, chunk, &mut take) {}
     rows
 }
 
-pub(crate) fn load(rows: &[Bytes]) -> Result<Store, quorate_store::command::DecodeError> {
+pub(crate) fn load(rows: &[Bytes]) -> Result<ReplicatedState, quorate_store::command::DecodeError> {
     let [loaded, checked] = [Loader::default(), Loader::digest_only()].map(|mut loader| {
         rows.iter().try_for_each(|row| loader.row(row.clone()))?;
         loader.finish()
     });
     // The trial restore of a backup accepts the same states, without keeping their keys.
     assert_eq!(
-        checked.as_ref().map(Store::digest),
-        loaded.as_ref().map(Store::digest)
+        checked.as_ref().map(ReplicatedState::digest),
+        loaded.as_ref().map(ReplicatedState::digest)
     );
     for (_, store) in checked
         .iter()
@@ -160,8 +168,13 @@ pub(crate) fn load(rows: &[Bytes]) -> Result<Store, quorate_store::command::Deco
     loaded
 }
 
+/// The [`contents`] of the default store.
+pub(crate) fn everything(state: &ReplicatedState, log: &FakeLog) -> String {
+    contents(state.default_store(), state.membership(), log)
+}
+
 /// All that reads can see, as text: two stores with the same text answer all reads alike.
-pub(crate) fn everything(store: &Store, log: &FakeLog) -> String {
+pub(crate) fn contents(store: &Store, membership: &Membership, log: &FakeLog) -> String {
     let mut out = String::new();
     let (oldest, latest) = (store.oldest(), store.revision());
     let _ = writeln!(out, "revision {latest}, compacted {}", store.compacted());
@@ -185,9 +198,9 @@ pub(crate) fn everything(store: &Store, log: &FakeLog) -> String {
     }
     let _ = writeln!(out, "leases {:?}", store.leases());
     let _ = writeln!(out, "deadline {:?}", store.next_deadline());
-    let _ = writeln!(out, "members {:?}", store.members());
-    let _ = writeln!(out, "removed {:?}", store.removed());
-    if let Some(size) = store.cluster_size() {
+    let _ = writeln!(out, "members {:?}", membership.members());
+    let _ = writeln!(out, "removed {:?}", membership.removed());
+    if let Some(size) = membership.cluster_size() {
         let _ = writeln!(out, "{size:?}");
     }
     let _ = writeln!(out, "alarms {:?}", store.alarms());

@@ -10,18 +10,18 @@ use quorate_store::tenant::{
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
-    Requester, Sliced, Store, StoreId, UnixMs, auth, mirror, tree,
+    ReplicatedState, Requester, Sliced, Store, StoreId, UnixMs, auth, mirror, tree,
 };
 
 use crate::allocator::measure_peak;
 use crate::support::generate::Generator;
-use crate::support::{Entry, FakeLog, Rng, everything, load, rows};
+use crate::support::{Entry, FakeLog, Rng, contents, load, rows};
 
 const LONG_VALUE: &str = "long enough to stay in the log";
 
 #[derive(Default)]
 struct Cluster {
-    default: Store,
+    state: ReplicatedState,
     log: FakeLog,
 }
 
@@ -49,7 +49,7 @@ impl Cluster {
     fn apply(&mut self, store: u64, operation: &Operation) -> Outcome {
         let (position, entry) = self.append(store, operation);
         let command = Command::decode(&entry).expect("it was encoded");
-        self.default
+        self.state
             .apply(command, position, &self.log)
             .expect("values of the log")
     }
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     fn store(&self, id: u64) -> &Store {
-        self.default.get(StoreId(id)).expect("the store exists")
+        self.state.get(StoreId(id)).expect("the store exists")
     }
 }
 
@@ -143,24 +143,25 @@ fn each_store_behaves_as_if_it_were_alone() {
                 .apply(own, position, &cluster.log)
                 .unwrap();
             let mut sliced = cluster
-                .default
+                .state
                 .apply_slice(command, position, &cluster.log, &mut 1);
             let outcome = loop {
                 sliced = match sliced.unwrap() {
                     Sliced::Done(outcome) => break outcome,
-                    Sliced::Paused(paused) => cluster.default.resume(*paused, &cluster.log, &mut 1),
+                    Sliced::Paused(paused) => cluster.state.resume(*paused, &cluster.log, &mut 1),
                 };
             };
             assert_eq!(outcome, expected, "seed {seed}");
-            cluster.default.purge(rng.below(4) as usize);
+            cluster.state.purge(rng.below(4) as usize);
             if rng.one_in(30) {
-                let loaded = load(&rows(&cluster.default, 3)).unwrap();
-                assert_eq!(loaded.digest(), cluster.default.digest(), "seed {seed}");
-                cluster.default = loaded;
+                let loaded = load(&rows(&cluster.state, 3)).unwrap();
+                assert_eq!(loaded.digest(), cluster.state.digest(), "seed {seed}");
+                cluster.state = loaded;
             }
         }
         for (id, alone) in (0..).zip(&alone) {
-            let [own, expected] = [cluster.store(id), alone].map(|it| everything(it, &cluster.log));
+            let [own, expected] = [cluster.store(id), alone]
+                .map(|store| contents(store, cluster.state.membership(), &cluster.log));
             assert_eq!(own, expected, "seed {seed}, store {id}");
         }
     }
@@ -171,7 +172,7 @@ fn the_digest_differs_by_the_store_of_a_write_and_by_settings() {
     let digest = |change: &dyn Fn(&mut Cluster)| {
         let mut cluster = Cluster::with_tenants(2);
         change(&mut cluster);
-        cluster.default.digest()
+        cluster.state.digest()
     };
     let mut digests = vec![
         Store::default().digest(),
@@ -181,7 +182,7 @@ fn the_digest_differs_by_the_store_of_a_write_and_by_settings() {
         digest(&|it| drop(it.apply(2, &put("a")))),
         digest(&|it| drop(it.set(1, None, &[(Limit::Keys, 1)]))),
         digest(&|it| drop(it.change(Change::Delete { id: 2 }))),
-        Cluster::with_tenants(1).default.digest(),
+        Cluster::with_tenants(1).state.digest(),
     ];
     digests.sort_unstable();
     assert!(digests.is_sorted_by(|one, next| one < next), "{digests:x?}");
@@ -192,9 +193,9 @@ fn the_digest_differs_by_the_store_of_a_write_and_by_settings() {
 fn a_later_tenant_of_the_same_name_gets_no_command_of_the_earlier_one() {
     let mut cluster = Cluster::with_tenants(1);
     cluster.change(Change::Delete { id: 1 }).unwrap();
-    cluster.default = load(&rows(&cluster.default, 1)).unwrap();
+    cluster.state = load(&rows(&cluster.state, 1)).unwrap();
     cluster.create(1);
-    assert_eq!(cluster.default.find_by_name("t1"), Some(StoreId(2)));
+    assert_eq!(cluster.state.find_by_name("t1"), Some(StoreId(2)));
     assert_eq!(cluster.attempt(1, &put("a")), Err(Refusal::Closed));
     assert_eq!(
         cluster.store(2).key_count() + cluster.store(0).key_count(),
@@ -213,7 +214,7 @@ fn names_and_ids_are_valid_and_unique() {
     assert_eq!(create(2, "t1"), Err(Refusal::NameExists("t1".into())));
     assert_eq!(create(1, "a"), Err(Refusal::IdExists(1)));
     assert_eq!(create(2, &"a".repeat(63)), Ok(()));
-    assert_eq!(cluster.default.find_by_id(2), Some(StoreId(2)));
+    assert_eq!(cluster.state.find_by_id(2), Some(StoreId(2)));
 }
 
 #[test]
@@ -231,10 +232,10 @@ fn the_number_of_tenants_is_limited_and_each_takes_little_memory() {
         cluster.apply(id, &put("a"));
         cluster.apply(id, &Operation::Compact { revision: 3 });
     }
-    while cluster.default.purge(10) {}
+    while cluster.state.purge(10) {}
     assert!((1..=count).all(|id| cluster.store(id).is_purged()));
-    let loaded = load(&rows(&cluster.default, 100)).unwrap();
-    assert_eq!(loaded.digest(), cluster.default.digest());
+    let loaded = load(&rows(&cluster.state, 100)).unwrap();
+    assert_eq!(loaded.digest(), cluster.state.digest());
 }
 
 #[test]
@@ -422,29 +423,29 @@ fn only_the_operator_changes_a_suspended_tenant_and_its_leases_stand_still() {
 fn a_deleted_store_completes_its_walk_and_is_then_freed_in_steps() {
     let mut cluster = Cluster::with_tenants(2);
     (0..40_000).for_each(|number| drop(cluster.apply(1, &put(&number.to_string()))));
-    let (digest, mut cursor) = (cluster.default.digest(), cluster.default.begin_walk());
+    let (digest, mut cursor) = (cluster.state.digest(), cluster.state.begin_walk());
     cluster.change(Change::Delete { id: 1 }).unwrap();
     cluster.create(3);
     assert!(
-        !cluster.default.bytes_by_segment().is_empty(),
+        !cluster.state.bytes_by_segment().is_empty(),
         "the walk refers to them"
     );
     let mut walked = Vec::new();
     let mut take = |row: &[u8]| walked.push(Bytes::copy_from_slice(row));
-    while cluster.default.walk(&mut cursor, 500, &mut take) {}
+    while cluster.state.walk(&mut cursor, 500, &mut take) {}
     assert_eq!(load(&walked).unwrap().digest(), digest);
 
     assert_eq!(
-        cluster.default.purge_unless(10, |_, _| false),
+        cluster.state.purge_unless(10, |_, _| false),
         Purged::Garbage
     );
     // Nothing finds a store that is partly freed.
-    assert!(cluster.default.get_walked(StoreId(1)).is_none());
-    assert!(cluster.default.bytes_by_segment().is_empty());
+    assert!(cluster.state.get_walked(StoreId(1)).is_none());
+    assert!(cluster.state.bytes_by_segment().is_empty());
     cluster.apply(2, &put("a"));
     cluster.apply(2, &Operation::Compact { revision: 2 });
-    assert!(cluster.default.purge(10) && cluster.store(2).is_purged());
-    let steps = std::iter::repeat_with(|| cluster.default.purge(10)).take_while(|more| *more);
+    assert!(cluster.state.purge(10) && cluster.store(2).is_purged());
+    let steps = std::iter::repeat_with(|| cluster.state.purge(10)).take_while(|more| *more);
     assert!(steps.count() > 40_000 / (80 + 128));
 }
 
@@ -456,7 +457,7 @@ fn a_read_in_one_store_does_not_block_the_purge_of_others() {
         cluster.apply(id, &Operation::Compact { revision: 2 });
     }
     assert_eq!(
-        cluster.default.purge_unless(10, |id, _| id.0 < 2),
+        cluster.state.purge_unless(10, |id, _| id.0 < 2),
         Purged::Blocked
     );
     assert_eq!(
@@ -467,19 +468,16 @@ fn a_read_in_one_store_does_not_block_the_purge_of_others() {
         if is_deleted {
             cluster.change(Change::Delete { id: 1 }).unwrap();
         }
-        let purged = cluster.default.purge_unless(10, |id, _| id.0 == 1);
+        let purged = cluster.state.purge_unless(10, |id, _| id.0 == 1);
         assert_eq!(purged, Purged::BlockedInTenants);
-        assert!(cluster.default.get_walked(StoreId(1)).is_some());
+        assert!(cluster.state.get_walked(StoreId(1)).is_some());
     }
-    assert_eq!(
-        cluster.default.purge_unless(1_000, |_, _| false),
-        Purged::All
-    );
+    assert_eq!(cluster.state.purge_unless(1_000, |_, _| false), Purged::All);
 }
 
 #[test]
 fn rows_of_tenants_that_no_state_has_are_refused() {
-    let valid = rows(&Cluster::with_tenants(2).default, 1);
+    let valid = rows(&Cluster::with_tenants(2).state, 1);
     let [head, last, one, one_head, two, two_head] = &valid[..] else {
         panic!("{valid:?}");
     };

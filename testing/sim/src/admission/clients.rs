@@ -120,7 +120,10 @@ impl Site {
             check.advance(
                 member.id,
                 &member.limits,
-                (member.state_machine.store(), member.state_machine.store()),
+                (
+                    member.state_machine.state(),
+                    member.state_machine.default_store(),
+                ),
                 member.is_low_on_space(),
             )
         });
@@ -143,7 +146,7 @@ impl Site {
         match wait {
             Wait::Read(id) => host.process().confirmed_reads.contains(&id),
             Wait::Purge => host.member().is_purged(),
-            Wait::Alarm => host.store().is_raised(AlarmKind::NoSpace),
+            Wait::Alarm => host.state().default_store().is_raised(AlarmKind::NoSpace),
         }
     }
 
@@ -154,7 +157,10 @@ impl Site {
             applied >= min_index,
             "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
         );
-        let has_alarm = member.state_machine.store().is_raised(AlarmKind::NoSpace);
+        let has_alarm = member
+            .state_machine
+            .default_store()
+            .is_raised(AlarmKind::NoSpace);
         let growth_bytes = write.operation.growth_bytes().expect("ADMISSION-2");
         let is_oversized = member
             .limits
@@ -182,7 +188,7 @@ impl Site {
         let host = &mut self.hosts[index];
         let proposals = &host.process().proposals;
         let bytes = proposals.values().map(|admitted| admitted.bytes).sum();
-        let peers = host.store().members().len().saturating_sub(1);
+        let peers = host.state().members().len().saturating_sub(1);
         if !self
             .queue
             .admits(&write.operation, proposals.len(), bytes, peers)

@@ -6,7 +6,7 @@ use quorate_log::Identity;
 use quorate_member::admission::SpaceCheck;
 use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
 use quorate_member::join::{Application, Joiner, Probe, ServerStatus};
-use quorate_store::{Operation, Outcome, Store};
+use quorate_store::{Operation, Outcome, ReplicatedState};
 
 use crate::member::SimMember;
 use crate::network;
@@ -168,8 +168,8 @@ impl Host {
         self.node.member.as_mut().expect("the host is up")
     }
 
-    pub(super) fn store(&self) -> &Store {
-        self.member().state_machine.store()
+    pub(super) fn state(&self) -> &ReplicatedState {
+        self.member().state_machine.state()
     }
 
     pub(super) fn process(&self) -> &Process {

@@ -139,7 +139,7 @@ impl Site {
     fn member_ids(&self) -> Vec<u64> {
         let leader = self.leader(self.cluster()).expect("it has a leader");
         self.hosts[leader]
-            .store()
+            .state()
             .members()
             .keys()
             .copied()
@@ -155,7 +155,7 @@ impl Site {
         else {
             return false;
         };
-        let members = self.hosts[leader].store().members();
+        let members = self.hosts[leader].state().members();
         let is_voter = |index: &usize| {
             let host = &self.hosts[*index];
             let member = host
@@ -216,8 +216,8 @@ impl Site {
         self.wait("JOIN-4: the cluster shrinks", |site| {
             let leader = site
                 .leader(site.cluster())
-                .map(|leader| site.hosts[leader].store());
-            leader.is_some_and(|store| store.members().len() <= site.size)
+                .map(|leader| site.hosts[leader].state());
+            leader.is_some_and(|state| state.members().len() <= site.size)
         });
         surplus.into_iter().for_each(|index| self.delete(index));
     }
@@ -309,7 +309,7 @@ impl Site {
                     .iter()
                     .any(|index| self.hosts[*index].member().id == *id)
             };
-            let voters = Vec::from_iter(self.hosts[survivor].store().voters());
+            let voters = Vec::from_iter(self.hosts[survivor].state().membership().voters());
             assert!(
                 voters.iter().filter(|id| runs(id)).count() <= voters.len() / 2,
                 "JOIN-7: a quorum of disks has survived, but there is no leader\n{}",
@@ -496,7 +496,7 @@ impl Site {
             "MEMBERSHIP-4: another name has joined a full cluster"
         );
         let leader = self.leader(self.cluster()).expect("waited for");
-        let members = self.hosts[leader].store().members().values();
+        let members = self.hosts[leader].state().members().values();
         let id = members
             .into_iter()
             .find(|member| member.name == "renamed")
@@ -679,8 +679,11 @@ impl Site {
             });
             let (id, change) = (self.hosts[replicas[0]].member().id, MemberChange::Promote);
             self.execute(cluster, &Operation::Member { id, change });
-            let store = self.hosts[self.leader(cluster).expect("it has applied")].store();
-            let counts = (store.voters().count(), store.learners().count());
+            let state = self.hosts[self.leader(cluster).expect("it has applied")].state();
+            let counts = (
+                state.membership().voters().count(),
+                state.membership().learners().count(),
+            );
             assert_eq!(counts, (self.size, 2), "MEMBERSHIP-5: voters and replicas");
         }
         let is_stalled = |site: &Self| site.hosts[replicas[0]].member().status().is_stalled;
@@ -711,7 +714,7 @@ impl Site {
             self.leader(self.cluster()).expect("it is complete"),
         );
         let state = self.read_state(&self.hosts[leader].node.disk.survivors(Crash::Clean));
-        let revision = state.store().revision();
+        let revision = state.default_store().revision();
         let has_backup = !self.rng.one_in(3);
         self.deployment.backup = has_backup.then(|| (state, self.now_ms + self.rng.below(10_000)));
         (self.deployment.cluster, self.deployment.founders) = (None, self.size);
@@ -732,7 +735,7 @@ impl Site {
             "P9: a cluster that forms anew has the old id"
         );
         let leader = self.leader(self.cluster()).expect("it is complete");
-        let is_restored = self.hosts[leader].store().revision() > revision;
+        let is_restored = self.hosts[leader].state().default_store().revision() > revision;
         assert!(
             is_restored || !has_backup,
             "JOIN-6: the backup was not restored"

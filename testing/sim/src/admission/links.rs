@@ -153,8 +153,8 @@ impl Site {
         let (to, theirs) = (call.to.host, &call.hello.hello);
         self.stats.tally.operations += 1;
         let host = &mut self.hosts[to];
-        let is_unknown = !host.store().members().contains_key(&theirs.member);
-        let has_state = !host.store().members().is_empty();
+        let is_unknown = !host.state().members().contains_key(&theirs.member);
+        let has_state = !host.state().members().is_empty();
         let (handshake, view) = host.handshake(self.now_ms);
         match handshake.accept(view, theirs, vec![url(caller)]) {
             Ok(hello) => {

@@ -100,7 +100,11 @@ impl Site {
             let host = &self.hosts[*index];
             host.is_ready() && {
                 let linked = self.linked_hosts(*index).filter(|to| members.contains(to));
-                let is_voter = host.store().voters().any(|id| id == host.member().id);
+                let is_voter = host
+                    .state()
+                    .membership()
+                    .voters()
+                    .any(|id| id == host.member().id);
                 is_voter && linked.count() + 1 == members.len()
             }
         })

@@ -39,13 +39,13 @@ impl Site {
             members,
             size: None,
             removed: Vec::new(),
-            ..snapshot.store().head()
+            ..snapshot.default_store().head()
         };
         let writer = begin_restored(&mut journal, snapshot.time()).expect("an intact disk");
-        let written = write_rows(writer, &head, snapshot.store(), Cursor::of_versions(&head));
+        let written = write_rows(writer, &head, snapshot.state(), Cursor::of_versions(&head));
         written.expect("an intact disk");
         let state = self.read_state(&disk);
-        let id = restored_cluster_id(empty_id, state.store().digest_with_history(), state.time());
+        let id = restored_cluster_id(empty_id, state.state().digest_with_history(), state.time());
         identity.set_cluster(&disk, id).expect("an intact disk");
         disk
     }

@@ -212,7 +212,9 @@ impl Site {
             "HANDSHAKE-2, ADMISSION-1: host {index} stopped by itself: {reason}"
         );
         if let Some(process) = &host.process
-            && process.handshake.is_refused_for_good(host.store())
+            && process
+                .handshake
+                .is_refused_for_good(host.state().membership())
         {
             // The disk may be full.
             let _ = mark_outdated(&host.node.disk);
@@ -402,7 +404,7 @@ impl Site {
                 if self.hosts[index].server.is_some() {
                     self.deployment
                         .removed
-                        .extend(self.hosts[index].store().removed());
+                        .extend(self.hosts[index].state().membership().removed());
                 }
                 let last_index = entries.last().map_or(0, |entry| entry.index);
                 self.respond(index, outcomes, last_index);
@@ -454,7 +456,7 @@ impl Site {
             let (history, fate, is_ready) = (host.history, host.fate, host.is_ready());
             let member = host.node.member.as_ref();
             let state = member.map(|member| {
-                let alarms = member.state_machine.store().alarms();
+                let alarms = member.state_machine.default_store().alarms();
                 (member.id, member.status(), member.is_low_on_space(), alarms, member.unfinished())
             });
             let server = host.server.as_ref();

@@ -59,7 +59,7 @@ impl Site {
     /// ADMISSION-3: a write right after a compaction fits, although nothing is purged yet.
     fn write_after_compaction(&mut self, quota_bytes: u64) {
         let leader = self.leader(HISTORY).expect("it has settled");
-        while self.hosts[leader].store().live_bytes() < quota_bytes - 1_000 {
+        while self.hosts[leader].state().default_store().live_bytes() < quota_bytes - 1_000 {
             self.execute(HISTORY, &put(0, 300));
         }
         self.compact();
@@ -78,7 +78,7 @@ impl Site {
         self.fill(max_burst);
         // One member misses that space is freed. It may be the one that has raised the alarm.
         let leader = self.leader(HISTORY).unwrap_or(0);
-        let alarms = self.hosts[leader].store().alarms();
+        let alarms = self.hosts[leader].state().default_store().alarms();
         let raiser = alarms
             .keys()
             .next()
@@ -154,7 +154,7 @@ impl Site {
             }
             self.run_for(100);
         }
-        let store = self.hosts[index].store();
+        let store = self.hosts[index].state().default_store();
         let history = store.revision().get() - store.oldest().get();
         assert!(history > 30, "UPKEEP-6: only {history} revisions are left");
     }
@@ -175,13 +175,20 @@ impl Site {
             assert!(outcome.result.is_ok(), "UPKEEP-7: {outcome:?}");
         }
         self.wait("UPKEEP-7: a compaction", |site| {
-            site.hosts[index].store().history_memory_bytes() < state_bytes + state_bytes / 8
+            site.hosts[index]
+                .state()
+                .default_store()
+                .history_memory_bytes()
+                < state_bytes + state_bytes / 8
         });
         for key in 0..30 {
             self.call(index, put(key, 8));
         }
         self.wait("UPKEEP-7: the alarm", |site| {
-            site.hosts[0].store().is_raised(AlarmKind::NoSpace)
+            site.hosts[0]
+                .state()
+                .default_store()
+                .is_raised(AlarmKind::NoSpace)
         });
         self.delete_all();
         self.await_recovery();
@@ -205,7 +212,12 @@ impl Site {
             if self.size > 1 && self.plan.quota_bytes.is_none() {
                 self.await_alarm_of_full_disk();
             }
-            rounds_left -= u32::from(self.hosts[index].store().is_raised(AlarmKind::NoSpace));
+            rounds_left -= u32::from(
+                self.hosts[index]
+                    .state()
+                    .default_store()
+                    .is_raised(AlarmKind::NoSpace),
+            );
             if rounds_left == 0 {
                 return self.wait("the responses", |site| {
                     let mut processes = site.hosts.iter().flat_map(|host| &host.process);
@@ -222,7 +234,10 @@ impl Site {
         self.wait("ADMISSION-4: the alarm of a full disk", |site| {
             let hosts = &site.hosts[..site.size];
             let applied = |host: &Host| host.member().state_machine.applied();
-            let has_alarm = hosts[0].store().is_raised(AlarmKind::NoSpace);
+            let has_alarm = hosts[0]
+                .state()
+                .default_store()
+                .is_raised(AlarmKind::NoSpace);
             hosts.iter().all(|host| {
                 host.process().proposals.is_empty()
                     && applied(host) == applied(&hosts[0])
@@ -252,7 +267,7 @@ impl Site {
         self.execute(HISTORY, &compact);
         let oldest = self
             .leader(HISTORY)
-            .map(|leader| self.hosts[leader].store().oldest());
+            .map(|leader| self.hosts[leader].state().default_store().oldest());
         assert!(
             oldest.is_none_or(|oldest| oldest == revision),
             "ADMISSION-2: not compacted"

@@ -8,7 +8,7 @@ use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::{DiskValues, StateMachine};
 use quorate_store::command::Range;
 use quorate_store::tenant::Phase;
-use quorate_store::{Revision, Store, StoreId, UnixMs, Values};
+use quorate_store::{ReplicatedState, Revision, Store, StoreId, UnixMs, Values};
 
 use super::bucket::Sender;
 use super::history::{EPOCH_MS, History};
@@ -262,7 +262,7 @@ impl BackupWorld {
             DiskValues(journal.disk().clone()),
         );
         let (store, ledger) = (
-            restored.state_machine.store(),
+            restored.state_machine.default_store(),
             self.raft.as_ref().map(Cluster::ledger),
         );
         let model = ledger.map_or(&self.history().model, |ledger| &ledger.model);
@@ -271,7 +271,11 @@ impl BackupWorld {
             // This covers tenants and users, too.
             let (index, _) = restored.state_machine.applied();
             let expected = ledger.digest_at(index);
-            assert_eq!(Some(store.digest()), expected, "BACKUP-8: entry {index}");
+            assert_eq!(
+                Some(restored.state_machine.state().digest()),
+                expected,
+                "BACKUP-8: entry {index}"
+            );
         } else if self.plan.has_tenants && !self.bucket.borrow().has_clone {
             // The log of a clone has other commands, which need not change the revision.
             self.check_tenants(&restored.state_machine, &values);
@@ -289,7 +293,7 @@ impl BackupWorld {
         let Ok(cluster) = restore(&repository, catalog, target, &mut journal) else {
             return;
         };
-        let all = cluster.state_machine.store();
+        let all = cluster.state_machine.state();
         let is_served =
             |store: &Store| store.revision() > Revision::FIRST && store.mirror().is_none();
         let stores = all.stores(StoreId::DEFAULT);
@@ -309,15 +313,15 @@ impl BackupWorld {
         let (restored, mut store_journal) =
             restored.unwrap_or_else(|error| panic!("SELECTION-1: {name:?}: {error}"));
         assert_eq!(restored.store, id, "SELECTION-1: the store of {name:?}");
-        let content = |default: &Store, journal: &mut Journal<MemoryDisk>| {
+        let content = |state: &ReplicatedState, journal: &mut Journal<MemoryDisk>| {
             journal.sync().expect("memory does not fail");
             let values = DiskValues(journal.disk().clone());
-            let store = default.get(id).expect("it was restored");
+            let store = state.get(id).expect("it was restored");
             let keys = store.range_reply(&Range::all(everything()), &values);
             let keys = keys.expect("SELECTION-1: its values were written").kvs;
-            (store.tenant().cloned(), store.head(), keys)
+            (store.tenant().cloned(), state.head_of(store), keys)
         };
-        let partial = restored.state_machine.store();
+        let partial = restored.state_machine.state();
         assert_eq!(
             content(partial, &mut store_journal),
             content(all, &mut journal),
@@ -335,13 +339,13 @@ impl BackupWorld {
     fn check_tenants(&mut self, restored: &StateMachine, values: &dyn Values) {
         let model = self.history().model_at(restored.applied().0);
         assert_eq!(
-            restored.store().tenant_count(),
+            restored.state().tenant_count(),
             model.tenants.len(),
             "BACKUP-8: tenants"
         );
         for (id, model) in &model.tenants {
             let store = restored
-                .store()
+                .state()
                 .get(*id)
                 .expect("BACKUP-8: a tenant's store");
             check_state(model, store, values, &mut self.rng);

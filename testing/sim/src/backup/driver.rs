@@ -188,7 +188,7 @@ impl BackupWorld {
         let (state_machine, _) = self.state(id);
         let (point, digest) = (
             Point::of(state_machine, wall),
-            state_machine.store().digest(),
+            state_machine.state().digest(),
         );
         let sending = Sending::begin(state_machine, HoldPurpose::FullCopy);
         job.revoke_if_abandoned(sending.revoker());

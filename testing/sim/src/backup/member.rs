@@ -211,13 +211,13 @@ impl BackupMember {
             reclaimed_index,
         };
         let state_machine = real.map_or(&self.state_machine, |real| &real.state_machine);
-        let members = state_machine.store().members().values();
+        let members = state_machine.membership().members().values();
         let view = MemberView {
             now: self.process.uptime(now),
             role,
             applied: Point::of(state_machine, self.wall(now)),
             // If a quarantined member uploads this, restores fail.
-            digest: state_machine.store().digest() ^ u64::from(role == MemberRole::Quarantined),
+            digest: state_machine.state().digest() ^ u64::from(role == MemberRole::Quarantined),
             cluster_time: state_machine.time(),
             cluster_id: history.cluster_id,
             directories: match real {

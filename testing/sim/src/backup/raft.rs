@@ -110,7 +110,7 @@ impl BackupWorld {
             self.end_process(id);
         }
         let leads = node.member.as_ref().is_some_and(|real| {
-            let listed = real.state_machine.store().members().get(&real.id);
+            let listed = real.state_machine.membership().members().get(&real.id);
             listed.is_some_and(|listed| listed.storage.directory != 0)
                 && real.status().leader == Some(real.id)
         });
@@ -174,7 +174,7 @@ impl BackupWorld {
             return;
         };
         let cluster = self.raft.as_ref().expect("the run has Raft");
-        for member in cluster.ledger().store().members().values() {
+        for member in cluster.ledger().state().members().values() {
             let hash = Sha256::digest(member.storage.directory.to_le_bytes());
             let is_named = content.chunks(hash.len()).any(|other| *other == hash[..]);
             // The error may be older than the object. If it is not, the backup never catches up.

@@ -97,7 +97,7 @@ impl Cluster {
             }
             node.publishes_ms = Some(now_ms + PUBLISH_EVERY_MS);
             let member = node.member.as_ref().expect("it is awake");
-            if member.state_machine.store().members().is_empty() || member.is_quarantined() {
+            if member.state_machine.membership().members().is_empty() || member.is_quarantined() {
                 // It does not know the cluster yet, or is quarantined.
                 node.publishes_ms = Some(now_ms + 100);
                 continue;
@@ -193,7 +193,7 @@ impl Cluster {
     }
 
     fn change_members(&mut self, at: u64) {
-        let members: Vec<u64> = self.ledger.store().members().keys().copied().collect();
+        let members: Vec<u64> = self.ledger.state().members().keys().copied().collect();
         let first_newcomer = self.plan.members + 1;
         let joined = self.next_id - first_newcomer;
         let choice = match self.plan.learners_only {

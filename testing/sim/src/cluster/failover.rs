@@ -98,7 +98,7 @@ pub fn hung_follower(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     cluster.propose(leader, &Operation::Member { id, change });
     cluster.input(healthy, Input::Stopping);
     cluster.rest_for(4 * ELECTION_MS);
-    let voters = cluster.ledger.store().voters().count();
+    let voters = cluster.ledger.state().membership().voters().count();
     assert_eq!(voters, 3, "JOIN-5: the quorum needs the removed member");
     assert!(!cluster.running(healthy).consensus().may_stop(), "JOIN-5");
     assert!(cluster.running(hung).status().is_disk_hung);
@@ -129,7 +129,11 @@ pub fn removal_at_hung_leader(plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
     let change = MemberChange::Remove;
     cluster.propose(leader, &Operation::Member { id, change });
     cluster.rest_for(5 * ELECTION_MS);
-    assert_eq!(cluster.ledger.store().voters().count(), 3, "JOIN-4");
+    assert_eq!(
+        cluster.ledger.state().membership().voters().count(),
+        3,
+        "JOIN-4"
+    );
     cluster.settle_and_end()
 }
 

@@ -42,7 +42,7 @@ pub fn third_of_three(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let leader = cluster.leader().expect("nothing went wrong");
     cluster.add_member(leader, 3, Role::Joining);
     cluster.wait("three voters", |cluster| {
-        cluster.ledger.store().voters().count() == 3
+        cluster.ledger.state().membership().voters().count() == 3
     });
     cluster.rest_for(1_000);
     let gone = *cluster.rng.pick(&[1, 2]);
@@ -250,7 +250,7 @@ impl Cluster {
     /// Keeps a removed member running until all voters know of the removal, because they may need
     /// its vote. Some time later, it stops permanently.
     pub(super) fn stop_removed(&mut self) {
-        let voters: Vec<u64> = self.ledger.store().voters().collect();
+        let voters: Vec<u64> = self.ledger.state().membership().voters().collect();
         // A member with a stalled disk may forget the removal in a crash.
         let known = voters.iter().map(|id| match &self.nodes[id] {
             node if node.stalled_ms > self.now_ms => 0,

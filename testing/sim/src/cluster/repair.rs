@@ -265,7 +265,7 @@ impl Cluster {
             let applied = member.state_machine.applied().0;
             node.diverged_until = node.diverged_until.max(applied);
             let expected = self.ledger.digest_at(applied);
-            let digest = member.state_machine.store().digest();
+            let digest = member.state_machine.state().digest();
             member.has_diverged = expected.is_some_and(|expected| expected != digest);
         }
     }

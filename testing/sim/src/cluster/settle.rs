@@ -52,7 +52,7 @@ impl Cluster {
         self.wait("rest", |cluster| {
             cluster.is_at_rest() && cluster.are_tenants_purged() && cluster.has_no_leftovers()
         });
-        let ids: Vec<u64> = self.ledger.store().members().keys().copied().collect();
+        let ids: Vec<u64> = self.ledger.state().members().keys().copied().collect();
         for id in ids {
             let node = self.nodes.get(&id).expect("a member");
             let member = node.member.as_ref().expect("it came to rest");
@@ -137,7 +137,7 @@ impl Cluster {
     /// The leader, if all voters agree on it.
     fn sure_leader(&self) -> Option<u64> {
         let leader = self.leader()?;
-        let voters = self.ledger.store().voters();
+        let voters = self.ledger.state().membership().voters();
         let mut voters = voters.filter_map(|id| self.member(id));
         let agree = voters.all(|member| member.status().leader == Some(leader));
         agree.then_some(leader)
@@ -145,7 +145,7 @@ impl Cluster {
 
     fn is_at_rest(&self) -> bool {
         let last = self.ledger.last_index();
-        let mut members = self.ledger.store().members().keys();
+        let mut members = self.ledger.state().members().keys();
         let caught_up = members.all(|id| {
             self.member(*id).is_some_and(|m| {
                 m.state_machine.applied().0 == last
@@ -162,7 +162,7 @@ impl Cluster {
 
     /// Whether no member reports a problem, or has more than a link to and from each other one.
     fn has_no_leftovers(&self) -> bool {
-        let mut ids = self.ledger.store().members().keys();
+        let mut ids = self.ledger.state().members().keys();
         ids.all(|id| {
             self.member(*id).is_some_and(|member| {
                 member.driver().problems().is_empty()

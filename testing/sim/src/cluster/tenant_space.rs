@@ -141,13 +141,13 @@ impl Cluster {
     fn advance_write(&mut self, write: &mut WaitingWrite) -> bool {
         let (id, _) = write.at;
         let member = self.member(id).expect("it is awake");
-        let default = member.state_machine.store();
+        let state = member.state_machine.state();
         // This member has not applied its creation yet, or has applied its deletion.
-        let Some(store) = default.get(write.store) else {
+        let Some(store) = state.get(write.store) else {
             self.propose_for(id, write.store, &write.operation);
             return false;
         };
-        let has_alarm = default.is_raised_for_cluster(AlarmKind::NoSpace);
+        let has_alarm = state.is_raised_for_cluster(AlarmKind::NoSpace);
         if let Some((wait, deadline_ms)) = write.wait {
             let is_over = match wait {
                 Wait::Read(key) => !self.requests.is_reading(&key),
@@ -160,8 +160,9 @@ impl Cluster {
             }
         }
         let is_disk_low = member.is_low_on_space();
-        let is_cluster_full = is_disk_low || (has_alarm && !default.is_raised(AlarmKind::Corrupt));
-        let step = (write.check).advance(id, &member.limits, (default, store), is_disk_low);
+        let is_cluster_full =
+            is_disk_low || (has_alarm && !state.default_store().is_raised(AlarmKind::Corrupt));
+        let step = (write.check).advance(id, &member.limits, (state, store), is_disk_low);
         let wait = self.perform_step(step, write, is_cluster_full);
         write.wait = wait.map(|(wait, timeout_ms)| (wait, self.now_ms + timeout_ms));
         wait.is_some()

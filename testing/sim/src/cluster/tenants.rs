@@ -124,9 +124,9 @@ impl Cluster {
         }
         self.ledger.check_reads(member, store_id, &mut self.rng);
         self.stats.tally.operations += READS;
-        let (default, values) = (member.state_machine.store(), &member.values);
-        self.stats.tenants.paused_reads += u64::from(is_paused(default));
-        let store = default.get(store_id).filter(|store| !store.is_incomplete());
+        let (state, values) = (member.state_machine.state(), &member.values);
+        self.stats.tenants.paused_reads += u64::from(is_paused(state));
+        let store = state.get(store_id).filter(|store| !store.is_incomplete());
         if let Some((store, model)) = store.zip(self.ledger.model.get(store_id)) {
             let from = store.revision().get().saturating_sub(self.rng.below(20));
             let from = from.max(model.oldest()).max(1);
@@ -157,7 +157,7 @@ impl Cluster {
             }
             (Ok(_), Operation::Tenant(Change::Set { .. })) => {}
             (Ok(_), Operation::Tenant(Change::Job { id, .. })) => {
-                let job = self.ledger.store().job(*id).expect("it was changed");
+                let job = self.ledger.state().job(*id).expect("it was changed");
                 let is_done = job.step == Step::Finished(job::Outcome::Done);
                 stats.replaced += u64::from(is_done && job.plan.kind == Kind::Restore);
                 stats.expired_jobs += u64::from(job.step.outcome() == Some(job::Outcome::Expired));
@@ -175,7 +175,7 @@ impl Cluster {
             return;
         };
         let (stores, stats) = (
-            member.state_machine.store().stores(StoreId::DEFAULT),
+            member.state_machine.state().stores(StoreId::DEFAULT),
             &mut self.stats.tenants,
         );
         for tenant in stores.filter_map(|(_, store)| store.tenant()) {
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     pub(super) fn find_hold(&self) -> Option<job::JobId> {
-        let mut jobs = self.ledger.store().jobs();
+        let mut jobs = self.ledger.state().jobs();
         Some(jobs.find(|job| job.step == Step::Holding)?.id)
     }
 
@@ -222,16 +222,16 @@ impl Cluster {
         tenant.is_open = true;
         tenant.limits.set(limits.iter().copied());
         self.execute(&Operation::Tenant(Change::Create(tenant)));
-        self.ledger.store().find_by_id(id).expect("it was created")
+        self.ledger.state().find_by_id(id).expect("it was created")
     }
 
     /// Whether all members have freed the deleted stores and compacted versions of tenants.
     pub(super) fn are_tenants_purged(&self) -> bool {
-        let members = self.ledger.store().members().keys();
+        let members = self.ledger.state().members().keys();
         members.filter_map(|id| self.member(*id)).all(|member| {
-            let default = member.state_machine.store();
-            let mut tenants = default.walked_stores().skip(1);
-            tenants.all(|(id, store)| default.get(id).is_some() && store.is_purged())
+            let state = member.state_machine.state();
+            let mut tenants = state.walked_stores().skip(1);
+            tenants.all(|(id, store)| state.get(id).is_some() && store.is_purged())
         })
     }
 }

@@ -18,7 +18,7 @@ impl Cluster {
         if !self.plan.has_users {
             return Requester::Anonymous;
         }
-        let auth = self.ledger.store().auth();
+        let auth = self.ledger.state().default_store().auth();
         let name = *self.rng.pick(&USERS[1..]);
         let is_theirs = !matches!(
             operation,

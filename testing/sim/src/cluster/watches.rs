@@ -61,7 +61,7 @@ impl Cluster {
             }
         };
         let member = visible_member(&self.nodes[&id]);
-        let (store, values) = (member.state_machine.store(), &member.values);
+        let (store, values) = (member.state_machine.default_store(), &member.values);
         let max_events = 1 + self.rng.below(40) as usize;
         let count = match &mut watching.kind {
             Kind::Keys(watcher) => watcher.poll(store, values, model, max_events),
@@ -74,7 +74,7 @@ impl Cluster {
 /// Whether a member can serve watchers: its state and all its values are correct.
 fn can_serve(node: &SimNode) -> bool {
     let has_state = |member: &SimMember| {
-        !member.is_quarantined() && !member.state_machine.store().members().is_empty()
+        !member.is_quarantined() && !member.state_machine.membership().members().is_empty()
     };
     !node.may_diverge() && !node.is_corrupt && node.member.as_ref().is_some_and(has_state)
 }

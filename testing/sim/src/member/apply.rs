@@ -49,14 +49,14 @@ impl SimMember {
 impl Applying<'_> {
     /// Checks what a client finds that has just learned of the batch through `source`.
     fn check_visible(&self, source: &str) {
-        let (consensus, store) = (
+        let (consensus, state) = (
             self.member.member.consensus(),
-            self.member.state_machine.store(),
+            self.member.state_machine.state(),
         );
         if consensus.quarantine().is_some() {
             return;
         }
-        for (id, store) in store.stores(StoreId::DEFAULT) {
+        for (id, store) in state.stores(StoreId::DEFAULT) {
             let mut leases = consensus.leases_by_end(id);
             leases.sort_unstable();
             let is_current = store.running_leases().map(|lease| lease.id).eq(leases);

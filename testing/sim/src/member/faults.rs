@@ -32,7 +32,7 @@ impl SimMember {
     /// Lists the values in the member's log, with their keys and revisions.
     pub(crate) fn logged(&self) -> Vec<LiveValue> {
         let mut found = Vec::new();
-        for (id, store) in self.state_machine.store().stores(StoreId::DEFAULT) {
+        for (id, store) in self.state_machine.state().stores(StoreId::DEFAULT) {
             store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
                 found.push(LiveValue {
                     store: id,
@@ -75,7 +75,7 @@ impl SimMember {
 
     /// Returns the value that the member would send to a peer for a repair.
     pub(crate) fn value(&self, of: &LiveValue) -> Option<Bytes> {
-        let store = self.state_machine.store().get(of.store)?;
+        let store = self.state_machine.state().get(of.store)?;
         let version = store.version_written_at(&of.key, of.revision)?;
         let value = version.read(&of.key, &self.values).ok()?;
         Some(Bytes::copy_from_slice(&value))

@@ -14,7 +14,7 @@ use quorate_member::{
     Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Quarantine,
     Resources, Space, StateMachine,
 };
-use quorate_store::{Store, StoreId, Value, ValueAt, ValueError, Values};
+use quorate_store::{ReplicatedState, StoreId, Value, ValueAt, ValueError, Values};
 
 use super::sockets::OFFER;
 use super::{IMPATIENT_EVERY, MemberEvent, SimMember, StopReason};
@@ -129,9 +129,12 @@ impl Shared for SimHost<'_> {
 }
 
 impl Host for SimHost<'_> {
-    fn view<T>(&mut self, work: impl FnOnce(&Store, &Member, Now) -> T + RefUnwindSafe) -> T {
+    fn view<T>(
+        &mut self,
+        work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
+    ) -> T {
         let member = &*self.member;
-        work(member.state_machine.store(), &member.member, member.now)
+        work(member.state_machine.state(), &member.member, member.now)
     }
 
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {
@@ -306,7 +309,7 @@ impl Worker for SimHost<'_> {
 
     /// Waits until the cluster has repaired the value, or it was purged.
     fn repair(&mut self, value: &LiveValue) -> Option<bool> {
-        let store = self.member.state_machine.store().get(value.store);
+        let store = self.member.state_machine.state().get(value.store);
         let version = store.and_then(|store| store.version_written_at(&value.key, value.revision));
         if version.is_none_or(|version| version.value != Value::Logged(value.at)) {
             return Some(true);

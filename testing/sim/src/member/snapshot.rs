@@ -20,7 +20,7 @@ pub(super) struct Snapshot {
 impl SimMember {
     /// Begins a snapshot, unless one is in progress or the store does not exist.
     pub(crate) fn begin_snapshot(&mut self, id: StoreId) {
-        let store = self.state_machine.store().get(id);
+        let store = self.state_machine.state().get(id);
         let Some(store) = store.filter(|_| self.snapshot.is_none()) else {
             return;
         };
@@ -44,13 +44,13 @@ impl SimMember {
         };
         let is_checked = is_checked && !snapshot.may_be_corrupt;
         let (id, revision) = (snapshot.store, snapshot.revision);
-        let default = self.state_machine.store();
-        let store = default.get_walked(id).expect("a walked store is not freed");
+        let state = self.state_machine.state();
+        let store = state.get_walked(id).expect("a walked store is not freed");
         if is_checked {
             let found = contents(store, revision, &self.values);
             assert_eq!(found, snapshot.expected, "the snapshot of {id:?}");
         }
-        let is_outdated = default.get(id).is_none_or(|it| it.oldest() > revision);
+        let is_outdated = state.get(id).is_none_or(|it| it.oldest() > revision);
         is_checked && is_outdated
     }
 }

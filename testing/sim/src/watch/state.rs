@@ -79,7 +79,7 @@ impl State {
     }
 
     pub(super) fn store(&self) -> &Store {
-        self.state_machine.store()
+        self.state_machine.default_store()
     }
 
     /// The member's revision.
@@ -155,7 +155,7 @@ impl State {
     /// Replaces the state by a copy, as another member would send it.
     pub(super) fn reload(&mut self) {
         let mut loader = Loader::default();
-        for row in rows(self.store()) {
+        for row in rows(self.state_machine.state()) {
             loader.row(row.into()).expect("a row of a walk");
         }
         let meta = StateMachine::meta(self.state_machine.format(), self.state_machine.time());

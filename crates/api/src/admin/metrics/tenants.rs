@@ -47,11 +47,12 @@ impl Tenants {
     /// Reads counters only, so the work does not depend on the data of the tenants.
     pub(super) async fn collect(node: &Node) -> Self {
         let mut tenants = Self::default();
-        let has_tenants = node.reader().view(Store::tenant_count).await > 0;
+        let has_tenants = node.has_tenants().await;
         let mut next = has_tenants.then_some(StoreId::DEFAULT);
         while let Some(first) = next {
-            let step = node.reader().view_in_turn(|default| {
-                let mut stores = default.stores(first);
+            quorate_net::long_read_turn().await;
+            let step = node.view_cluster(|state| {
+                let mut stores = state.stores(first);
                 for (id, store) in stores.by_ref().take(STEP_TENANTS) {
                     tenants.add(store, node.state().load(id));
                 }

@@ -16,13 +16,11 @@ impl ClusterApi<'_> {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
     pub(super) async fn inspect_members(&self) -> MembersResponse {
         let leader = self.node.cluster().status().leader;
-        let copied = self.node.view_cluster(|store| {
-            let known = Vec::from_iter(store.members().values().cloned());
-            (
-                known,
-                store.alarms().clone(),
-                store.cluster_size().map_or(0, |size| size.voters),
-            )
+        let copied = self.node.view_cluster(|state| {
+            let known = Vec::from_iter(state.members().values().cloned());
+            let size = state.membership().cluster_size();
+            let alarms = state.default_store().alarms().clone();
+            (known, alarms, size.map_or(0, |size| size.voters))
         });
         let (known, alarms, size) = copied.await;
         let inspector = self.node.inspector();

@@ -8,7 +8,7 @@ use quorate_proto::inspect::{
 };
 use quorate_store::job::{self, Action, JobId};
 use quorate_store::tenant::{self, Change};
-use quorate_store::{Operation, Requester, Store, StoreId};
+use quorate_store::{Operation, ReplicatedState, Requester, Store, StoreId};
 use tonic::Status;
 
 use crate::domain::host_name;
@@ -26,17 +26,18 @@ impl ClusterApi<'_> {
             name => {
                 let store = self
                     .node
-                    .view_cluster(|default| convert::tenant::find(default, name));
+                    .view_cluster(|state| convert::tenant::find(state, name));
                 (store.await.map_err(status::refused)?, 1)
             }
         };
         let mut tenants = Vec::new();
         while tenants.len() < count {
-            let step = self.node.reader().view_in_turn(|default| {
-                let stores = default.stores(next).take(count.min(STEP_TENANTS));
+            quorate_net::long_read_turn().await;
+            let step = self.node.view_cluster(|state| {
+                let stores = state.stores(next).take(count.min(STEP_TENANTS));
                 let load = |id| self.node.state().load(id);
                 stores
-                    .map(|(id, store)| (id, describe(default, store, load(id))))
+                    .map(|(id, store)| (id, describe(state, store, load(id))))
                     .collect()
             });
             let step: Vec<_> = step.await;
@@ -84,8 +85,8 @@ impl ClusterApi<'_> {
             return Ok(());
         };
         let host = format!("{name}.{domain}");
-        let is_member = self.node.view_cluster(|store| {
-            let mut urls = store.members().values().flat_map(|it| &it.client_urls);
+        let is_member = self.node.view_cluster(|state| {
+            let mut urls = state.members().values().flat_map(|it| &it.client_urls);
             urls.any(|url| host_name(url) == host)
         });
         match is_member.await {
@@ -105,7 +106,7 @@ impl ClusterApi<'_> {
         let random = [random(), random()].map(u64::from_le_bytes);
         let change = self
             .node
-            .view_cluster(|default| convert::tenant::change(default, request, random));
+            .view_cluster(|state| convert::tenant::change(state, request, random));
         let (id, change) = change.await.map_err(status::refused)?;
         if let Change::Create(tenant) = &change {
             self.check_new_tenant(&tenant.name).await?;
@@ -122,19 +123,20 @@ impl ClusterApi<'_> {
         self.api.linearize().await?;
         let jobs = self
             .node
-            .view_cluster(|default| convert::job::list(default, &request))
+            .view_cluster(|state| convert::job::list(state, &request))
             .await;
         let header = self.api.latest_header();
         Ok(JobsResponse { header, jobs })
     }
 
     async fn has_had_tenants(&self) -> Result<bool, Status> {
-        if self.node.view_cluster(Store::has_had_tenants).await {
+        let check = || self.node.view_cluster(ReplicatedState::has_had_tenants);
+        if check().await {
             return Ok(true);
         }
         // The first tenant may have been created through another member just now.
         self.api.linearize().await?;
-        Ok(self.node.view_cluster(Store::has_had_tenants).await)
+        Ok(check().await)
     }
 
     pub(super) async fn change_job(
@@ -168,7 +170,7 @@ impl ClusterApi<'_> {
             .await?;
         let job = self
             .node
-            .view_cluster(|default| default.job(id).map(convert::job::describe))
+            .view_cluster(|state| state.job(id).map(convert::job::describe))
             .await;
         let header = Some(header);
         Ok(ChangeJobResponse { header, job })
@@ -176,7 +178,7 @@ impl ClusterApi<'_> {
 }
 
 /// `None` for a store that is not a tenant's.
-fn describe(default: &Store, store: &Store, load: Load) -> Option<inspect::Tenant> {
+fn describe(state: &ReplicatedState, store: &Store, load: Load) -> Option<inspect::Tenant> {
     Some(inspect::Tenant {
         load: Some(inspect::TenantLoad {
             connections: load.connections,
@@ -185,6 +187,6 @@ fn describe(default: &Store, store: &Store, load: Load) -> Option<inspect::Tenan
             refused_requests: load.total.refused,
             transferred_bytes: load.total.bytes,
         }),
-        ..convert::tenant::describe(default, store)?
+        ..convert::tenant::describe(state, store)?
     })
 }

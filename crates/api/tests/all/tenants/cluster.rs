@@ -9,7 +9,7 @@ use quorate_api::{Config, Router, TenantDomain};
 use quorate_embedded::block_on;
 use quorate_net::Handler as _;
 use quorate_net::limits::Role;
-use quorate_store::Store;
+use quorate_store::ReplicatedState;
 
 use super::client::{assert_refused, create};
 use crate::metrics::cluster::Cluster;
@@ -53,8 +53,9 @@ fn the_first_tenant_is_refused_while_the_listeners_of_a_member_are_unknown() {
         let (leader, follower) = cluster.leader_and_follower().await;
         let api = Api::new(cluster.members[leader].node.clone(), Duration::MAX);
         // The check leaves out a member that has not published its name yet.
-        let have_names = |store: &Store| store.members().values().all(|it| !it.name.is_empty());
-        while !cluster.members[leader].node.reader().view(have_names).await {
+        let have_names =
+            |state: &ReplicatedState| state.members().values().all(|it| !it.name.is_empty());
+        while !cluster.members[leader].node.view_cluster(have_names).await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         api.cluster_api()

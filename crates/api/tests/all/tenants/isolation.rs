@@ -285,7 +285,7 @@ fn a_snapshot_waits_until_an_earlier_one_no_longer_keeps_compacted_versions() {
         let member = start().await;
         let a = Client::connect(&member, "a.etcd.test").await;
         a.put("compacted").await.unwrap();
-        let store = member.node.reader().view(|all| all.find_by_id(0xa)).await;
+        let store = member.node.view_cluster(|all| all.find_by_id(0xa)).await;
         let node = member.node.for_tenant(store.unwrap(), Access::Client);
         let reader = node.unwrap().reader().clone();
         // An unread Snapshot call would not do: after a compaction, it finishes into a file.

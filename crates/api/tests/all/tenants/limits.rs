@@ -201,7 +201,7 @@ fn a_flood_of_writes_waits_in_its_lane_and_another_tenant_overtakes_it() {
         let member = start().await;
         let mut nodes = Vec::new();
         for id in [0xa, 0xb] {
-            let store = member.node.reader().view(|it| it.find_by_id(id)).await;
+            let store = member.node.view_cluster(|it| it.find_by_id(id)).await;
             nodes.extend(member.node.for_tenant(store.unwrap(), Access::Client));
         }
         let put = |tenant: usize| {
@@ -238,7 +238,7 @@ fn few_deletions_of_ranges_are_in_flight_whatever_their_api() {
         let member = start().await;
         let [a, ..] = connect(&member).await;
         a.ok("KV/Put", json!({"key": base64("/f")})).await;
-        let store = member.node.reader().view(|it| it.find_by_id(0xa)).await;
+        let store = member.node.view_cluster(|it| it.find_by_id(0xa)).await;
         let node = (member.node.for_tenant(store.unwrap(), Access::Client)).unwrap();
         let v2 = |path: &'static str, recursive| {
             let (path, dir) = (tree::Path::parse(path.into()).unwrap(), false);
@@ -400,7 +400,7 @@ fn requests_that_wait_keep_a_limited_number_of_bytes() {
         set(&member, Limit::BytesPerSecond, 0).await;
         let [a, b, _] = connect(&member).await;
 
-        let store = member.node.reader().view(|it| it.find_by_id(0xa)).await;
+        let store = member.node.view_cluster(|it| it.find_by_id(0xa)).await;
         let node = member
             .node
             .for_tenant(store.unwrap(), Access::Client)

@@ -173,7 +173,7 @@ fn a_status_has_only_the_most_frequent_refusals_of_a_thousand_tenants() {
             create(&member.node, id, &format!("t{id}"), true).await;
         }
         for id in (1..=1_000).chain([777]) {
-            let store = member.node.reader().view(|all| all.find_by_id(id)).await;
+            let store = member.node.view_cluster(|all| all.find_by_id(id)).await;
             let node = member.node.for_tenant(store.unwrap(), Access::Client);
             node.unwrap()
                 .scope()

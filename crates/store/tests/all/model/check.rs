@@ -13,7 +13,7 @@ use crate::support::{Rng, World};
 
 /// What is cheap to compare after every command.
 pub(crate) fn latest(world: &World, model: &Model) {
-    let store = &world.store;
+    let store = world.store();
     assert_eq!(store.revision().get(), model.revision);
     assert_eq!(store.compacted(), model.compacted);
     at(world, model, 0);
@@ -34,9 +34,9 @@ pub(crate) fn latest(world: &World, model: &Model) {
     let next = model.dues().into_keys().next();
     assert_eq!(store.next_deadline(), next.map(|(at, ..)| ClusterTime(at)));
     // MEMBERSHIP-2, MEMBERSHIP-3
-    assert_eq!(*store.members(), model.members);
-    assert_eq!(*store.removed(), model.removed);
-    assert_eq!(store.cluster_size(), model.size.as_ref());
+    assert_eq!(*world.state.members(), model.members);
+    assert_eq!(*world.state.membership().removed(), model.removed);
+    assert_eq!(world.state.membership().cluster_size(), model.size.as_ref());
 }
 
 /// All revisions that are kept, history, and what is counted.
@@ -50,13 +50,13 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
     // are equal.
     let min = retained(model, segments, model.compacted);
     let max = retained(model, segments, purged_to);
-    let store = &world.store;
+    let store = world.store();
     let leases = 64 * model.leases.len() as u64;
     assert!((min.bytes..=max.bytes).contains(&(store.live_bytes() - leases)));
     assert!(store.live_bytes_after_purge() - leases <= min.bytes + 4096);
     assert!((min.keys..=max.keys).contains(&store.key_count()));
     for segment in world.log.numbers() {
-        let needed = store.bytes_by_segment().contains_key(&segment);
+        let needed = world.state.bytes_by_segment().contains_key(&segment);
         assert!(needed || !min.segments.contains(&segment));
         assert!(!needed || max.segments.contains(&segment));
     }
@@ -68,7 +68,7 @@ fn at(world: &World, model: &Model, revision: i64) {
         revision,
         ..Range::all(all)
     };
-    let found = world.store.range_reply(&request, &world.log);
+    let found = world.store().range_reply(&request, &world.log);
     assert_eq!(
         found,
         Ok(model.range(&request).expect("it is kept")),
@@ -81,7 +81,7 @@ pub(crate) fn reads(world: &World, model: &Model, rng: &mut Rng) {
     for _ in 0..50 {
         let revision = model.revision as i64;
         let request = Generator { rng, revision }.range();
-        let found = world.store.range_reply(&request, &world.log);
+        let found = world.store().range_reply(&request, &world.log);
         assert_eq!(
             found,
             model.range(&request).map_err(ReadError::Refused),
@@ -91,7 +91,7 @@ pub(crate) fn reads(world: &World, model: &Model, rng: &mut Rng) {
 }
 
 fn history(world: &World, model: &Model) {
-    let World { store, log, .. } = world;
+    let (store, log) = (world.store(), &world.log);
     let oldest = model.oldest();
     let mut changes = store.changes(Revision::new(oldest));
     let mut last = (0, 0);

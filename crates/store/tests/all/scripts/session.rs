@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use quorate_store::command::{Limits, Operation};
-use quorate_store::{AlarmBy, ClusterTime, Cursor, Refusal, Revision, Store};
+use quorate_store::{AlarmBy, ClusterTime, Cursor, Refusal, ReplicatedState, Revision};
 
 use super::parse::{self, Command, Parsed};
 use super::users;
@@ -56,7 +56,7 @@ impl Session {
         let refused = |refusal: Refusal| format!("{refusal}\n");
         let world = &mut self.world;
         if let Some(requester) = &self.requester {
-            world.requester = requester.requester(world.store.auth());
+            world.requester = requester.requester(world.store().auth());
         }
         match command.map_err(refused)? {
             Command::Operation(time, operation) => {
@@ -65,17 +65,17 @@ impl Session {
                 print::outcome(&world.apply(&operation))
             }
             Command::Get(range) => {
-                let reply = world.store.range_reply(&range, &world.log);
+                let reply = world.store().range_reply(&range, &world.log);
                 let reply = reply.map_err(|reason| format!("{reason}\n"))?;
                 let mut out = String::new();
-                print::range(&mut out, "", world.store.revision(), &reply);
+                print::range(&mut out, "", world.store().revision(), &reply);
                 Ok(out)
             }
             Command::ReadTxn(txn) => {
-                let reply = world.store.read_txn(&txn, &world.log);
+                let reply = world.store().read_txn(&txn, &world.log);
                 let reply = reply.map_err(|reason| format!("{reason}\n"))?;
                 print::outcome(&quorate_store::Outcome {
-                    revision: world.store.revision(),
+                    revision: world.store().revision(),
                     result: Ok(quorate_store::Reply::Txn(reply)),
                 })
             }
@@ -84,7 +84,7 @@ impl Session {
                 Ok(String::new())
             }
             Command::May(range, write) => {
-                let rights = world.store.auth().rights(&world.requester);
+                let rights = world.store().auth().rights(&world.requester);
                 let rights = rights.map_err(|reason| format!("{reason}\n"))?;
                 let may = if write {
                     rights.may_write(&range)
@@ -98,7 +98,7 @@ impl Session {
                 Ok(String::new())
             }
             Command::Purge(max) => {
-                let more = world.store.purge(max);
+                let more = world.state.purge(max);
                 Ok(format!("purge: {}\n", if more { "more" } else { "done" }))
             }
             Command::History(from) => Ok(history(world, Revision::new(from))),
@@ -108,26 +108,26 @@ impl Session {
                 Ok("reloaded\n".to_owned())
             }
             Command::WalkBegin => {
-                self.walk = Some((world.store.begin_walk(), Vec::new()));
-                Ok(format!("walk: of revision {}\n", world.store.revision()))
+                self.walk = Some((world.state.begin_walk(), Vec::new()));
+                Ok(format!("walk: of revision {}\n", world.store().revision()))
             }
             Command::Walk(chunk) => {
                 let (cursor, rows) = self.walk.as_mut().ok_or("no walk has begun\n")?;
                 let before = rows.len();
                 let mut take = |row: &[u8]| rows.push(Bytes::copy_from_slice(row));
-                let more = world.store.walk(cursor, chunk, &mut take);
+                let more = world.state.walk(cursor, chunk, &mut take);
                 let more = if more { "more" } else { "done" };
                 Ok(format!("walk: {} rows, {more}\n", rows.len() - before))
             }
             Command::Load => {
                 let (mut cursor, rows) = self.walk.take().ok_or("no walk has begun\n")?;
                 let mut missing = 0;
-                let more = world.store.walk(&mut cursor, 1, &mut |_| missing += 1);
+                let more = world.state.walk(&mut cursor, 1, &mut |_| missing += 1);
                 if more || missing > 0 {
                     return Err("the walk is not done\n".to_owned());
                 }
-                world.store = load(&rows).map_err(|reason| format!("{reason}\n"))?;
-                Ok(format!("load: revision {}\n", world.store.revision()))
+                world.state = load(&rows).map_err(|reason| format!("{reason}\n"))?;
+                Ok(format!("load: revision {}\n", world.store().revision()))
             }
         }
     }
@@ -137,34 +137,34 @@ impl Session {
         let world = &mut self.world;
         let mut loaded = world.reloaded(chunk);
         assert_eq!(
-            everything(&world.store, &world.log),
+            everything(&world.state, &world.log),
             everything(&loaded, &world.log)
         );
         // A loaded store has nothing to purge; the old one had perhaps.
-        while world.store.purge(1) {}
-        assert_eq!(world.store.digest(), loaded.digest());
-        let [old, new] = [&world.store, &loaded].map(counts);
+        while world.state.purge(1) {}
+        assert_eq!(world.state.digest(), loaded.digest());
+        let [old, new] = [&world.state, &loaded].map(counts);
         assert_eq!(old, new);
         while loaded.purge(1) {}
         assert_eq!(new, counts(&loaded));
-        world.store = loaded;
+        world.state = loaded;
     }
 }
 
-fn counts(store: &Store) -> (u64, usize, Vec<u32>, String) {
-    let segments = (0..100).filter(|&segment| store.bytes_by_segment().contains_key(&segment));
-    let changes: Vec<_> = store.changes(Revision::ZERO).collect();
+fn counts(state: &ReplicatedState) -> (u64, usize, Vec<u32>, String) {
+    let segments = (0..100).filter(|&segment| state.bytes_by_segment().contains_key(&segment));
+    let changes: Vec<_> = state.default_store().changes(Revision::ZERO).collect();
     let changes = format!("{changes:?}");
     (
-        store.live_bytes(),
-        store.key_count(),
+        state.default_store().live_bytes(),
+        state.default_store().key_count(),
         segments.collect(),
         changes,
     )
 }
 
 fn history(world: &World, from: Revision) -> String {
-    let World { store, log, .. } = world;
+    let (store, log) = (world.store(), &world.log);
     let mut out = String::new();
     for change in store.changes(from) {
         let _ = writeln!(out, "{}", print::change(store, change, log));
@@ -173,7 +173,7 @@ fn history(world: &World, from: Revision) -> String {
 }
 
 fn show(world: &World, what: &str) -> Result<String, String> {
-    let World { store, log, .. } = world;
+    let (store, log) = (world.store(), &world.log);
     let mut out = String::new();
     let _ = match what {
         "live_bytes" => writeln!(out, "live_bytes: {}", store.live_bytes()),
@@ -188,7 +188,7 @@ fn show(world: &World, what: &str) -> Result<String, String> {
         "segments" => {
             let needed: Vec<u32> = log
                 .numbers()
-                .filter(|&n| store.bytes_by_segment().contains_key(&n))
+                .filter(|&n| world.state.bytes_by_segment().contains_key(&n))
                 .collect();
             writeln!(out, "segments: {needed:?} of {}", log.numbers().end())
         }
@@ -206,12 +206,13 @@ fn show(world: &World, what: &str) -> Result<String, String> {
                 keys.join(" ")
             )
         }),
-        "members" => store
+        "members" => world
+            .state
             .members()
             .values()
             .try_for_each(|member| writeln!(out, "{member:?}"))
-            .and_then(|()| writeln!(out, "removed {:?}", store.removed())),
-        "size" => writeln!(out, "{:?}", store.cluster_size()),
+            .and_then(|()| writeln!(out, "removed {:?}", world.state.membership().removed())),
+        "size" => writeln!(out, "{:?}", world.state.membership().cluster_size()),
         "mirrored" => match store.last_mirror() {
             Some(mirror) => writeln!(out, "{mirror:?}, incomplete: {}", store.is_incomplete()),
             None => writeln!(out, "no mirror"),

@@ -11,7 +11,9 @@ use quorate_proto::inspect;
 use quorate_proto::mvccpb::Event;
 use quorate_store::command::RequestId;
 use quorate_store::job::JobId;
-use quorate_store::{Operation, Refusal, Requester, Revision, Store, StoreId, ValueError};
+use quorate_store::{
+    Operation, Refusal, ReplicatedState, Requester, Revision, Store, StoreId, ValueError,
+};
 
 use super::data::Reader;
 use crate::cluster::Cluster;
@@ -58,11 +60,11 @@ enum Wait {
 }
 
 impl Header {
-    fn find(&self, default: &Store) -> Result<StoreId, Refusal> {
+    fn find(&self, state: &ReplicatedState) -> Result<StoreId, Refusal> {
         match self {
             Self::None => Ok(StoreId::DEFAULT),
-            Self::Tenant(name) => tenant::find(default, name),
-            Self::Job(id) => Ok(default.job_store(*id)?),
+            Self::Tenant(name) => tenant::find(state, name),
+            Self::Job(id) => Ok(state.job_store(*id)?),
         }
     }
 
@@ -124,7 +126,7 @@ impl Call {
         cluster: &mut Cluster,
         id: u64,
     ) -> Result<Option<Response>, RequestError> {
-        let store = self.header.find(cluster.running(id).state_machine.store());
+        let store = self.header.find(cluster.running(id).state_machine.state());
         let operation = self.operation().map_err(error)?;
         // The server also waits for the read index before it looks up the store of a header.
         if self.wait.is_none() && (operation.is_none() || !matches!(self.header, Header::None)) {
@@ -163,8 +165,8 @@ impl Call {
 
     /// The response to a read, or to a write that has succeeded.
     fn respond(&self, member: &SimMember, id: StoreId) -> Result<Response, RequestError> {
-        let default = member.state_machine.store();
-        let store = default.get(id).ok_or_else(no_response)?;
+        let state = member.state_machine.state();
+        let store = state.get(id).ok_or_else(no_response)?;
         let values = &member.values;
         let reader = Reader { store, values };
         let Message::Unary(request) = &self.message else {
@@ -174,14 +176,14 @@ impl Call {
         };
         let header = Some(header_of(store));
         Ok(match request {
-            Request::Tenants(request) => Box::new(tenants(default, &request.name)?),
+            Request::Tenants(request) => Box::new(tenants(state, &request.name)?),
             Request::Jobs(request) => Box::new(inspect::JobsResponse {
                 header,
-                jobs: job::list(default, request),
+                jobs: job::list(state, request),
             }),
             Request::ChangeJob(request) => Box::new(inspect::ChangeJobResponse {
                 header,
-                job: default.job(JobId(request.id)).map(job::describe),
+                job: state.job(JobId(request.id)).map(job::describe),
             }),
             Request::MirrorStatus(request) => {
                 Box::new(mirror::status(store, header_of(store), request.with_leases))
@@ -233,13 +235,13 @@ impl Cluster {
         next: &mut i64,
     ) -> Option<Result<WatchResponse, RequestError>> {
         // Only a member that is not behind can tell that the store is gone.
-        if let Err(refusal) = header.find(self.ledger.store()) {
+        if let Err(refusal) = header.find(self.ledger.state()) {
             return Some(Err(error(refusal)));
         }
         let (id, _) = self.pick_endpoint()?;
         let member = self.member(id)?;
-        let (default, values) = (member.state_machine.store(), &member.values);
-        let store = default.get(header.find(default).ok()?)?;
+        let (state, values) = (member.state_machine.state(), &member.values);
+        let store = state.get(header.find(state).ok()?)?;
         let mut response = WatchResponse::default();
         if *next < store.compacted() {
             (response.canceled, response.compact_revision) = (true, store.compacted());
@@ -276,16 +278,15 @@ fn header_of(store: &Store) -> ResponseHeader {
     }
 }
 
-fn tenants(default: &Store, name: &str) -> Result<inspect::TenantsResponse, RequestError> {
+fn tenants(state: &ReplicatedState, name: &str) -> Result<inspect::TenantsResponse, RequestError> {
     let stores = if name.is_empty() {
-        default.stores(StoreId::DEFAULT).map(|(id, _)| id).collect()
+        state.stores(StoreId::DEFAULT).map(|(id, _)| id).collect()
     } else {
-        vec![tenant::find(default, name).map_err(error)?]
+        vec![tenant::find(state, name).map_err(error)?]
     };
     let tenants = stores.into_iter();
     Ok(inspect::TenantsResponse {
-        tenants: (tenants.filter_map(|store| tenant::describe(default, default.get(store)?)))
-            .collect(),
+        tenants: (tenants.filter_map(|store| tenant::describe(state, state.get(store)?))).collect(),
         ..Default::default()
     })
 }

@@ -62,11 +62,11 @@ pub(super) struct Checker {
 
 impl Cluster {
     pub(super) fn view_tenant(&self, id: u64) -> Option<TenantView<'_>> {
-        self.view_store(self.ledger.store().find_by_id(id)?)
+        self.view_store(self.ledger.state().find_by_id(id)?)
     }
 
     fn view_store(&self, id: StoreId) -> Option<TenantView<'_>> {
-        let store = self.ledger.store().get(id)?;
+        let store = self.ledger.state().get(id)?;
         Some(TenantView {
             id,
             settings: store.tenant()?,
@@ -76,7 +76,7 @@ impl Cluster {
     }
 
     pub(super) fn unfinished_jobs(&self) -> impl Iterator<Item = &Job> {
-        let jobs = self.ledger.store().jobs();
+        let jobs = self.ledger.state().jobs();
         jobs.filter(|job| !matches!(job.step, Step::Finished(_)))
     }
 
@@ -84,7 +84,7 @@ impl Cluster {
     pub(super) fn assert_no_leftovers(&self) {
         let jobs: Vec<_> = self.unfinished_jobs().collect();
         assert!(jobs.is_empty(), "P10: jobs are left: {jobs:?}");
-        let mut stores = self.ledger.store().stores(StoreId::DEFAULT);
+        let mut stores = self.ledger.state().stores(StoreId::DEFAULT);
         let are_tenants = stores.all(|(_, store)| store.tenant().is_none_or(Tenant::is_listed));
         assert!(are_tenants, "P10: a copy is left");
     }
@@ -193,7 +193,7 @@ impl Checker {
     fn check_prepared(&mut self, clusters: &[Cluster], source: TenantView, verdict: Option<JobId>) {
         for (id, site) in std::mem::take(&mut self.prepared) {
             let (step, tenant) = (
-                clusters[site].ledger.store().job(id).map(|job| job.step),
+                clusters[site].ledger.state().job(id).map(|job| job.step),
                 clusters[site].view_tenant(TENANT.0),
             );
             let is_needed = source.settings.phase == Phase::Held(id) || verdict == Some(id);

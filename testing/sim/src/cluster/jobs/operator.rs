@@ -363,7 +363,7 @@ impl Operator {
         let mut stats = std::mem::take(&mut world.stats);
         for mut cluster in world.clusters.drain(..) {
             cluster.assert_no_leftovers();
-            let outcomes = cluster.ledger.store().jobs();
+            let outcomes = cluster.ledger.state().jobs();
             (stats.events).extend(outcomes.map(|job| format!("{:?} {}", job.plan.kind, job.step)));
             cluster.compare_members();
             stats.tally += cluster.end().1.tally;
@@ -383,13 +383,13 @@ impl World {
 
     /// What `quoratectl` would pass to its worker now.
     fn destination(&mut self) -> Destination {
-        let default = self.clusters[0].ledger.store();
+        let state = self.clusters[0].ledger.state();
         let (kind, (id, name)) = match self.plan.goal {
             Goal::Clone => (Kind::Clone, CLONE),
             Goal::Restore | Goal::RestoreDeleted | Goal::Move => (Kind::Restore, TENANT),
         };
-        let store = default.find_by_id(id).filter(|_| kind == Kind::Restore);
-        let existing = store.and_then(|store| describe(default, default.get(store)?));
+        let store = state.find_by_id(id).filter(|_| kind == Kind::Restore);
+        let existing = store.and_then(|store| describe(state, state.get(store)?));
         Destination {
             kind,
             tenant: existing.unwrap_or_else(|| inspect::Tenant {
@@ -408,7 +408,7 @@ impl World {
         let Phase::Moved(job) = self.clusters[0].view_tenant(TENANT.0)?.settings.phase else {
             return None;
         };
-        let has_job = |site: &usize| self.clusters[*site].ledger.store().job(job).is_some();
+        let has_job = |site: &usize| self.clusters[*site].ledger.state().job(job).is_some();
         (1..self.clusters.len()).find(has_job)
     }
 
@@ -424,8 +424,8 @@ impl World {
     }
 
     fn has_committed(&self, worker: usize) -> bool {
-        let default = self.clusters[0].ledger.store();
-        let mut jobs = (self.processes[worker].job_ids.iter()).filter_map(|id| default.job(*id));
+        let state = self.clusters[0].ledger.state();
+        let mut jobs = (self.processes[worker].job_ids.iter()).filter_map(|id| state.job(*id));
         jobs.any(|job| job.step == JobStep::Finished(Outcome::Done))
     }
 
@@ -451,7 +451,7 @@ impl Cluster {
         let leader = self.leader().and_then(|id| self.member(id));
         leader.is_some_and(|leader| {
             let (state, last_index) = (&leader.state_machine, self.ledger.last_index());
-            state.applied().0 == last_index && !is_paused(state.store())
+            state.applied().0 == last_index && !is_paused(state.state())
         })
     }
 
@@ -460,7 +460,7 @@ impl Cluster {
         let leader = self.leader().and_then(|id| self.member(id));
         let (leader, tenant) = leader.zip(self.view_tenant(TENANT.0)).expect("both exist");
         let (state, values) = (&leader.state_machine, &leader.values);
-        let store = state.store().get(tenant.id).expect("it has applied all");
+        let store = state.state().get(tenant.id).expect("it has applied all");
         let file = Reader { store, values }.snapshot(state.time());
         (file.expect("its disk works"), tenant.content())
     }

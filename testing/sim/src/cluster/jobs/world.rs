@@ -185,7 +185,7 @@ impl World {
             return;
         }
         let id = *self.rng.pick(&awake);
-        let Some(store) = cluster.running(id).state_machine.store().find_by_name(name) else {
+        let Some(store) = cluster.running(id).state_machine.state().find_by_name(name) else {
             return;
         };
         let model = &cluster.ledger.model;

@@ -88,7 +88,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     write_genesis(disk.clone(), directory, []).expect("it is written");
     let log = Log(disk.clone());
     let opened = Opened::read(disk, directory, CONFIG, 0, &log, &mut |_| {}).expect("it opens");
-    let store = opened.state_machine.store();
+    let store = opened.state_machine.default_store();
     for (key, value, segment) in [
         ("a", first, to[0].segment),
         ("b", second, positions[1].1.segment),
@@ -96,7 +96,11 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
         let version = store.live_version(key.as_bytes()).expect("it was put");
         let read = Store::key_value(&key.as_bytes().into(), version, &log).expect("it verifies");
         assert_eq!(read.value, value);
-        assert_eq!(store.bytes_by_segment()[&segment], 26 + 1 + 1500, "{key}");
+        assert_eq!(
+            opened.state_machine.state().bytes_by_segment()[&segment],
+            26 + 1 + 1500,
+            "{key}"
+        );
     }
     assert_ne!(
         to[0].segment, positions[0].1.segment,
@@ -132,7 +136,7 @@ fn segments_with_live_values_are_known_at_startup() {
         state_machine,
         ..
     } = open().expect("it opens");
-    let ((index, term), mut cursor) = (state_machine.applied(), state_machine.store().begin_walk());
+    let ((index, term), mut cursor) = (state_machine.applied(), state_machine.state().begin_walk());
     let meta = quorate_member::StateMachine::meta(state_machine.format(), state_machine.time());
     let position = journal.position_for(index, 0);
     let live_segments: Vec<u32> = position.value_segments().collect();
@@ -141,7 +145,7 @@ fn segments_with_live_values_are_known_at_startup() {
     let mut writer = writer.expect("it is begun");
     let mut row = |row: &[u8]| writer.row(row).expect("it is written");
     while state_machine
-        .store()
+        .state()
         .walk(&mut cursor, usize::MAX, &mut row)
     {}
     writer.finish().expect("it is written");

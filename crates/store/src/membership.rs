@@ -1,13 +1,51 @@
-//! Cluster membership changes.
+//! The members of the cluster, and the rules for changing them.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use crate::{AlarmBy, ClusterSize, MemberChange, MemberInfo, Refusal, Role, Store};
+use crate::{Alarm, AlarmBy, ClusterSize, MemberChange, MemberInfo, Refusal, Role};
 
-impl Store {
+type Alarms = BTreeMap<Alarm, AlarmBy>;
+
+/// The current and the removed members of the cluster.
+#[derive(Debug, Default)]
+pub struct Membership {
+    pub(crate) members: BTreeMap<u64, MemberInfo>,
+    pub(crate) size: Option<ClusterSize>,
+    pub(crate) removed: BTreeSet<u64>,
+}
+
+impl Membership {
+    /// The members, by id.
+    pub fn members(&self) -> &BTreeMap<u64, MemberInfo> {
+        &self.members
+    }
+
+    /// Whether the member with this id is a read replica.
+    pub fn is_replica(&self, id: u64) -> bool {
+        (self.members.get(&id)).is_some_and(|member| member.role == Role::Replica)
+    }
+
+    /// Ids of the voting members.
+    pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
+        let voting = self.members.values().filter(|m| m.role == Role::Voter);
+        voting.map(|member| member.id)
+    }
+
+    /// Ids of the members that do not vote.
+    pub fn learners(&self) -> impl Iterator<Item = u64> + '_ {
+        let learners = self.members.values().filter(|m| m.role != Role::Voter);
+        learners.map(|member| member.id)
+    }
+
+    /// Ids of the members that were removed.
+    pub fn removed(&self) -> &BTreeSet<u64> {
+        &self.removed
+    }
+
     /// The size that the cluster keeps by itself; `None` if no member was started with `--join`.
     pub fn cluster_size(&self) -> Option<&ClusterSize> {
         self.size.as_ref()
@@ -41,8 +79,13 @@ impl Store {
         }
     }
 
-    /// Applies a membership change.
-    pub(crate) fn change_member(&mut self, id: u64, change: MemberChange) -> Result<(), Refusal> {
+    /// Applies a change, and drops the `alarms` of the members that it removes.
+    pub(crate) fn change(
+        &mut self,
+        id: u64,
+        change: MemberChange,
+        alarms: &mut Alarms,
+    ) -> Result<(), Refusal> {
         // Before all other checks, so that the caller learns that this id will never work again.
         if self.removed.contains(&id) {
             return Err(Refusal::MemberRemoved { id });
@@ -54,7 +97,7 @@ impl Store {
                 max_learners,
             } => self.add_member(id, peer_urls, role, max_learners),
             MemberChange::Remove => {
-                let MemberInfo { name, role, .. } = self.remove_member(id)?;
+                let MemberInfo { name, role, .. } = self.remove_member(id, alarms)?;
                 let is_barred = !name.is_empty() && role != Role::Replica;
                 if let Some(size) = self.size.as_mut().filter(|_| is_barred) {
                     size.removed_names.insert(name);
@@ -87,7 +130,7 @@ impl Store {
                 let others = self.members.extract_if(.., |other, _| *other != id);
                 self.removed.extend(others.map(|(other, _)| other));
                 assert_eq!(self.members.len(), 1, "only {id:x} stays");
-                self.forget_alarms(|member| member != id);
+                forget_alarms(alarms, |member| member != id);
                 Ok(())
             }
             MemberChange::Publish {
@@ -107,7 +150,7 @@ impl Store {
                 is_replica,
                 name,
                 peer_urls,
-            } => self.join(id, is_replica, name, peer_urls),
+            } => self.join(id, is_replica, name, peer_urls, alarms),
             MemberChange::BecomeReplica => {
                 let member = self.known_member(id)?;
                 if member.role != Role::Voter {
@@ -125,7 +168,7 @@ impl Store {
         }
     }
 
-    fn remove_member(&mut self, id: u64) -> Result<MemberInfo, Refusal> {
+    fn remove_member(&mut self, id: u64, alarms: &mut Alarms) -> Result<MemberInfo, Refusal> {
         let is_voter = self.known_member(id)?.role == Role::Voter;
         if is_voter && self.voters().count() == 1 {
             return Err(Refusal::LastVoter);
@@ -135,7 +178,7 @@ impl Store {
         assert!(has_voter || !is_voter, "MEMBERSHIP-3: {id:x} was the last");
         // MEMBERSHIP-1: the id is remembered, so that the member is refused if it returns.
         self.removed.insert(id);
-        self.forget_alarms(|member| member == id);
+        forget_alarms(alarms, |member| member == id);
         Ok(member)
     }
 
@@ -162,12 +205,13 @@ impl Store {
         is_replica: bool,
         name: String,
         peer_urls: Vec<String>,
+        alarms: &mut Alarms,
     ) -> Result<(), Refusal> {
         if self.members.contains_key(&id) {
             return Err(Refusal::MemberExists);
         }
         if let Some(replaced) = self.check_join(&name, is_replica)? {
-            self.remove_member(replaced)?;
+            self.remove_member(replaced, alarms)?;
         }
         let member = MemberInfo {
             id,
@@ -242,15 +286,14 @@ impl Store {
         Ok(())
     }
 
-    /// Drops alarms that removed members raised: they can no longer clear them.
-    fn forget_alarms(&mut self, is_gone: impl Fn(u64) -> bool) {
-        self.alarms
-            .retain(|alarm, by| *by == AlarmBy::Client || !is_gone(alarm.member));
-    }
-
     fn known_member(&mut self, id: u64) -> Result<&mut MemberInfo, Refusal> {
         self.members
             .get_mut(&id)
             .ok_or(Refusal::MemberNotFound { id })
     }
+}
+
+/// Drops alarms that removed members raised: they can no longer clear them.
+fn forget_alarms(alarms: &mut Alarms, is_gone: impl Fn(u64) -> bool) {
+    alarms.retain(|alarm, by| *by == AlarmBy::Client || !is_gone(alarm.member));
 }

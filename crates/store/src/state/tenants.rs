@@ -1,19 +1,17 @@
-//! The stores of the tenants, which the default store owns.
+//! The stores of the tenants.
 //!
-//! No command and no purge visits all tenants: the default store keeps the sum of their digests,
+//! No command and no purge visits all tenants: [`Tenants`] keeps the sum of their digests,
 //! and knows which of them have work left.
 
 use alloc::vec::Vec;
 
-use quorate_planted::planted;
-
-use super::{Store, Tenants};
+use super::{ReplicatedState, Tenants};
 use crate::digest::parts;
 use crate::job::Action;
 use crate::tenant::{Change, MAX_TENANTS, Phase, Refusal, StoreId, Tenant};
-use crate::{ClusterTime, UnixMs};
+use crate::{ClusterTime, Store, UnixMs};
 
-/// Stores that one call of [`Store::purge_unless`] purges at most.
+/// Stores that one call of [`ReplicatedState::purge_unless`] purges at most.
 const PURGED_STORES: usize = 16;
 /// Items of a deleted store that are freed in about the time in which one change is purged.
 const FREED_PER_CHANGE: usize = 8;
@@ -76,10 +74,8 @@ impl Tenants {
     /// Adds an empty store for a tenant that was checked.
     pub(super) fn add_store(&mut self, tenant: Tenant) -> StoreId {
         self.last.0 += 1;
-        let store = Store {
-            tenant: Some(tenant),
-            ..Store::default()
-        };
+        let mut store = Store::default();
+        store.tenant = Some(tenant);
         self.insert(self.last, store).expect("it was checked");
         self.last
     }
@@ -122,12 +118,6 @@ impl Tenants {
             self.unsynced.insert(id);
         }
         Some(result)
-    }
-
-    /// A store, also a deleted one, for changes that are not part of the replicated state.
-    pub(super) fn get_mut(&mut self, id: StoreId) -> Option<&mut Store> {
-        let store = self.stores.get_mut(&id).map(|(store, _)| store);
-        store.or_else(|| self.deleted.get_mut(&id))
     }
 
     /// Frees about `max` items of the garbage. Dropping a million keys at once would delay all
@@ -223,39 +213,7 @@ fn settings(store: &Store) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&row)
 }
 
-impl Store {
-    /// The tenant of this store, or the one for which a job fills it; `None` for the default store.
-    pub fn tenant(&self) -> Option<&Tenant> {
-        self.tenant.as_ref()
-    }
-
-    /// The store with this id, if it exists. Like the following methods, this is for the default
-    /// store, which returns itself for [`StoreId::DEFAULT`].
-    #[inline]
-    pub fn get(&self, id: StoreId) -> Option<&Self> {
-        match id {
-            StoreId::DEFAULT => Some(self),
-            _ => self.tenants.stores.get(&id).map(|(store, _)| store),
-        }
-    }
-
-    /// The same for a walk, which may have begun before the store was deleted. A store is not
-    /// purged during its walk, so it is still complete.
-    pub fn get_walked(&self, id: StoreId) -> Option<&Self> {
-        if planted!(WalksNeighbour)
-            && let Some((_, next)) = self.stores(id).next()
-        {
-            return Some(next);
-        }
-        self.get(id).or_else(|| self.tenants.deleted.get(&id))
-    }
-
-    /// All stores that [`Self::get_walked`] finds.
-    pub fn walked_stores(&self) -> impl Iterator<Item = (StoreId, &Self)> {
-        let deleted = self.tenants.deleted.iter().map(|(id, store)| (*id, store));
-        self.stores(StoreId::DEFAULT).chain(deleted)
-    }
-
+impl ReplicatedState {
     /// The store of the tenant with this name.
     pub fn find_by_name(&self, name: &str) -> Option<StoreId> {
         self.tenants.by_name.get(name).copied()
@@ -277,39 +235,8 @@ impl Store {
         self.tenants.last > StoreId::DEFAULT
     }
 
-    /// The stores with the id `from` or a higher one, in that order.
-    pub fn stores(&self, from: StoreId) -> impl Iterator<Item = (StoreId, &Self)> {
-        let own = (from == StoreId::DEFAULT).then_some((from, self));
-        let tenants = self.tenants.stores.range(from..);
-        own.into_iter()
-            .chain(tenants.map(|(id, (store, _))| (*id, store)))
-    }
-
-    /// Whether leases and v2 TTLs expire. They do not in a mirror, whose source reports what has
-    /// expired, nor while a tenant is not served.
-    pub fn is_time_running(&self) -> bool {
-        self.mirror().is_none() && self.tenant().is_none_or(Tenant::is_served)
-    }
-
-    /// Gives all leases their full TTL again: clients cannot renew them while they are refused.
-    fn restart_leases(&mut self) {
-        let logged = self
-            .lease_times()
-            .filter(|it| it.ends.is_some() && !it.is_paused());
-        for lease in Vec::from_iter(logged) {
-            self.set_lease_end(lease.id, None);
-        }
-    }
-
-    /// Whether this store has no compacted versions left. Those of its tenants do not count.
-    pub fn is_purged(&self) -> bool {
-        self.purged == self.oldest()
-    }
-
-    /// Removes up to `max` compacted changes, and versions that can no longer be read, from each of
-    /// a few stores. Also frees a part of the deleted stores.
-    ///
-    /// Not part of the replicated state: reads return the same. Returns whether more is left.
+    /// Calls [`Store::purge`] for a few stores, and frees a part of the deleted ones. Returns
+    /// whether more is left.
     pub fn purge(&mut self, max: usize) -> bool {
         self.purge_unless(max, |_, _| false) != Purged::All
     }
@@ -318,10 +245,10 @@ impl Store {
     pub fn purge_unless(
         &mut self,
         max: usize,
-        mut is_read: impl FnMut(StoreId, &Self) -> bool,
+        mut is_read: impl FnMut(StoreId, &Store) -> bool,
     ) -> Purged {
-        let is_blocked = !self.is_purged() && is_read(StoreId::DEFAULT, self);
-        let mut has_more = !is_blocked && self.purge_own(max);
+        let is_blocked = !self.default.is_purged() && is_read(StoreId::DEFAULT, &self.default);
+        let mut has_more = !is_blocked && self.default.purge(max);
         let tenants = &mut self.tenants;
         let is_free = |id: &&StoreId| {
             let store = tenants.stores.get(id).map(|(store, _)| store);
@@ -334,7 +261,7 @@ impl Store {
         for id in due {
             tenants.garbage.extend(tenants.deleted.remove(&id));
             let store = tenants.stores.get_mut(&id);
-            if store.is_some_and(|(store, _)| store.purge_own(max)) {
+            if store.is_some_and(|(store, _)| store.purge(max)) {
                 has_more = true;
                 break;
             }
@@ -348,20 +275,5 @@ impl Store {
             (false, false, true) if tenants.garbage.is_empty() => Purged::All,
             (false, false, true) => Purged::Garbage,
         }
-    }
-
-    /// Frees a part of a deleted store, which is invalid afterwards. Returns the number of its
-    /// items; `None` if nothing large is left.
-    fn free_piece(&mut self) -> Option<usize> {
-        (self.history.pop_piece())
-            .or_else(|| {
-                self.leases
-                    .pop_first()
-                    .map(|(_, lease)| 1 + lease.keys.len())
-            })
-            .or_else(|| self.deadlines.pop_first().map(|_| 1))
-            .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
-            .or_else(|| self.keys.pop_block())
-            .or_else(|| self.dirs.pop_block())
     }
 }

@@ -5,14 +5,14 @@ use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use super::{Store, Tenants};
+use super::{ReplicatedState, Tenants};
 use crate::codec::DecodeError;
 use crate::job::{
     Action, Job, JobId, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES, MIN_COPY_QUOTA_BYTES,
     Outcome, Plan, Progress, Refusal, Step, TTL_MS,
 };
 use crate::tenant::{self, Limit, Phase, Tenant};
-use crate::{ClusterTime, Revision, StoreId, UnixMs};
+use crate::{ClusterTime, Revision, Store, StoreId, UnixMs};
 
 /// Revisions that a replaced store skips. A client that resumes a watch asks for the revision after
 /// the last one that it has seen, and must find it compacted.
@@ -327,7 +327,7 @@ impl Tenants {
         } else {
             let (replaced, tenant) = self.subject(&job.plan)?;
             let old = self.store(replaced);
-            old.check_replacement(tenant, copy)?;
+            check_replacement(old, tenant, copy)?;
             revision = revision.max(old.revision.max(copy.revision).get() + REPLACED_REVISIONS);
             (Some(replaced), tenant)
         };
@@ -451,24 +451,23 @@ fn check_text(text: &str, field: &'static str) -> Result<(), Refusal> {
         .ok_or(Refusal::Invalid(field))
 }
 
-impl Store {
-    /// Checks that `copy` may replace this store of `tenant`. The commands of a mirror may
-    /// exceed its limits.
-    fn check_replacement(&self, tenant: &Tenant, copy: &Self) -> Result<(), Refusal> {
-        let (keys, leases) = (copy.live_key_count(), copy.leases.len() as u64);
-        if keys == 0 && self.live_key_count() > 0 {
-            return Err(Refusal::Empty(self.live_key_count()));
-        }
-        for (limit, count) in [(Limit::Keys, keys), (Limit::Leases, leases)] {
-            if count > tenant.limits.max(limit) {
-                return Err(Refusal::Exceeds(limit, count));
-            }
-        }
-        Ok(())
+/// Checks that `copy` may replace the `old` store of `tenant`. The commands of a mirror may
+/// exceed its limits.
+fn check_replacement(old: &Store, tenant: &Tenant, copy: &Store) -> Result<(), Refusal> {
+    let (keys, leases) = (copy.live_key_count(), copy.leases.len() as u64);
+    if keys == 0 && old.live_key_count() > 0 {
+        return Err(Refusal::Empty(old.live_key_count()));
     }
+    for (limit, count) in [(Limit::Keys, keys), (Limit::Leases, leases)] {
+        if count > tenant.limits.max(limit) {
+            return Err(Refusal::Exceeds(limit, count));
+        }
+    }
+    Ok(())
+}
 
-    /// The jobs of this default store: first the unfinished ones, then the others in the order in
-    /// which they have finished.
+impl ReplicatedState {
+    /// All jobs: first the unfinished ones, then the others in the order of their ends.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         let jobs = &self.tenants.jobs;
         let unfinished = (jobs.by_id.values()).filter(|job| !matches!(job.step, Step::Finished(_)));
