@@ -3,15 +3,6 @@
 use quorate_member::NotDone;
 use quorate_store::tenant::{Limit, Refusal};
 
-/// Longest answer to a transaction or a deletion, in bytes (approximate).
-pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
-/// The same for a tenant, unless twice the longest request is more.
-pub(crate) const MAX_TENANT_RESPONSE_BYTES: u64 = 16 << 20;
-/// Number of keys that a transaction may examine beyond one pass over the store.
-pub const MAX_TXN_KEYS: u64 = 4_000_000;
-/// The same for a tenant. It equals 16 MiB of values.
-pub(crate) const MAX_TENANT_TXN_KEYS: u64 = 1 << 16;
-
 /// A timeout whose likely cause has not been determined yet.
 pub(crate) const TIMED_OUT: Unavailable = Unavailable::TimedOut(TimeoutCause::Unknown);
 
@@ -28,13 +19,13 @@ pub enum Unavailable {
     /// Not done: the entry would be longer than the log accepts.
     #[error("request is too large")]
     TooLarge,
-    /// Not done: the answer would be longer than this many bytes; see [`MAX_RESPONSE_BYTES`].
+    /// Not done: the answer would be longer than this many bytes.
     #[error("the response would be longer than {} MiB: request fewer keys", .0 >> 20)]
     ResponseTooLong(u64),
     /// Not done: the tenant has reached a limit on this member, which has this value.
     #[error("{}", Refusal::Exceeded(*.0, *.1))]
     Exceeded(Limit, u64),
-    /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
+    /// Not done: it would block other requests for too long; see [`quorate_store::CostLimits`].
     #[error(
         "the txn examines the same keys too often, or too many values or leases: split it, or use smaller ranges"
     )]

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Outcome, Refusal, Requester, Store, StoreId, tenant};
+use quorate_store::{Cost, Outcome, Refusal, Requester, Store, StoreId, tenant};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
@@ -18,13 +18,12 @@ use tracing::Instrument as _;
 use crate::audit::{Client, LeaseKeys, PendingWrite};
 use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::cost;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::{Inbox, Queue};
 use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
-use crate::reader::Reader;
+use crate::reader::{Reader, check_cost};
 use crate::scope::{NoSpace, Scope};
 use crate::space::Space;
 use crate::state::State;
@@ -191,45 +190,24 @@ impl Proposer {
         client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
         self.reader.admit()?;
-        let mut lease_checks = 0;
-        if self.reader.is_limited() {
-            let checked = self.state.view(|state_machine| {
-                let store = self.reader.store_in(state_machine);
-                cost::check(
-                    store.ok_or(Unavailable::TenantClosed)?,
-                    requester,
-                    operation,
-                )
-            });
-            lease_checks = checked.await?;
+        let mut checked = self.check(requester, operation).await?;
+        if matches!(checked, Err(Refusal::Auth(_))) {
+            // Another member may have granted the permission just now.
+            self.reader.read_index().await?;
+            checked = self.check(requester, operation).await?;
         }
-        // A write without permission needs no log entry.
-        if let Err(refusal) = self
-            .reader
-            .permits(|store| store.permit(requester, operation))
-            .await?
-        {
-            return Ok(Submitted::Refused(Outcome {
-                revision: self.reader.revision(),
-                result: Err(refusal.into()),
-            }));
-        }
-        let checked = self.state.view(|state_machine| {
-            let store = self.reader.store_in(state_machine);
-            self.check_size(
-                store.ok_or(Unavailable::TenantClosed)?,
-                requester,
-                operation,
-            )
-        });
-        let (keys, response_bytes) = match checked.await? {
-            Ok(sizes) => sizes,
-            Err(outcome) => return Ok(Submitted::Refused(outcome)),
+        let cost = match checked {
+            Ok(cost) => cost,
+            Err(Refusal::Tenant(tenant::Refusal::Closed)) => return Err(Unavailable::TenantClosed),
+            Err(refusal) => {
+                let (revision, result) = (self.reader.revision(), Err(refusal));
+                return Ok(Submitted::Refused(Outcome { revision, result }));
+            }
         };
         // A tenant's lane limits its writes instead, so that it cannot delay those of others.
-        let room = if response_bytes > SHORT_RESPONSE_BYTES && !self.reader.is_limited() {
+        let room = if cost.response_bytes > SHORT_RESPONSE_BYTES && !self.reader.is_limited() {
             // Boxed to keep the future of other writes small.
-            Some(Box::pin(self.reserve_response(response_bytes)).await?)
+            Some(Box::pin(self.reserve_response(cost.response_bytes)).await?)
         } else {
             None
         };
@@ -237,53 +215,47 @@ impl Proposer {
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
-        self.queue(
-            requester,
-            operation,
-            keys.saturating_add(lease_checks),
-            room,
-            client,
-        )
+        self.queue(requester, operation, &cost, room, client)
     }
 
     /// Waits until the responses of earlier writes leave room for one of this length (APPLY-2).
     async fn reserve_response(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Unavailable> {
-        let kib = u32::try_from(bytes >> 10).expect("`check_size` has limited it");
+        let kib = u32::try_from(bytes >> 10).expect("`check` has limited it");
         let room = self.space.response_room.clone().acquire_many_owned(kib);
         let room = timeout(self.process.request_timeout(), room).await;
         let room = room.map_err(|_| self.too_many_requests())?;
         Ok(room.expect("it is never closed"))
     }
 
-    /// Refuses a command that would take too long to apply, or whose response would be too long.
-    /// Returns [`cost::keys`] for a tenant and the bytes of the response, or the outcome if the
-    /// tenant's limits refuse the command.
-    fn check_size(
+    /// Checks the permission, the limits and the cost of a write, under one lock of the state.
+    async fn check(
         &self,
-        store: &Store,
         requester: &Requester,
         operation: &Operation,
-    ) -> Result<Result<(u64, u64), Outcome>, Unavailable> {
-        match store.check_tenant(requester, operation) {
-            Ok(()) => {}
-            Err(Refusal::Tenant(tenant::Refusal::Closed)) => return Err(Unavailable::TenantClosed),
-            Err(refusal) => {
-                let (revision, result) = (store.revision(), Err(refusal));
-                return Ok(Err(Outcome { revision, result }));
+    ) -> Result<Result<Cost, Refusal>, Unavailable> {
+        let limits = self.reader.cost_limits();
+        let check = |store: &Store| {
+            let mut lease_checks = 0;
+            if store.auth().is_enabled() {
+                // First, because it bounds the work of checking the permission.
+                lease_checks = store.lease_checks(requester, operation);
+                if lease_checks > limits.lease_checks {
+                    return Err(Unavailable::TooMuchWork);
+                } else if let Err(refusal) = store.permit(requester, operation) {
+                    return Ok(Err(refusal.into()));
+                }
             }
-        }
-        if matches!(operation, Operation::Txn(txn) if self.reader.exceeds_work(store, txn)) {
-            return Err(Unavailable::TooMuchWork);
-        }
-        let max_bytes = self.reader.max_response_bytes();
-        let response_bytes = store.response_bytes(operation, max_bytes);
-        if response_bytes > max_bytes {
-            return Err(Unavailable::ResponseTooLong(max_bytes));
-        }
-        if !self.reader.is_limited() {
-            return Ok(Ok((0, response_bytes)));
-        }
-        Ok(Ok((cost::keys(store, operation), response_bytes)))
+            let mut admitted = store.admit(requester, operation, limits);
+            if let Ok(cost) = &mut admitted {
+                check_cost(cost, &limits)?;
+                cost.work = cost.work.saturating_add(lease_checks);
+            }
+            Ok(admitted)
+        };
+        let checked = self
+            .state
+            .view(|state_machine| self.reader.store_in(state_machine).map(check));
+        checked.await.ok_or(Unavailable::TenantClosed)?
     }
 
     /// Queues a write for the driver, or in its tenant's lane.
@@ -291,7 +263,7 @@ impl Proposer {
         &self,
         requester: &Requester,
         operation: &Operation,
-        keys: u64,
+        cost: &Cost,
         response_room: Option<OwnedSemaphorePermit>,
         client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
@@ -306,7 +278,7 @@ impl Proposer {
             let is_upkeep = *requester == Requester::Member;
             (
                 LaneId { store, is_upkeep },
-                lanes::weight(proposal.len(), keys),
+                lanes::weight(proposal.len(), cost.work),
             )
         });
         if let Some((lane, weight)) = lane {

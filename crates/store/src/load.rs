@@ -20,7 +20,7 @@ use crate::history::PIECE;
 use crate::job::Job;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
-use crate::quota::{dir_bytes, dir_memory_bytes};
+use crate::quota::{dir_bytes, node_memory_bytes};
 use crate::selection::Selection;
 use crate::state::Tenants;
 use crate::tenant::Tenant;
@@ -337,13 +337,13 @@ impl StoreLoader {
         }
         let versions = chain.iter().count() as u64;
         store.live_bytes += versions * dir_bytes(&path);
-        store.memory += versions * dir_memory_bytes(&path);
+        store.memory += versions * node_memory_bytes(&path);
         let bounds = (store.oldest(), store.revision);
         for (_, revision) in chain.obsolete() {
             self.obsolete.add(revision, dir_bytes(&path), bounds);
         }
         if let Some(live) = chain.live() {
-            store.live_memory += dir_memory_bytes(&path);
+            store.live_memory += node_memory_bytes(&path);
             if let Some(due) = &live.deadline {
                 store.deadlines.insert((due.at, path.clone(), KeyKind::Dir));
             }

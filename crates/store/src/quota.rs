@@ -29,8 +29,8 @@ impl KeyVersion {
     }
 }
 
-/// Approximate memory of a directory's version, in bytes.
-pub(crate) fn dir_memory_bytes(path: &[u8]) -> u64 {
+/// Approximate memory of a new key, or of a directory's version, in bytes.
+pub(crate) fn node_memory_bytes(path: &[u8]) -> u64 {
     VERSION_MEMORY_BYTES + path.len() as u64
 }
 

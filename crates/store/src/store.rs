@@ -24,7 +24,7 @@ use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
-use crate::quota::{dir_bytes, dir_memory_bytes};
+use crate::quota::{dir_bytes, node_memory_bytes};
 use crate::tenant::Tenant;
 use crate::value::UnsyncedValue;
 use crate::{
@@ -546,7 +546,7 @@ impl Store {
         // The previous version leaves the digest and the queue of deadlines.
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
-            self.live_memory -= dir_memory_bytes(path);
+            self.live_memory -= node_memory_bytes(path);
             self.obsolete.add(revision, dir_bytes(path));
             if let Some(due) = &previous.deadline {
                 self.unqueue(&(due.at, path.clone(), KeyKind::Dir));
@@ -567,13 +567,13 @@ impl Store {
         };
         // Directories count against the quota like keys.
         self.live_bytes += dir_bytes(path);
-        self.memory += dir_memory_bytes(path);
+        self.memory += node_memory_bytes(path);
         let digest = digest::of_dir(path, &version);
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
         if tombstone {
             self.obsolete.add(revision, dir_bytes(path));
         } else {
-            self.live_memory += dir_memory_bytes(path);
+            self.live_memory += node_memory_bytes(path);
             self.digest = self.digest.wrapping_add(digest);
         }
         match self.dirs.find(path) {
@@ -684,7 +684,7 @@ impl Store {
                 }
                 self.subtract_bytes(dropped * dir_bytes(key));
                 self.obsolete.remove(dropped * dir_bytes(key));
-                self.memory -= dropped * dir_memory_bytes(key);
+                self.memory -= dropped * node_memory_bytes(key);
             }
         }
         let is_empty = self.keys.len() + self.dirs.len() + self.leases.len() == 0;

@@ -128,7 +128,7 @@ impl StoreApi {
                 // SLICE-1: a paused command may have detached some of them.
                 let is_complete = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
-                let max_bytes = self.node.reader().max_response_bytes();
+                let max_bytes = self.node.reader().cost_limits().response_bytes;
                 if keys.clone().map(|key| key.len() as u64).sum::<u64>() > max_bytes {
                     return Some(Err(Unavailable::ResponseTooLong(max_bytes)));
                 }

@@ -10,19 +10,15 @@ use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
 use quorate_net::{long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
-use quorate_store::command::Txn;
 use quorate_store::tenant::Tenant;
-use quorate_store::{ReplicatedState, Revision, Store, StoreId, Values};
+use quorate_store::{Cost, CostLimits, ReplicatedState, Revision, Store, StoreId, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::values::Waits;
 use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::error::{
-    MAX_RESPONSE_BYTES, MAX_TENANT_RESPONSE_BYTES, MAX_TENANT_TXN_KEYS, MAX_TXN_KEYS, TIMED_OUT,
-    Unavailable,
-};
+use crate::error::{TIMED_OUT, Unavailable};
 use crate::inbox::Inbox;
 use crate::process::Process;
 use crate::repair::Repairer;
@@ -49,6 +45,17 @@ pub struct Reader {
     pub(crate) is_operator: bool,
 }
 
+/// Refuses a command whose cost exceeds the limits with which it was computed.
+pub(crate) fn check_cost(cost: &Cost, limits: &CostLimits) -> Result<(), Unavailable> {
+    if cost.is_too_much_work {
+        Err(Unavailable::TooMuchWork)
+    } else if cost.response_bytes > limits.response_bytes {
+        Err(Unavailable::ResponseTooLong(limits.response_bytes))
+    } else {
+        Ok(())
+    }
+}
+
 impl Reader {
     /// The latest revision. It is set before watchers are woken, so a watcher that was registered
     /// before this call learns of all later changes, but perhaps not yet of this one.
@@ -70,22 +77,18 @@ impl Reader {
         self.scope.tenant_id().is_some() && !self.is_operator
     }
 
-    /// Length of the longest response that is built under the state's lock, in bytes.
-    pub fn max_response_bytes(&self) -> u64 {
-        let max_bytes = match self.is_limited() {
-            true => MAX_TENANT_RESPONSE_BYTES.max(2 * self.process.config().max_request_bytes),
-            false => MAX_RESPONSE_BYTES,
+    /// The limits on the work that one request does under the state's lock.
+    pub fn cost_limits(&self) -> CostLimits {
+        let mut limits = if self.is_limited() {
+            CostLimits::TENANT
+        } else {
+            CostLimits::WIDE
         };
-        max_bytes.min(self.space.shortages.budget.unread_bytes())
-    }
-
-    /// Whether a txn would hold the state's lock for too long.
-    pub(crate) fn exceeds_work(&self, store: &Store, txn: &Txn) -> bool {
-        let max_keys = match self.is_limited() {
-            true => MAX_TENANT_TXN_KEYS,
-            false => MAX_TXN_KEYS,
-        };
-        store.exceeds_work(txn, max_keys)
+        let max_bytes = limits
+            .response_bytes
+            .max(2 * self.process.config().max_request_bytes);
+        limits.response_bytes = max_bytes.min(self.space.shortages.budget.unread_bytes());
+        limits
     }
 
     /// Refuses new requests during a quarantine, and for a store that is closed.

@@ -14,9 +14,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::command::{Range, Txn};
-use quorate_store::{ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values};
+use quorate_store::{
+    CostLimits, ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values,
+};
 
-use super::access::Reader;
+use super::access::{Reader, check_cost};
 use super::encoder::RangeEncoder;
 use super::pages::Pages;
 use crate::error::Unavailable;
@@ -105,40 +107,30 @@ impl Reader {
         requester: &Requester,
         txn: &Txn,
     ) -> Result<Result<(Revision, TxnReply), Unavailable>, ReadError> {
-        // It blocks the writes of all tenants while it runs, so it has the limits of a write.
-        let as_write =
-            &(self.is_limited()).then(|| quorate_store::Operation::Txn(Box::new(txn.clone())));
-        let within = |max_bytes: u64| {
+        let within = |limits: CostLimits| {
             move |store: &Store, values: &dyn Values| {
                 store.permit_read_txn(requester, txn)?;
-                // First, because it also bounds the work of the next check.
-                if self.exceeds_work(store, txn) {
-                    self.scope.count_error(Unavailable::TooMuchWork);
-                    return Ok(Err(Unavailable::TooMuchWork));
-                }
-                if let Some(operation) = as_write {
-                    let checked = store.check_tenant(requester, operation);
-                    if let Err(quorate_store::Refusal::Tenant(refusal)) = &checked {
-                        self.scope.count_refusal(refusal);
-                    }
-                    checked?;
-                }
-                if store.txn_response_bytes(txn, max_bytes) > max_bytes {
-                    return Ok(Err(Unavailable::ResponseTooLong(max_bytes)));
+                let cost = store.admit_read(txn, limits);
+                let cost = cost.inspect_err(|refusal| self.scope.count_refusal(refusal));
+                if let Err(error) = check_cost(&cost.map_err(Refusal::from)?, &limits) {
+                    return Ok(Err(error));
                 }
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
         };
-        match self.read(within(SMALL_BYTES as u64)).await {
-            Ok(Err(Unavailable::ResponseTooLong(_))) => {
-                let result = self.read_in_turn(within(self.max_response_bytes())).await;
-                if let Ok(Err(error @ Unavailable::ResponseTooLong(_))) = &result {
-                    self.scope.count_error(*error);
-                }
-                result
-            }
+        let limits = self.cost_limits();
+        let small = CostLimits {
+            response_bytes: SMALL_BYTES as u64,
+            ..limits
+        };
+        let result = match self.read(within(small)).await {
+            Ok(Err(Unavailable::ResponseTooLong(_))) => self.read_in_turn(within(limits)).await,
             result => result,
+        };
+        if let Ok(Err(error)) = &result {
+            self.scope.count_error(*error);
         }
+        result
     }
 }
 

@@ -5,28 +5,11 @@
 mod import;
 mod users;
 
-use alloc::collections::BTreeMap;
-
 use quorate_planted::planted;
 
-use crate::command::{Op, Operation, Put, Txn};
-use crate::tenant::{Limit, MAX_ALARMS, MAX_KEY_BYTES, MAX_READ_BYTES, Phase, Refusal, Tenant};
-use crate::{Command, KeyEnd, KeyRange, Requester, Store, auth, job, mirror, tree};
-
-/// What a command may need at most. Both branches of a txn count.
-#[derive(Default)]
-struct Demand {
-    new_keys: u64,
-    /// Whether one of them exceeds [`MAX_KEY_BYTES`].
-    has_long_key: bool,
-    new_leases: u64,
-    /// Keys that it puts, deletes or examines.
-    visited_keys: u64,
-    /// Nodes of the largest v2 directory with a TTL that it extends, or to which it gives a TTL.
-    expiring_nodes: u64,
-    /// Keys that it attaches, by lease.
-    attached_keys: BTreeMap<i64, u64>,
-}
+use crate::command::{Operation, Txn};
+use crate::tenant::{Limit, Limits, MAX_ALARMS, MAX_KEY_BYTES, Phase, Refusal, Tenant};
+use crate::{Command, Cost, CostLimits, Requester, Store, job, mirror};
 
 /// Checks whether the phase and the suspension of `tenant` allow a command (PHASE-2).
 fn check_phase(
@@ -80,105 +63,107 @@ fn check_phase(
 }
 
 impl Store {
-    /// Checks a command against the phase and the limits of this store's tenant. The default store
-    /// accepts all.
+    /// The limits of this store's tenant. The default store has none.
+    #[inline]
+    pub fn limits(&self) -> &Limits {
+        self.tenant().map_or(&Limits::NONE, |tenant| &tenant.limits)
+    }
+
+    /// Checks a command against the phase and the limits of this store's tenant, and returns its
+    /// cost. The caller refuses a command whose cost exceeds `limits`.
     ///
     /// # Errors
     /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`],
     /// [`Refusal::KeyTooLong`], [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`],
     /// [`Refusal::Import`], [`Refusal::LeasesStopped`], [`job::Refusal::Fenced`].
-    pub fn check_tenant(
+    pub fn admit(
         &self,
         requester: &Requester,
         operation: &Operation,
-    ) -> Result<(), crate::Refusal> {
+        mut limits: CostLimits,
+    ) -> Result<Cost, crate::Refusal> {
         let Some(tenant) = self.tenant() else {
-            return Ok(());
+            return Ok(self.cost(operation, limits));
         };
         check_phase(tenant, requester, operation)?;
-        let max = |limit| tenant.limits.max(limit);
-        let demand = self.demand(requester, operation, max(Limit::KeysPerWrite))?;
-        if let Operation::Mirror(change) = operation {
-            import::check(self, &tenant.limits, change).map_err(Refusal::Import)?;
+        self.check_administration(requester, operation)?;
+        // The tenant's limits on keys also apply to the writes of the operator.
+        limits.counts_keys = true;
+        Ok(self.check_cost(self.cost(operation, limits))?)
+    }
+
+    /// [`Self::admit`] for a txn that only reads. It blocks all writes while it runs.
+    ///
+    /// # Errors
+    /// [`Refusal::Exceeded`].
+    pub fn admit_read(&self, txn: &Txn, mut limits: CostLimits) -> Result<Cost, Refusal> {
+        // It runs in the state in which its steps are counted.
+        limits.overlap = u64::MAX;
+        self.check_cost(self.txn_cost(txn, limits))
+    }
+
+    /// [`Self::admit`] for a committed command (COST-1).
+    pub(super) fn check_committed(&self, command: &Command) -> Result<(), crate::Refusal> {
+        // TENANT-4: version 0.1.0 applies every command, whatever it costs.
+        if self.tenant().is_none() {
+            return Ok(());
         }
-        if demand.has_long_key {
-            return Err(Refusal::KeyTooLong.into());
+        let limits = CostLimits::COMMITTED;
+        let cost = self.admit(&command.requester, &command.operation, limits)?;
+        if cost.is_too_much_work || cost.response_bytes > limits.response_bytes {
+            return Err(Refusal::ReadsTooMuch.into());
         }
-        let lease_keys = demand.attached_keys.iter().map(|(id, new)| {
-            new + (self.leases.get(id)).map_or(0, |lease| lease.keys.len() as u64)
-        });
-        let work = lease_keys.fold(demand.visited_keys.max(demand.expiring_nodes), u64::max);
+        Ok(())
+    }
+
+    fn check_cost(&self, cost: Cost) -> Result<Cost, Refusal> {
+        if cost.key_bytes > MAX_KEY_BYTES {
+            return Err(Refusal::KeyTooLong);
+        }
+        let max = |limit| self.limits().max(limit);
         // The map also has deleted keys, so counting the others is rarely necessary.
-        let exceeds_keys = |keys: u64| keys + demand.new_keys > max(Limit::Keys);
-        let exceeded = if work > max(Limit::KeysPerWrite) {
+        let exceeds_keys = |keys: u64| keys + cost.new_keys > max(Limit::Keys);
+        let limit = if cost.keys.max(cost.expiring_keys) > max(Limit::KeysPerWrite) {
             Limit::KeysPerWrite
-        } else if demand.new_leases > 0 && self.leases.len() as u64 >= max(Limit::Leases) {
+        } else if cost.new_leases > 0 && self.leases.len() as u64 >= max(Limit::Leases) {
             Limit::Leases
-        } else if demand.new_keys > 0
+        } else if cost.new_keys > 0
             && exceeds_keys(self.keys.len() as u64)
             && exceeds_keys(self.live_key_count())
         {
             Limit::Keys
         } else {
-            return Ok(());
+            return Ok(cost);
         };
-        Err(Refusal::Exceeded(exceeded, max(exceeded)).into())
+        Err(Refusal::Exceeded(limit, max(limit)))
     }
 
-    /// [`Self::check_tenant`] for a committed command. The member that has proposed it has checked
-    /// its size more strictly, but could not see the writes that were still in flight.
-    pub(super) fn check_committed(&self, command: &Command) -> Result<(), crate::Refusal> {
-        self.check_tenant(&command.requester, &command.operation)?;
-        let (operation, max) = (&command.operation, MAX_READ_BYTES);
-        let is_too_large = self.tenant().is_some()
-            && (self.response_bytes(operation, max) > max
-                || matches!(operation, Operation::Txn(txn) if self.examined_bytes(txn, max) > max));
-        match is_too_large {
-            true => Err(Refusal::ReadsTooMuch.into()),
-            false => Ok(()),
-        }
-    }
-
-    /// The number of keys that exist.
-    pub fn live_key_count(&self) -> u64 {
-        self.keys_in(&KeyRange::from_parts(
-            [0].as_slice().into(),
-            [0].as_slice().into(),
-        ))
-    }
-
-    fn keys_in(&self, range: &KeyRange) -> u64 {
-        self.count_keys(range, self.revision, usize::MAX).0
-    }
-
-    /// Stops counting visited keys beyond `max_keys`.
-    fn demand(
+    /// Checks the commands that are limited by something other than their [`Cost`].
+    fn check_administration(
         &self,
         requester: &Requester,
         operation: &Operation,
-        max_keys: u64,
-    ) -> Result<Demand, Refusal> {
-        let mut demand = Demand::default();
+    ) -> Result<(), Refusal> {
         let is_client = !matches!(requester, Requester::Member | Requester::Job(_));
         match operation {
-            Operation::Auth(change) if is_client => users::check(&self.auth, change)?,
+            Operation::Auth(change) if is_client => users::check(&self.auth, change),
             Operation::Alarm { raise: true, .. }
                 if is_client && self.alarms.len() >= MAX_ALARMS =>
             {
-                return Err(Refusal::TooManyAlarms);
+                Err(Refusal::TooManyAlarms)
             }
-            Operation::Put(put) => self.add_put(put, &mut demand),
-            Operation::DeleteRange(delete) => {
-                self.add_range(&delete.range, 0, max_keys, &mut demand)
+            Operation::Mirror(change) if !is_client => {
+                Ok(import::check(self, self.limits(), change)?)
             }
-            Operation::Txn(txn) => self.add_txn(txn, max_keys, &mut demand),
-            Operation::LeaseGrant { .. } => demand.new_leases = 1,
-            Operation::Tree(request) => self.add_tree(request, &mut demand),
-            Operation::Mirror(_) if !is_client => {}
             Operation::Mirror(_) | Operation::Member { .. } | Operation::Tenant(_) => {
-                return Err(Refusal::OperatorOnly);
+                Err(Refusal::OperatorOnly)
             }
-            Operation::Compact { .. }
+            Operation::Put(_)
+            | Operation::DeleteRange(_)
+            | Operation::Txn(_)
+            | Operation::Tree(_)
+            | Operation::Compact { .. }
+            | Operation::LeaseGrant { .. }
             | Operation::LeaseRevoke { .. }
             | Operation::LeaseRenew { .. }
             | Operation::LeaseRenewBatch { .. }
@@ -186,101 +171,7 @@ impl Store {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
-            | Operation::Auth(_) => {}
+            | Operation::Auth(_) => Ok(()),
         }
-        Ok(demand)
-    }
-
-    fn add_put(&self, put: &Put, demand: &mut Demand) {
-        demand.visited_keys += 1;
-        let previous = self.live_version(&put.key);
-        if previous.is_none() {
-            demand.new_keys += 1;
-            demand.has_long_key |= put.key.len() > MAX_KEY_BYTES;
-            self.add_node(&put.key, demand);
-        }
-        if put.lease != 0 && previous.is_none_or(|it| it.expiry.lease() != put.lease) {
-            *demand.attached_keys.entry(put.lease).or_default() += 1;
-        }
-    }
-
-    /// `revision` is that of the request: 0 or less for the latest.
-    fn add_range(&self, range: &KeyRange, revision: i64, max_keys: u64, demand: &mut Demand) {
-        if range.end == KeyEnd::Point {
-            demand.visited_keys += 1;
-        } else if demand.visited_keys <= max_keys {
-            let revision = self.resolve_revision(revision).unwrap_or(self.revision);
-            // Searching an empty range is work, too.
-            demand.visited_keys += self.count_keys(range, revision, usize::MAX).0.max(1);
-        }
-    }
-
-    fn add_txn(&self, txn: &Txn, max_keys: u64, demand: &mut Demand) {
-        for compare in &txn.compare {
-            self.add_range(&compare.range, 0, max_keys, demand);
-        }
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                Op::Put(put) => self.add_put(put, demand),
-                Op::Range(range) => self.add_range(&range.range, range.revision, max_keys, demand),
-                Op::DeleteRange(delete) => self.add_range(&delete.range, 0, max_keys, demand),
-                Op::Txn(inner) => self.add_txn(inner, max_keys, demand),
-            }
-        }
-    }
-
-    fn add_tree(&self, request: &tree::Request, demand: &mut Demand) {
-        let path = request.path.as_bytes();
-        let (dir, write) = match &request.op {
-            tree::Op::Create {
-                dir,
-                in_order: true,
-                ..
-            } => {
-                demand.new_keys = u64::from(!dir);
-                return self.add_node(&[path, b"/"].concat(), demand);
-            }
-            tree::Op::Set { dir, write } | tree::Op::Create { dir, write, .. } => {
-                if self.live_version(path).is_none() {
-                    demand.new_keys = u64::from(!dir);
-                    self.add_node(path, demand);
-                }
-                (*dir, write)
-            }
-            tree::Op::Update { write } => (self.live_version(path).is_none(), write),
-            tree::Op::Delete {
-                recursive: true, ..
-            } => return demand.visited_keys = self.nodes_below(path),
-            tree::Op::CompareAndSwap { .. }
-            | tree::Op::Delete { .. }
-            | tree::Op::CompareAndDelete { .. } => return,
-        };
-        if dir && write.ttl_s.is_some() && !self.is_expiring(path) {
-            demand.expiring_nodes = demand.expiring_nodes.max(self.nodes_below(path));
-        }
-    }
-
-    /// Adds a new key or directory. Like a lease, a directory above it expires in one command.
-    fn add_node(&self, path: &[u8], demand: &mut Demand) {
-        if self.deadlines.is_empty() && self.paused_deadlines.is_empty() {
-            return;
-        }
-        let mut ancestors = tree::ancestors(path).take(tree::MAX_ELEMENTS);
-        if let Some(topmost) = ancestors.find(|ancestor| self.is_expiring(ancestor)) {
-            demand.expiring_nodes = demand.expiring_nodes.max(self.nodes_below(topmost) + 1);
-        }
-    }
-
-    /// Whether `path` is a v2 directory with a TTL.
-    fn is_expiring(&self, path: &[u8]) -> bool {
-        let entry = self.dirs.get(path).and_then(|chain| chain.live());
-        entry.is_some_and(|entry| entry.deadline.is_some())
-    }
-
-    /// The number of keys and v2 directories below `path`.
-    fn nodes_below(&self, path: &[u8]) -> u64 {
-        let range = auth::tree::below(path);
-        let count = |bounds| self.dirs.count(bounds, self.revision, usize::MAX).0 as u64;
-        self.keys_in(&range) + range.bounds().map_or(0, count)
     }
 }

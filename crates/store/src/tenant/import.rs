@@ -1,7 +1,7 @@
 //! The bounds on data that is copied into a tenant, and the errors beyond them.
 //!
 //! A customer's snapshot or etcd is untrusted, and mirror commands bypass the checks of the API.
-//! [`Store::check_tenant`](crate::Store::check_tenant) applies these bounds to them instead.
+//! [`Store::admit`](crate::Store::admit) applies these bounds to them instead.
 //!
 //! IMPORT-1: a copy gives a tenant nothing that costs its neighbours more than [`HEADROOM`] times
 //!     what its clients could have written.

@@ -89,6 +89,9 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// No limits at all.
+    pub const NONE: Self = Self([0; Limit::ALL.len()]);
+
     /// The value of a limit; 0 means no limit.
     pub fn get(&self, limit: Limit) -> u64 {
         self.0[limit as usize]

@@ -142,7 +142,9 @@ fn apply(world: &mut World, entry: &Bytes) -> bool {
         return false;
     };
     let position = world.log.append(entry);
-    world.store().response_bytes(&command.operation, u64::MAX);
+    world
+        .store()
+        .cost(&command.operation, quorate_store::CostLimits::TENANT);
     let outcome = world.state.apply(command, position, &world.log);
     outcome.is_ok_and(|outcome| outcome.result.is_ok())
 }

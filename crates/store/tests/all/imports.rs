@@ -13,8 +13,8 @@ use quorate_store::tenant::import::{
 use quorate_store::tenant::{self, Limit, Limits, MAX_AUTH_BYTES, MAX_KEY_BYTES, Tenant};
 use quorate_store::tree::Path;
 use quorate_store::{
-    Auth, ClusterTime, Command, KeyRange, ReplicatedState, Requester, Revision, Store, StoreId,
-    UnixMs,
+    Auth, ClusterTime, Command, CostLimits, KeyRange, ReplicatedState, Requester, Revision, Store,
+    StoreId, UnixMs,
 };
 
 use crate::support::FakeLog;
@@ -296,7 +296,10 @@ fn copied_keys_and_values_are_limited_in_length() {
         let mut batch = target.batch(["k\n".into()], 1, 0);
         batch.writes[0].value = Blob::new(value);
         let operation = Operation::Mirror(Change::Write(batch));
-        let result = target.store().check_tenant(&Requester::Member, &operation);
+        let result = target
+            .store()
+            .admit(&Requester::Member, &operation, CostLimits::WIDE)
+            .map(drop);
         assert_eq!(result, expected);
     }
 }
@@ -392,7 +395,10 @@ fn the_number_of_copied_keys_is_limited() {
     });
     batch.writes = writes.collect();
     let operation = Operation::Mirror(Change::Write(batch));
-    let result = target.store().check_tenant(&Requester::Member, &operation);
+    let result = target
+        .store()
+        .admit(&Requester::Member, &operation, CostLimits::WIDE)
+        .map(drop);
     let expected = exceeded("the copy", Limit::Keys, count).map_err(tenant::Refusal::Import);
     assert_eq!(result, expected.map_err(Into::into));
 }

@@ -9,8 +9,8 @@ use quorate_store::tenant::{
     Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_KEY_BYTES, MAX_TENANTS, Refusal, Tenant,
 };
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
-    ReplicatedState, Requester, Sliced, Store, StoreId, UnixMs, auth, mirror, tree,
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, CostLimits, KeyRange, MemberChange, Outcome,
+    Purged, ReplicatedState, Requester, Sliced, Store, StoreId, UnixMs, auth, mirror, tree,
 };
 
 use crate::allocator::measure_peak;
@@ -405,7 +405,8 @@ fn only_the_operator_changes_a_suspended_tenant_and_its_leases_stand_still() {
     ] {
         let checked = cluster
             .store(1)
-            .check_tenant(&Requester::Member, &operation);
+            .admit(&Requester::Member, &operation, CostLimits::WIDE)
+            .map(drop);
         assert_eq!(checked, expected.map_err(Into::into), "{operation:?}");
         assert_eq!(cluster.attempt(1, &operation), Err(Refusal::Closed));
     }
@@ -607,7 +608,34 @@ fn reads_skip_deleted_keys_and_the_work_of_a_future_revision_is_measured() {
         success: vec![Op::Range(at(deleted + 1)); 1_000],
         ..Txn::default()
     };
-    assert!(store.exceeds_work(&txn, 100_000));
+    assert!(
+        store
+            .admit_read(&txn, CostLimits::TENANT)
+            .unwrap()
+            .is_too_much_work
+    );
+}
+
+/// COST-1
+#[test]
+fn an_old_revision_behind_many_new_keys_is_refused_only_before_it_is_logged() {
+    let mut cluster = Cluster::with_tenants(1);
+    (0..10_000).for_each(|number| _ = cluster.apply(1, &put(&format!("k{number}"))));
+    let range = Range {
+        revision: 2,
+        ..Range::all(between("k", "l"))
+    };
+    let txn = Txn {
+        success: vec![Op::Range(range)],
+        ..Txn::default()
+    };
+    let operation = Operation::Txn(txn.into());
+    let limits = CostLimits {
+        steps: 100,
+        ..CostLimits::TENANT
+    };
+    assert!(cluster.store(1).cost(&operation, limits).is_too_much_work);
+    assert_eq!(cluster.attempt(1, &operation), Ok(()));
 }
 
 #[test]
@@ -625,7 +653,15 @@ fn only_ranges_with_a_common_key_overlap() {
             failure: ops.collect(),
             ..Txn::default()
         };
-        assert_eq!(txn.overlapping_ranges(), expected, "{ranges:?}");
+        let (store, operation) = (quorate_store::Store::default(), Operation::Txn(txn.into()));
+        let fits = |overlap: &u64| {
+            let limits = CostLimits {
+                overlap: *overlap,
+                ..CostLimits::TENANT
+            };
+            !store.cost(&operation, limits).is_too_much_work
+        };
+        assert_eq!((0..9).find(fits), Some(expected), "{ranges:?}");
     }
 }
 

@@ -11,7 +11,7 @@ use core::ops::Bound;
 use crate::auth::{ROOT, check_copied_size};
 use crate::command::{Blob, MAX_TTL_S};
 use crate::mirror::{Batch, Change, V2Batch, V2Node, V2Write, Write};
-use crate::quota::dir_memory_bytes;
+use crate::quota::node_memory_bytes;
 use crate::tenant::import::{
     BYTES_PER_KEY, HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal, check_hash,
     quote,
@@ -138,7 +138,7 @@ impl Target<'_> {
             if let Some(previous) = self.store.live_version(key) {
                 *growth_by_lease.entry(previous.expiry.lease()).or_default() -= 1;
             } else if write.version > 0 {
-                new_bytes += dir_memory_bytes(key);
+                new_bytes += node_memory_bytes(key);
             }
             if write.version > 0 {
                 *growth_by_lease.entry(write.lease).or_default() += 1;
@@ -232,7 +232,7 @@ impl Target<'_> {
             self.check_limit(Limit::KeysPerWrite, count, item)?;
         }
         self.check_new_keys(new_keys)?;
-        self.check_memory(new_paths.iter().copied().map(dir_memory_bytes).sum())
+        self.check_memory(new_paths.iter().copied().map(node_memory_bytes).sum())
     }
 }
 
@@ -304,7 +304,7 @@ mod tests {
             value: Blob::new(bytes::Bytes::new()),
             ttl_s: None,
         }];
-        let new_bytes = dir_memory_bytes(b"/a") + dir_memory_bytes(b"/a/b");
+        let new_bytes = node_memory_bytes(b"/a") + node_memory_bytes(b"/a/b");
         for (quota_bytes, max_bytes) in [(0, 4_096_000_000), (8 << 30, 16 << 30)] {
             let mut limits = Limits::default();
             limits.set([(Limit::QuotaBytes, quota_bytes)]);
