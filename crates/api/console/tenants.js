@@ -18,8 +18,8 @@ const USED = {
   "max-leases": (tenant) => tenant.leases,
   "max-watches": (tenant) => tenant.load?.watches,
   "max-connections": (tenant) => tenant.load?.connections,
-  "max-requests-per-second": (tenant) => tenant.rates.requests,
-  "max-bytes-per-second": (tenant) => tenant.rates.transferred_bytes,
+  "memory-bytes": (tenant) => tenant.load?.state_memory_bytes,
+  "log-bytes-per-second": (tenant) => tenant.rates.logged_bytes,
 };
 
 /** Adds the rates since the last call. `last` has the earlier counts by id. */
@@ -29,7 +29,7 @@ async function load(last, name, signal) {
   for (const tenant of tenants) {
     const before = last.current.get(tenant.id);
     const rate = (field) => before && Math.max(0, (Number(tenant.load?.[field] ?? 0) - Number(before.load?.[field] ?? 0)) / ((now - before.now) / 1000));
-    tenant.rates = Object.fromEntries(["requests", "refused_requests", "transferred_bytes"].map((field) => [field, rate(field)]));
+    tenant.rates = Object.fromEntries(["requests", "refused_requests", "logged_bytes"].map((field) => [field, rate(field)]));
   }
   last.current = new Map(tenants.map(({ id, load: counts }) => [id, { load: counts, now }]));
   return { tenants, domain };

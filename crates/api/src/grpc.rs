@@ -50,7 +50,7 @@ use tonic::Status;
 use crate::audit::Source;
 use crate::exposure::LastCheck;
 use crate::tenant::Selection;
-use quorate_node::{Account, Node, RangeLimits, StoreHandle, Unavailable};
+use quorate_node::{Node, RangeLimits, StoreHandle, Unavailable};
 
 pub use cluster::ClusterApi;
 pub(crate) use maintenance::EMPTY_BYTES;
@@ -124,8 +124,8 @@ pub struct StoreApi {
     /// Whether their connection proves no right to use it: they have selected a tenant only by its
     /// host name, or reach the default store from the network without a certificate.
     pub(crate) is_untrusted: bool,
-    /// The limits of a tenant's connection. The operator has none.
-    pub(crate) account: Option<Arc<Account>>,
+    /// Those of the tenant's clients, or else of the operator.
+    pub(crate) allowance: Arc<resources::Allowance>,
     pub(crate) resources: Arc<resources::Resources>,
 }
 

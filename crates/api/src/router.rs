@@ -223,6 +223,10 @@ impl Handler for Router {
         })
     }
 
+    async fn connected(&self) {
+        self.selector.charge_handshake().await;
+    }
+
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
         let target = match self.selector.selected(|| Hosts::of(&request).single()) {
             Some(target) => target,
@@ -239,7 +243,7 @@ impl Handler for Router {
                 }
             }
         };
-        if let Some(account) = &target.grpc.account {
+        if let Some(scope) = target.metered_scope() {
             let format = Format::of(&request, is_grpc(&request));
             let respond = |request| async move {
                 if self.is_plain_grpc(&request) {
@@ -247,7 +251,7 @@ impl Handler for Router {
                 }
                 self.respond_http(target, request).await
             };
-            return Box::pin(metered::serve(account, format, request, respond)).await;
+            return Box::pin(metered::serve(scope, format, request, respond)).await;
         }
         if self.is_plain_grpc(&request) {
             return target.grpc.respond(request).await;
@@ -281,35 +285,22 @@ impl Handler for Router {
     ) -> impl Future<Output = CallResponse> + Send + use<> {
         let header = |name: &str| request.get(name.as_bytes());
         let api = &self.target().grpc;
-        let open = api
-            .account
-            .as_ref()
-            .map(|it| it.begin_request(false, message.len()));
+        let scope = self.target().metered_scope();
+        let charge = scope.map(|scope| scope.meter.begin_request(false, message.len()));
         // A refused message is freed at once.
-        let admitted = open.transpose().map(|open| {
-            open.iter().for_each(|open| open.charge(message.len()));
+        let admitted = charge.transpose().map(|charge| {
             let admitted = api.admit(Method::Unary(method), header, client);
-            (open, admitted, Payload::Received(message))
+            (charge, admitted, Payload::Received(message))
         });
         let router = self.clone();
         async move {
-            let api = &router.target().grpc;
-            let (open, response) = match admitted {
-                Ok((open, Ok(admitted), payload)) => {
-                    if let Some(open) = &open {
-                        open.wait().await;
-                    }
-                    (open, api.unary(method, admitted, payload).await)
+            match admitted {
+                Ok((charge, Ok(admitted), payload)) => {
+                    let response = router.target().grpc.unary(method, admitted, payload).await;
+                    metered::finish_call(charge, response)
                 }
-                Ok((_, Err(status), _)) => (None, CallResponse::Http(status.into_http())),
-                Err(refusal) => {
-                    let refusing = Box::pin(Format::Grpc.refuse(refusal));
-                    (None, CallResponse::Http(refusing.await))
-                }
-            };
-            match api.account.as_ref().zip(open) {
-                Some((account, open)) => metered::finish_call(account, open, response),
-                None => response,
+                Ok((_, Err(status), _)) => CallResponse::Http(status.into_http()),
+                Err(refusal) => CallResponse::Http(Box::pin(Format::Grpc.refuse(refusal)).await),
             }
         }
     }

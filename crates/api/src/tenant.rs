@@ -13,7 +13,6 @@ use quorate_net::Url;
 use quorate_node::StoreHandle;
 use quorate_store::MemberInfo;
 use quorate_store::tenant::Refusal;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::domain::TenantDomain;
 
@@ -89,38 +88,4 @@ impl Selection {
 /// Whether `node` serves a tenant, and not the default store.
 pub(crate) fn is_tenant(node: &StoreHandle) -> bool {
     node.scope().tenant_id().is_some()
-}
-
-/// The permits of a member that one store may use. The default store may use all.
-#[derive(Clone)]
-pub(crate) struct Share {
-    member: Arc<Semaphore>,
-    own: Arc<Semaphore>,
-}
-
-/// One permit of a [`Share`].
-pub(crate) type SharePermit = [OwnedSemaphorePermit; 2];
-
-impl Share {
-    /// All permits of a member.
-    pub(crate) fn new(permits: usize) -> Self {
-        Self {
-            member: Arc::new(Semaphore::new(permits)),
-            own: Arc::new(Semaphore::new(permits)),
-        }
-    }
-
-    /// At most `permits` of the same ones.
-    pub(crate) fn for_tenant(&self, permits: usize) -> Self {
-        Self {
-            member: self.member.clone(),
-            own: Arc::new(Semaphore::new(permits)),
-        }
-    }
-
-    /// Takes one permit, until the result is dropped.
-    pub(crate) fn try_acquire(&self) -> Option<SharePermit> {
-        let acquire = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
-        Some([acquire(&self.own)?, acquire(&self.member)?])
-    }
 }

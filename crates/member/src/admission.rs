@@ -32,6 +32,7 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
+use quorate_store::tenant::Limit;
 use quorate_store::{AlarmBy, AlarmKind, Operation, ReplicatedState, Store};
 
 use crate::upkeep::{Space, StateLimits};
@@ -152,6 +153,21 @@ impl SpaceCheck {
         }
         limits.exceeds_quota(bytes, self.growth_bytes)
     }
+}
+
+/// The memory that the writes of its clients may still add to a store, in bytes.
+///
+/// [`Upkeep`](crate::Upkeep) compacts the history long before it fills that memory. The latest
+/// revision cannot be compacted, so it does not count alone: only a write can make it older.
+#[inline]
+pub fn free_memory_bytes(store: &Store) -> u64 {
+    let has_history = store.oldest() < store.revision() || !store.is_purged();
+    let bytes = if has_history {
+        store.memory_bytes()
+    } else {
+        store.live_memory_bytes()
+    };
+    store.limits().max(Limit::MemoryBytes).saturating_sub(bytes)
 }
 
 /// Limits on the proposals that wait for their result.

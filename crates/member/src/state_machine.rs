@@ -322,6 +322,22 @@ impl StateMachine {
         max_keys: usize,
         recipients: Recipients,
     ) -> Result<Applied, Halt> {
+        self.apply_observed(batch, values, max_keys, recipients, &mut |_| ())
+    }
+
+    /// As [`Self::apply_slice`], but calls `begin` with the store of each command before it works
+    /// on that command. The caller can then measure the time of each store.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub fn apply_observed(
+        &mut self,
+        batch: Vec<Committed>,
+        values: &dyn Values,
+        max_keys: usize,
+        recipients: Recipients,
+        begin: &mut dyn FnMut(StoreId),
+    ) -> Result<Applied, Halt> {
         // A failed entry may have changed the store in part, so every later call fails, too.
         if let Some(halt) = &self.failed {
             return Err(halt.clone());
@@ -341,7 +357,7 @@ impl StateMachine {
             true => self.queue = batch.into(),
             false => self.queue.extend(batch),
         }
-        let applied = self.apply_queue(values, budget, recipients);
+        let applied = self.apply_queue(values, budget, recipients, begin);
         self.failed = applied.as_ref().err().cloned();
         applied
     }
@@ -351,6 +367,7 @@ impl StateMachine {
         values: &dyn Values,
         mut budget: usize,
         recipients: Recipients,
+        begin: &mut dyn FnMut(StoreId),
     ) -> Result<Applied, Halt> {
         let only_queues = budget == 0;
         let mut applied = Applied {
@@ -372,11 +389,12 @@ impl StateMachine {
                 continue;
             }
             // A leader's first entry of its term is empty.
-            if !entry.data.is_empty()
-                && !self.apply_one(&entry, values, &mut budget, &mut applied)?
-            {
-                self.queue.push_front(entry);
-                break;
+            if !entry.data.is_empty() {
+                begin(Command::store_of(&entry.data));
+                if !self.apply_one(&entry, values, &mut budget, &mut applied)? {
+                    self.queue.push_front(entry);
+                    break;
+                }
             }
             if let Some((id, outcome)) = applied.outcomes.last_mut()
                 && let Ok(reply) = &mut outcome.result

@@ -523,13 +523,25 @@ impl StoreUpkeep {
     fn full_history(&mut self, store: &Store, leads: bool) -> Option<u64> {
         let (bytes, changes) = (store.history_bytes(), store.history_len() as u64);
         let limit = self.limits.history_bytes;
-        let revision = (bytes > limit).then(|| {
-            // Estimate from the average size how many changes fit into three quarters of the limit.
-            let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
-            store.revision_at(changes.saturating_sub(retained_changes) as usize)
-        });
-        let revision = revision
+        // Estimate from the average size how many changes fit into three quarters of a limit.
+        let cut = |bytes: u64, limit: u64| {
+            (bytes > limit).then(|| {
+                let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
+                store.revision_at(changes.saturating_sub(retained_changes) as usize)
+            })
+        };
+        // A tenant's history gets half of the memory that its keys leave. Its writes wait for this
+        // compaction, so that advances even if the oldest revision has most of the changes.
+        let free_bytes = store
+            .limits()
+            .max(Limit::MemoryBytes)
+            .saturating_sub(store.live_memory_bytes());
+        let for_memory = cut(store.history_memory_bytes(), free_bytes / 2).flatten();
+        let for_memory =
+            for_memory.map(|revision| revision.max(store.oldest().next()).min(store.revision()));
+        let revision = cut(bytes, limit)
             .flatten()
+            .max(for_memory)
             .filter(|revision| *revision > store.oldest());
         self.history_checks = revision.map_or(0, |_| self.history_checks + 1);
         // Members may have different limits. A follower first gives the leader time to compact.

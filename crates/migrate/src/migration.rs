@@ -202,7 +202,12 @@ async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<
              set {name} --suspended=false`, and repeat this command"
         )));
     }
-    for (limit, used) in [(Limit::Keys, tenant.keys), (Limit::Leases, tenant.leases)] {
+    let memory_bytes = tenant.load.unwrap_or_default().state_memory_bytes;
+    for (limit, used) in [
+        (Limit::Keys, tenant.keys),
+        (Limit::Leases, tenant.leases),
+        (Limit::MemoryBytes, memory_bytes),
+    ] {
         let (flag, mut limits) = (limit.name(), tenant.limits.iter());
         if limits.any(|it| it.name == flag && (1..=used).contains(&it.value)) {
             return Err(Stop::Fail(format!(

@@ -3,6 +3,7 @@
 //!
 //! ARRIVING-1: a buffer grows with the bytes that have arrived, never by an announced length, and
 //!     these bytes count against [`Counters::max_arriving_bytes`] until the request is complete.
+//!     Those of a tenant count against its account instead.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -15,12 +16,10 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 
-use crate::{ConnectionGroup, Counters};
+use crate::{Counters, MemoryCharge};
 
 /// Maximum time between two pieces of a body.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A body does not grow while the other ones of its group have this part of the limit (GROUP-1).
-const GROUP_DIVISOR: u64 = 8;
 /// A body of up to this many bytes is never refused: it needs less memory than its stream does, and
 /// lease keepalives must continue while long requests use up the limit.
 const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
@@ -76,7 +75,7 @@ pub async fn next_frame(body: &mut Body) -> Option<Result<Frame<Bytes>, BodyErro
 /// The bytes of an incomplete body, counted until this is dropped.
 pub struct ArrivingBytes {
     counters: Arc<Counters>,
-    group: Option<Arc<ConnectionGroup>>,
+    charge: MemoryCharge,
     bytes: u64,
 }
 
@@ -85,7 +84,7 @@ impl ArrivingBytes {
     pub fn new(counters: &Arc<Counters>) -> Self {
         Self {
             counters: counters.clone(),
-            group: ConnectionGroup::current(),
+            charge: MemoryCharge::current(),
             bytes: 0,
         }
     }
@@ -98,16 +97,22 @@ impl ArrivingBytes {
         let (bytes, total) = (bytes as u64, &self.counters.arriving_bytes);
         if bytes > self.bytes {
             let growth = bytes - self.bytes;
-            let group = self.group.as_ref().map(|group| &group.arriving_bytes);
-            let max_bytes = self.counters.max_arriving_bytes();
-            let is_over = total.get().saturating_add(growth) > max_bytes
-                || group.is_some_and(|group| group.get() >= max_bytes / GROUP_DIVISOR + self.bytes);
+            let charged = &self.counters.charged_arriving_bytes;
+            let is_over = if self.charge.has_account() {
+                self.charge.try_set(bytes).is_err()
+            } else {
+                total.get().saturating_add(growth)
+                    > self.counters.max_arriving_bytes() + charged.get()
+            };
             if is_over && bytes > ALWAYS_ACCEPTED_BYTES {
                 self.counters.requests_refused.increment();
                 return Err(OverBudget);
             }
             total.add(growth);
-            group.inspect(|group| group.add(growth));
+            if self.charge.has_account() {
+                self.charge.set(bytes);
+                charged.add(growth);
+            }
         } else {
             self.shrink(bytes as usize);
         }
@@ -121,8 +126,9 @@ impl ArrivingBytes {
         if freed > 0 {
             self.bytes -= freed;
             self.counters.arriving_bytes.take(freed);
-            if let Some(group) = &self.group {
-                group.arriving_bytes.take(freed);
+            if self.charge.has_account() {
+                self.charge.set(self.bytes);
+                self.counters.charged_arriving_bytes.take(freed);
             }
         }
     }
@@ -138,23 +144,30 @@ impl Drop for ArrivingBytes {
 mod tests {
     use super::*;
     use crate::counters::MAX_ARRIVING_BYTES;
-    use crate::open::in_group;
+    use crate::open::connect_to;
+    use crate::{CONNECTION, Ledger};
 
-    const MAX_GROUP_BYTES: u64 = MAX_ARRIVING_BYTES / GROUP_DIVISOR;
-
-    #[test]
-    fn group_1_a_group_gets_only_its_part_of_the_arriving_bytes() {
-        let (counters, [flooding, other]) = (Arc::default(), [Arc::default(), Arc::default()]);
-        let receive = |group, bytes| {
-            let mut body = in_group(group, || ArrivingBytes::new(&counters));
+    #[tokio::test]
+    async fn the_unfinished_requests_of_a_tenant_use_only_its_own_account() {
+        let (counters, ledger) = (Arc::default(), Ledger::new(1 << 30));
+        let [flooding, other] = [(); 2].map(|()| connect_to(&ledger.open()));
+        let receive = |open: &Arc<crate::OpenConnection>, bytes| {
+            let mut body = CONNECTION.sync_scope(open.clone(), || ArrivingBytes::new(&counters));
             body.set(bytes).ok().map(|()| body)
         };
-        let bodies = Vec::from_iter((0..10_000).filter_map(|_| receive(&flooding, 1 << 20)));
-        assert_eq!(bodies.len() as u64, MAX_GROUP_BYTES >> 20);
-        assert!(receive(&flooding, 100).is_some(), "a keep-alive");
-        assert!(receive(&other, 2 * MAX_GROUP_BYTES as usize).is_some());
+        let bodies: Vec<_> = (0..10_000)
+            .filter_map(|_| receive(&flooding, 1 << 20))
+            .collect();
+        assert_eq!(bodies.len(), 511);
+        assert!(receive(&other, 1 << 20).is_some());
+        assert!(
+            ArrivingBytes::new(&counters)
+                .set(MAX_ARRIVING_BYTES as usize)
+                .is_ok()
+        );
         drop(bodies);
-        assert_eq!(flooding.arriving_bytes.get(), 0);
+        assert_eq!(counters.charged_arriving_bytes.get(), 0);
+        assert!(receive(&flooding, 511 << 20).is_some());
     }
 
     #[test]

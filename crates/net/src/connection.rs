@@ -69,6 +69,13 @@ pub(crate) async fn serve<H: Handler>(
         let _ = open.common_name.set(client.common_name.clone());
     }
     let mut stream = Counted { stream, open };
+    let handler = port.handler.for_connection(ClientInfo {
+        has_network_listener: !stream.open.has_loopback_listener,
+        is_tls: stream.open.is_tls(),
+        server_name: server_name(&stream.stream).map(str::to_owned),
+        certificate: client.clone(),
+    });
+    handler.connected().await;
     let stage = stream.open.stage.clone();
     let mut head_timeout = match port.role {
         Role::Client => HeadTimeout::default(),
@@ -94,12 +101,6 @@ pub(crate) async fn serve<H: Handler>(
     let _ = stream.open.protocol.set(match protocol {
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
-    });
-    let handler = port.handler.for_connection(ClientInfo {
-        has_network_listener: !stream.open.has_loopback_listener,
-        is_tls: stream.open.is_tls(),
-        server_name: server_name(&stream.stream).map(str::to_owned),
-        certificate: client.clone(),
     });
     let connection = Connection {
         stream,

@@ -18,6 +18,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_accounts::AccountId;
+
 use crate::OpenConnection;
 
 /// Number of the newest connections that are never closed; at most half of all.
@@ -29,11 +31,11 @@ const CLOSED_ONE_IN: usize = 64;
 /// Who pays for a connection.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Owner {
-    /// A client of this tenant that has a user or a certificate.
-    Tenant(Arc<str>),
+    /// A tenant. Its clients without a login have another account than those with one.
+    Account(AccountId),
     /// A user, or the common name of a certificate.
     Name(Arc<str>),
-    /// Any other client: everybody can select a tenant by its host name.
+    /// Any other client.
     Network(IpAddr),
 }
 
@@ -51,10 +53,10 @@ impl Candidate {
     pub(crate) fn of(open: &OpenConnection) -> Self {
         let name = open.user().or_else(|| open.common_name.get().cloned());
         Self {
-            owner: match (name, open.tenant.get()) {
-                (Some(_), Some(tenant)) => Owner::Tenant(tenant.clone()),
+            owner: match (name, open.account()) {
+                (_, Some(account)) => Owner::Account(account.id),
                 (Some(name), None) => Owner::Name(name),
-                (None, _) => Owner::Network(open.network()),
+                (None, None) => Owner::Network(open.network()),
             },
             is_unused: open.requests() == 0,
             accepted: open.stage.accepted,

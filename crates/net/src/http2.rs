@@ -90,7 +90,7 @@ pub(crate) struct Serving<H: Handler> {
     unread: Unread,
     writes: Arc<Writes>,
     wakers: Wakers,
-    /// Calls that are to be polled. Some are left when a slice ends (GROUP-2).
+    /// Calls that are to be polled. Some are left when a slice ends (TURNS-1).
     woken: VecDeque<u32>,
     /// How many of them were there after the last read, and must be polled before the next.
     backlog: usize,
@@ -282,7 +282,7 @@ impl<H: Handler> Serving<H> {
                 break;
             }
             // A stream may always have a next piece, and a fast client always room for it.
-            if writes == WRITES {
+            if writes == WRITES || writes > 0 && is_slice_over() {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }

@@ -5,12 +5,14 @@
 
 mod accept;
 pub mod body;
+mod charge;
 mod connection;
 mod counters;
 pub mod dns;
 mod eviction;
 pub mod fast_path;
 mod http2;
+mod ledger;
 pub mod limits;
 mod listener;
 mod open;
@@ -30,13 +32,13 @@ mod unread;
 mod url;
 
 pub use accept::accept;
+pub use charge::{MemoryCharge, charged};
 pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use http2::{Continuous, WakesItself};
+pub use ledger::{Account, Ledger};
 pub use listener::{ListenError, Listener};
-pub use open::{
-    CONNECTION, ConnectionGroup, OpenConnection, OpenConnections, connection_id, note_user,
-};
+pub use open::{CONNECTION, OpenConnection, OpenConnections, connection_id, note_user};
 pub use pacer::PacedWaker;
 pub use port::{CallResponse, ClientInfo, Handler, Parsed, Port};
 pub use recent::RecentErrors;

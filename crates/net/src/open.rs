@@ -3,10 +3,6 @@
 //! The counters of a connection are changed only by the task that serves it, so they cost no more
 //! than an addition. [`OpenConnections`] is locked when a connection begins and ends,
 //! never by a request.
-//!
-//! GROUP-1: a [`ConnectionGroup`] that exceeds its part is limited as the whole server would be,
-//!     and long before that is. So its own clients are refused, slowed or disconnected, and no
-//!     others.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -15,28 +11,20 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
+use quorate_accounts::Refusal;
 use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
+use crate::ledger::Account;
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
 
 /// Time for the open requests of a connection that is drained.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// A group is busy while it uses over this part of a thread. So fewer groups cannot fill one
-/// without taking turns.
-const SHARES: u32 = 8;
-/// How far it may be ahead of that part: by 1 ms of work at once.
-const BUSY_AFTER: Duration = Duration::from_millis(7);
-/// Longest time for which a group counts as busy after its last work.
-const MAX_BUSY_TIME: Duration = Duration::from_millis(20);
-/// After a slice that needed more CPU time, a busy group rests for as long. A write of another
-/// connection needs the thread several times, and would wait for one such slice each time.
-const LONG_SLICE: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
     /// The connection that this task serves.
@@ -51,51 +39,6 @@ pub struct OpenConnections(Mutex<State>);
 struct State {
     last_id: u64,
     open: BTreeMap<u64, Arc<OpenConnection>>,
-}
-
-/// Connections that share a part of the server's buffers and turns: those of one tenant.
-#[derive(Debug, Default)]
-pub struct ConnectionGroup {
-    pub(crate) arriving_bytes: Counter,
-    pub(crate) unread_bytes: Counter,
-    work: Mutex<RecentWork>,
-}
-
-/// The recent work of a group.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RecentWork {
-    /// When it would be complete, if the group had its part of a thread.
-    end: Option<Instant>,
-    /// Until then, its connections are not polled.
-    pub(crate) rest_end: Option<Instant>,
-}
-
-impl RecentWork {
-    /// Adds a slice. `cpu_time` is zero if it was not measured.
-    pub(crate) fn add(&mut self, began: Instant, duration: Duration, cpu_time: Duration) {
-        let end = self.end.map_or(began, |end| end.max(began)) + SHARES * duration;
-        self.end = Some(end.min(began + duration + MAX_BUSY_TIME));
-        if cpu_time > LONG_SLICE {
-            let rest_end = began + duration + cpu_time;
-            (self.end, self.rest_end) = (Some(rest_end + MAX_BUSY_TIME), Some(rest_end));
-        }
-    }
-
-    pub(crate) fn is_busy(&self, now: Instant) -> bool {
-        self.end.is_some_and(|end| end > now + BUSY_AFTER)
-    }
-}
-
-impl ConnectionGroup {
-    pub(crate) fn work(&self) -> MutexGuard<'_, RecentWork> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// That of the connection that this task serves.
-    pub(crate) fn current() -> Option<Arc<Self>> {
-        let group = CONNECTION.try_with(|open| open.group().clone());
-        group.ok().flatten()
-    }
 }
 
 /// An open connection.
@@ -120,7 +63,7 @@ pub struct OpenConnection {
     pub common_name: OnceLock<Arc<str>>,
     /// The name of the tenant that it has selected.
     pub tenant: OnceLock<Arc<str>>,
-    group: Mutex<Option<Arc<ConnectionGroup>>>,
+    account: Mutex<Option<Arc<Account>>>,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -146,7 +89,7 @@ impl OpenConnection {
             user: Mutex::default(),
             common_name: OnceLock::new(),
             tenant: OnceLock::new(),
-            group: Mutex::default(),
+            account: Mutex::default(),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
@@ -188,13 +131,29 @@ impl OpenConnection {
         self.user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts its further requests and responses for `group`.
-    pub fn join(&self, group: Arc<ConnectionGroup>) {
-        *self.group() = Some(group);
+    /// Charges it to `account` from now on. Only the task that serves it may call this.
+    ///
+    /// # Errors
+    /// If that account has no room for it.
+    pub fn join(&self, account: &Arc<Account>) -> Result<(), Refusal> {
+        let mut current = self.account.lock().unwrap_or_else(PoisonError::into_inner);
+        if current
+            .as_ref()
+            .is_none_or(|current| current.id != account.id)
+        {
+            // The accepting thread sets the task right after it has spawned it.
+            account.connect(self.id, self.network(), self.task.wait().clone())?;
+            *current = Some(account.clone());
+        }
+        Ok(())
     }
 
-    pub(crate) fn group(&self) -> MutexGuard<'_, Option<Arc<ConnectionGroup>>> {
-        self.group.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The account of its tenant.
+    pub fn account(&self) -> Option<Arc<Account>> {
+        self.account
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Whether it uses TLS.
@@ -242,7 +201,10 @@ impl OpenConnections {
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        self.state().open.remove(&id);
+        let removed = self.state().open.remove(&id);
+        if let Some(account) = removed.and_then(|open| open.account()) {
+            account.ledger.disconnect(id);
+        }
     }
 
     /// The number of connections.
@@ -278,6 +240,11 @@ impl OpenConnections {
 /// The id of the connection that this task serves; 0 if it serves none.
 pub fn connection_id() -> u64 {
     CONNECTION.try_with(|open| open.id).unwrap_or(0)
+}
+
+/// The account of the connection that this task serves.
+pub(crate) fn current_account() -> Option<Arc<Account>> {
+    CONNECTION.try_with(|open| open.account()).ok().flatten()
 }
 
 /// Notes which user a request on this task's connection is from.
@@ -363,39 +330,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
     }
 }
 
-/// Runs `work` for a new connection of `group`.
+/// A new connection of `account`, whose task never ends by itself.
 #[cfg(test)]
-pub(crate) fn in_group<T>(group: &Arc<ConnectionGroup>, work: impl FnOnce() -> T) -> T {
-    let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
-    open.join(group.clone());
-    CONNECTION.sync_scope(open, work)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_group_is_busy_beyond_its_part_of_a_thread_and_not_for_long_afterwards() {
-        let (start, period) = (Instant::now(), Duration::from_millis(1));
-        for (percent, expected) in [(12, false), (13, true), (100, true)] {
-            let mut work = RecentWork::default();
-            let slice = period * percent / 100;
-            (0..100_000).for_each(|it| work.add(start + it * period, slice, slice));
-            assert_eq!(work.rest_end, None);
-            let end = start + 100_000 * period;
-            assert_eq!(work.is_busy(end), expected, "{percent} %");
-            assert!(!work.is_busy(end + MAX_BUSY_TIME));
-        }
-    }
-
-    #[test]
-    fn a_group_rests_after_a_long_slice_unless_it_has_only_waited() {
-        let (start, slice, mut work) = (Instant::now(), 100 * LONG_SLICE, RecentWork::default());
-        work.add(start, slice, LONG_SLICE);
-        assert_eq!(work.rest_end, None);
-        work.add(start, slice, slice);
-        assert_eq!(work.rest_end, Some(start + 2 * slice));
-        assert!(work.is_busy(start + 2 * slice));
-    }
+pub(crate) fn connect_to(account: &Arc<Account>) -> Arc<OpenConnection> {
+    static LAST_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+    let open = OpenConnection::new(
+        LAST_ID.fetch_add(1, Relaxed),
+        ([127, 0, 0, 1], 0).into(),
+        true,
+    );
+    let task = tokio::spawn(std::future::pending::<()>());
+    open.task.set(task.abort_handle()).unwrap();
+    open.join(account).unwrap();
+    open
 }

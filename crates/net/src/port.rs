@@ -29,6 +29,11 @@ pub trait Handler: Send + Sync + 'static {
         self.clone()
     }
 
+    /// Runs after the handshake of that connection, before its first byte is read.
+    fn connected(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Answers a request.
     fn respond(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
 

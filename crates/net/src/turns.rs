@@ -1,38 +1,34 @@
 //! Lets long reads on a thread take turns, so that a short request waits behind one of them,
-//! however many there are. Groups of connections take turns first, so that the many reads of one
-//! tenant count as one for the others (GROUP-1).
+//! however many there are. Tenants take turns first, so that the many reads of one tenant
+//! count as one for the others.
 //!
-//! A group also takes turns for all its other work, once it keeps a thread busy. That is measured,
-//! so it holds for requests whose cost no limit foresees. Unless a single call takes long, it may
-//! use all of an idle thread.
-//! Everybody can connect without a group. So once a thread has served one, those connections count
-//! as one more.
+//! All other work of a tenant's connections is measured in slices, and its account decides when the
+//! next one runs. That also covers requests whose cost no limit foresees. Anyone can connect
+//! without a tenant. So once a thread has served a tenant, those connections take turns, too.
 //!
-//! GROUP-2: however many connections and calls a busy group has, another connection waits for one
+//! TURNS-1: however many connections and calls a busy tenant has, another connection waits for one
 //!     [`SLICE`] of them, and for the call that runs at its end.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
+use quorate_accounts::{AccountId, LONG_STEP, Pace};
 use quorate_os::thread_cpu_time;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
-use tokio::time::{Sleep, sleep_until};
 
-use crate::open::RecentWork;
-use crate::{CONNECTION, ConnectionGroup, OpenConnection};
+use crate::ledger::{Account, Ledger};
+use crate::open::{CONNECTION, OpenConnection, current_account};
 
-/// How long a connection of a group runs before it lets others run.
+/// How long a connection runs before it lets others run.
 const SLICE: Duration = Duration::from_micros(500);
 
-/// The waiting reads of each group that has some, by its address.
-type Waiting = VecDeque<(Option<usize>, VecDeque<oneshot::Sender<()>>)>;
+type Waiting = quorate_accounts::Turns<Option<AccountId>, oneshot::Sender<()>>;
 
 thread_local! {
     /// The long reads that wait for their turn on this thread, or `None` if the next one need not
@@ -41,8 +37,8 @@ thread_local! {
     static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
     /// Present while a connection is polled in a slice.
     static SLICE_END: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// The work of the connections without a group; `None` until this thread has served a group.
-    static UNGROUPED: Cell<Option<RecentWork>> = const { Cell::new(None) };
+    /// Present once this thread has served a tenant.
+    static LEDGER: RefCell<Option<Arc<Ledger>>> = const { RefCell::new(None) };
 }
 
 /// Whether the call that is being polled may continue a long read.
@@ -99,15 +95,11 @@ pub async fn thread_turn() {
 fn request_turn() -> Option<oneshot::Receiver<()>> {
     let turn = WAITING.with_borrow_mut(|waiting| {
         let Some(waiting) = waiting else {
-            *waiting = Some(VecDeque::new());
+            *waiting = Some(Waiting::default());
             return None;
         };
         let (sender, turn) = oneshot::channel();
-        let group = ConnectionGroup::current().map(|group| Arc::as_ptr(&group).addr());
-        match waiting.iter_mut().find(|(other, _)| *other == group) {
-            Some((_, reads)) => reads.push_back(sender),
-            None => waiting.push_back((group, [sender].into())),
-        }
+        waiting.push(current_account().map(|account| account.id), sender);
         Some(turn)
     });
     if turn.is_none() {
@@ -116,8 +108,8 @@ fn request_turn() -> Option<oneshot::Receiver<()>> {
     turn
 }
 
-/// Runs the future that serves a connection. While its group is busy, each poll waits for a turn
-/// (GROUP-2).
+/// Runs the future that serves a connection. While its tenant is busy, each poll waits for a turn
+/// (TURNS-1).
 pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl Future>) {
     struct EndSlice;
     impl Drop for EndSlice {
@@ -125,53 +117,54 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             SLICE_END.set(None);
         }
     }
-    let mut wait = Wait::default();
+    let mut waiting = None;
     let sliced = poll_fn(|context| {
-        let group = open.group().clone();
-        let Some(work) = group.as_ref().map(|it| *it.work()).or(UNGROUPED.get()) else {
+        let account = open.account();
+        let ledger = account.as_ref().map(|account| account.ledger.clone());
+        let Some(ledger) = ledger.or_else(|| LEDGER.with_borrow(Clone::clone)) else {
             return serving.as_mut().poll(context);
         };
-        let began = Instant::now();
-        ready!(wait.poll(work, began, context));
-        let (_end, cpu_before) = (EndSlice, work.is_busy(began).then(thread_cpu_time));
+        let id = account
+            .as_ref()
+            .map_or(ledger.operator, |account| account.id);
+        if waiting.is_none() && ledger.with(|accounts| accounts.pace(id)) != Pace::Free {
+            waiting = Some(Box::pin(await_slice(account)));
+        }
+        let _position = match &mut waiting {
+            Some(wait) => ready!(wait.as_mut().poll(context)),
+            None => None,
+        };
+        waiting = None;
+        let (_end, began, cpu_before) = (EndSlice, Instant::now(), thread_cpu_time());
         SLICE_END.set(Some(began + SLICE));
         let polled = serving.as_mut().poll(context);
-        let cpu_time = cpu_before.map_or(Duration::ZERO, |before| thread_cpu_time() - before);
-        let mut ungrouped = UNGROUPED.get().unwrap_or_default();
-        match group {
-            Some(group) => group.work().add(began, began.elapsed(), cpu_time),
-            None => ungrouped.add(began, began.elapsed(), cpu_time),
+        let mut duration = began.elapsed();
+        if duration > LONG_STEP {
+            // The thread may have waited for a core or a lock, which is not the tenant's fault.
+            duration = thread_cpu_time() - cpu_before;
         }
-        UNGROUPED.set(Some(ungrouped));
+        // The first request of a connection selects its tenant within this slice.
+        ledger.charge_slice(open.account().map_or(id, |account| account.id), duration);
+        LEDGER.set(Some(ledger));
         polled
     });
     sliced.await;
 }
 
-/// What a connection waits for before its next slice.
-#[derive(Default)]
-struct Wait {
-    rest: Option<Pin<Box<Sleep>>>,
-    turn: Option<oneshot::Receiver<()>>,
-}
-
-impl Wait {
-    fn poll(&mut self, work: RecentWork, now: Instant, context: &mut Context<'_>) -> Poll<()> {
-        if let Some(end) = work.rest_end.filter(|end| *end > now) {
-            let rest = self.rest.insert(Box::pin(sleep_until(end.into())));
-            self.turn = None;
-            ready!(rest.as_mut().poll(context));
+/// Waits for a turn in which the account does not rest. Its other connections that have rested wait
+/// until the result is dropped.
+async fn await_slice(account: Option<Arc<Account>>) -> Option<OwnedMutexGuard<()>> {
+    thread_turn().await;
+    let (account, mut position) = (account?, None);
+    while let Pace::Resting(rest) = account.with(|accounts, id| accounts.pace(id)) {
+        if position.is_none() {
+            position = Some(account.resting.clone().lock_owned().await);
+        } else {
+            tokio::time::sleep(rest).await;
         }
-        self.rest = None;
-        if self.turn.is_none() && work.is_busy(now) {
-            self.turn = request_turn();
-        }
-        if let Some(turn) = &mut self.turn {
-            let _ = ready!(Pin::new(turn).poll(context));
-            self.turn = None;
-        }
-        Poll::Ready(())
+        thread_turn().await;
     }
+    position
 }
 
 /// Spawns a task that may outlive this task's connection, but has its client and its turns.
@@ -236,22 +229,13 @@ impl Turns {
             yield_now().await;
             // A read whose client has left does not use its turn.
             let give = |waiting: &mut Waiting| {
-                std::iter::from_fn(|| take_next(waiting)).any(|turn| turn.send(()).is_ok())
+                std::iter::from_fn(|| waiting.pop()).any(|turn| turn.send(()).is_ok())
             };
             if !WAITING.with_borrow_mut(|waiting| waiting.as_mut().is_some_and(give)) {
                 return;
             }
         }
     }
-}
-
-fn take_next(waiting: &mut Waiting) -> Option<oneshot::Sender<()>> {
-    let (group, mut reads) = waiting.pop_front()?;
-    let next = reads.pop_front();
-    if !reads.is_empty() {
-        waiting.push_back((group, reads));
-    }
-    next
 }
 
 impl Drop for Turns {
@@ -263,6 +247,7 @@ impl Drop for Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::open::connect_to;
     use futures_util::FutureExt;
     use std::cell::Cell;
     use std::rc::Rc;
@@ -296,11 +281,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn group_1_the_reads_of_a_group_count_as_one() {
-        let [flooding, other] = [Arc::default(), Arc::default()];
-        let wait = |group| {
+    async fn the_reads_of_a_tenant_count_as_one() {
+        let ledger = Ledger::new(1 << 30);
+        let [flooding, other] = [(); 2].map(|()| connect_to(&ledger.open()));
+        let wait = |open: &Arc<crate::OpenConnection>| {
             let mut turn = Box::pin(thread_turn());
-            let polled = crate::open::in_group(group, || turn.as_mut().now_or_never());
+            let polled = CONNECTION.sync_scope(open.clone(), || turn.as_mut().now_or_never());
             assert!(polled.is_none());
             turn
         };
@@ -312,14 +298,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn group_2_another_task_runs_between_the_slices_of_a_group() {
-        let (group, slices) = (Arc::<ConnectionGroup>::default(), Rc::new(Cell::new(0)));
+    async fn turns_1_another_task_runs_between_the_slices_of_a_tenant() {
+        let (account, slices) = (Ledger::new(1 << 30).open(), Rc::new(Cell::new(0)));
         let run = async move {
             for number in 0..200 {
-                let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
-                if number % 2 == 0 {
-                    open.join(group.clone());
-                }
+                let open = if number % 2 == 0 {
+                    connect_to(&account)
+                } else {
+                    OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true)
+                };
                 let slices = slices.clone();
                 spawn_local(CONNECTION.scope(open.clone(), async move {
                     let work = async {

@@ -3,7 +3,7 @@
 //!
 //! UNREAD-1: while [`Counters::max_unread_bytes`] wait in all, a connection with a long response is
 //!     closed if its client reads nothing for [`STALL_TIMEOUT`]. If twice that waits on other
-//!     connections, it is closed at once.
+//!     connections, it is closed at once. For a tenant's connection, its account decides both.
 
 use std::io;
 use std::pin::Pin;
@@ -13,10 +13,8 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
-use crate::{ConnectionGroup, Counters};
+use crate::{Counters, MemoryCharge};
 
-/// The other connections of a group may have this part of the limit (GROUP-1).
-const GROUP_DIVISOR: u64 = 4;
 /// Connections with fewer unread bytes are not closed.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +23,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// dropped.
 pub struct Unread {
     counters: Arc<Counters>,
-    group: Option<Arc<ConnectionGroup>>,
+    charge: MemoryCharge,
     bytes: usize,
     /// Runs while the client does not read a long response.
     stalled: Option<Pin<Box<Sleep>>>,
@@ -36,7 +34,7 @@ impl Unread {
     pub fn new(counters: &Arc<Counters>) -> Self {
         Self {
             counters: counters.clone(),
-            group: None,
+            charge: MemoryCharge::default(),
             bytes: 0,
             stalled: None,
         }
@@ -51,12 +49,15 @@ impl Unread {
         if before != bytes {
             self.counters.buffered_response_bytes.add(bytes as u64);
             self.counters.buffered_response_bytes.take(before as u64);
-            if before == 0 {
-                self.group = ConnectionGroup::current();
+            if !self.charge.has_account() {
+                self.charge = MemoryCharge::current();
             }
-            if let Some(group) = &self.group {
-                group.unread_bytes.add(bytes as u64);
-                group.unread_bytes.take(before as u64);
+            if self.charge.has_account() {
+                self.counters.charged_response_bytes.add(bytes as u64);
+                self.counters
+                    .charged_response_bytes
+                    .take(self.charge.bytes());
+                self.charge.set(bytes as u64);
             }
         }
         if bytes < before {
@@ -66,16 +67,17 @@ impl Unread {
 
     /// Whether each connection is limited to one response.
     pub(crate) fn is_limited(&self) -> bool {
-        self.has_reached(1, 0)
+        self.charge
+            .is_tight()
+            .unwrap_or_else(|| self.has_reached(1, 0))
     }
 
-    /// Whether the server or the group has reached this multiple of its limit, without counting
-    /// `exempt_bytes` for the server.
+    /// Whether the connections without a tenant have reached this multiple of their limit, without
+    /// counting `exempt_bytes`.
     fn has_reached(&self, factor: u64, exempt_bytes: u64) -> bool {
-        let max_bytes = factor * self.counters.max_unread_bytes();
-        let max_group_bytes = max_bytes / GROUP_DIVISOR + self.bytes as u64;
-        self.counters.buffered_response_bytes.get() >= max_bytes + exempt_bytes
-            || (self.group.as_ref()).is_some_and(|it| it.unread_bytes.get() >= max_group_bytes)
+        let exempt_bytes = exempt_bytes + self.counters.charged_response_bytes.get();
+        self.counters.buffered_response_bytes.get()
+            >= factor * self.counters.max_unread_bytes() + exempt_bytes
     }
 
     /// Ready if the connection must be closed (UNREAD-1).
@@ -83,7 +85,7 @@ impl Unread {
         if self.bytes < LONG_BYTES {
             return Poll::Pending;
         }
-        while !self.has_reached(2, self.bytes as u64) {
+        while self.charge.has_account() || !self.has_reached(2, self.bytes as u64) {
             let stalled = self
                 .stalled
                 .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
@@ -111,23 +113,30 @@ mod tests {
     use futures_util::FutureExt;
     use std::future::poll_fn;
 
-    const MAX_GROUP_BYTES: u64 = MAX_UNREAD_BYTES / GROUP_DIVISOR;
-
     #[tokio::test]
-    async fn group_1_a_group_that_reads_nothing_loses_only_its_own_connections() {
-        let (counters, [stalled, other]) = (Arc::default(), [Arc::default(), Arc::default()]);
-        let respond = |group| {
-            let mut unread = Unread::new(&counters);
-            crate::open::in_group(group, || unread.set(4 << 20));
-            let closed = poll_fn(|context| unread.poll_stalled(context)).now_or_never();
-            closed.is_none().then_some(unread)
+    async fn tenants_that_read_nothing_lose_only_their_own_connections() {
+        let (counters, ledger) = (Arc::default(), crate::Ledger::new(1 << 30));
+        let connect = |count| {
+            let account = ledger.open();
+            (0..count).map(move |_| crate::open::connect_to(&account))
         };
-        let open = Vec::from_iter((0..1_000).filter_map(|_| respond(&stalled)));
-        assert_eq!(open.len() as u64, 2 * MAX_GROUP_BYTES / (4 << 20));
-        assert!(open[0].is_limited());
-        assert!(!respond(&other).unwrap().is_limited());
-        drop(open);
-        assert_eq!(stalled.unread_bytes.get(), 0);
+        let all: Vec<_> = connect(1)
+            .chain([1_000; 8].into_iter().flat_map(connect))
+            .collect();
+        let respond = |open: &Arc<crate::OpenConnection>| {
+            let mut unread = Unread::new(&counters);
+            crate::CONNECTION.sync_scope(open.clone(), || unread.set(4 << 20));
+            unread
+        };
+        let responses: Vec<_> = all.iter().map(respond).collect();
+        let is_open = |open: &&Arc<crate::OpenConnection>| !open.task.wait().is_finished();
+        while all.iter().filter(is_open).count() >= 256 {
+            tokio::task::yield_now().await;
+        }
+        assert!(is_open(&&all[0]) && !responses[0].is_limited());
+        assert!(!Unread::new(&counters).is_limited(), "the operator");
+        drop(responses);
+        assert_eq!(counters.charged_response_bytes.get(), 0);
     }
 
     /// UNREAD-1

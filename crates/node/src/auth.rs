@@ -29,7 +29,6 @@ use crate::config::{Config, TokenKind};
 use jwt::Jwt;
 pub use jwt::KeyError;
 pub use passwords::Passwords;
-pub(crate) use passwords::client_address;
 use quorate_net::tls::ClientCertificate;
 use tokens::SimpleTokens;
 pub use tokens::random as random_token;

@@ -61,6 +61,12 @@ impl MemoryBudget {
         2 * self.queue_bytes() as u64
     }
 
+    /// For the connections of all tenants, with their requests, responses and watches, in bytes.
+    /// One tenant gets half of it, in which the longest request fits.
+    pub(crate) fn tenant_buffer_bytes(self) -> u64 {
+        (self.bytes / 4).max(20 * self.max_request_bytes)
+    }
+
     pub(crate) fn waiting_requests(self) -> usize {
         count(self.queue_bytes() as u64 / REQUEST_BYTES)
     }

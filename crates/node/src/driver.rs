@@ -10,6 +10,7 @@ mod loader;
 mod publish;
 mod reads;
 mod report;
+mod stopwatch;
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -73,6 +74,7 @@ pub(crate) struct EventLoop {
 pub(crate) struct TurnState {
     reads: Reads,
     loader: Arc<Loader>,
+    stopwatch: stopwatch::Stopwatch,
     /// Input for the driver about connections.
     network: Vec<NetworkInput>,
     /// Only kept if requests are traced.

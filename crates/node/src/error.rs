@@ -25,6 +25,18 @@ pub enum Unavailable {
     /// Not done: the tenant has reached a limit on this member, which has this value.
     #[error("{}", Refusal::Exceeded(*.0, *.1))]
     Exceeded(Limit, u64),
+    /// Not done: the tenant's connections use all their memory on this member.
+    #[error(
+        "too many requests: the tenant's connections use all their memory on this member. Read \
+         responses, send fewer requests at once, or ask the operator to raise memory-bytes"
+    )]
+    BuffersFull,
+    /// Not done: see [`quorate_accounts::max_holding`].
+    #[error(
+        "the cluster is low on disk space or memory, and this tenant has used its share: delete \
+         keys and compact, or ask the operator to add capacity"
+    )]
+    ShareUsed,
     /// Not done: it would block other requests for too long; see [`quorate_store::CostLimits`].
     #[error(
         "the txn examines the same keys too often, or too many values or leases: split it, or use smaller ranges"

@@ -36,8 +36,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of [`LimitRefusals`] in a status.
 const MAX_REFUSALS: usize = 100;
-/// The memory of a live key whose name has 56 bytes, which is typical of Kubernetes.
-const KEY_MEMORY_BYTES: u64 = 200;
 const DAY_S: i64 = 24 * 60 * 60;
 
 /// The answer of another member to a request for its status.
@@ -213,7 +211,7 @@ impl Inspector {
         let (mut refusals, now) = (Vec::new(), Instant::now());
         for scope in self.state.scopes.all() {
             if let Some(tenant) = scope.tenant().filter(|tenant| tenant.is_listed()) {
-                refusals.extend(scope.refusals.report(&tenant, now));
+                refusals.extend(scope.meter.report(&tenant, now));
             }
         }
         refusals.sort_by_key(|refusals| Reverse(refusals.count));
@@ -226,9 +224,9 @@ impl Inspector {
         let scopes = self.state.scopes.all();
         let tenants = scopes.iter().filter_map(|scope| scope.tenant());
         let tenants: Vec<_> = tenants.filter(|tenant| tenant.is_listed()).collect();
-        let capacity = |total, used, limit, factor| {
+        let capacity = |total, used, limit| {
             let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
-            let limit_sum = limits.reduce(u64::saturating_add)?.saturating_mul(factor);
+            let limit_sum = limits.reduce(u64::saturating_add)?;
             Some(Capacity {
                 total,
                 used,
@@ -242,18 +240,12 @@ impl Inspector {
         let disk = self.directory_bytes().zip(free_bytes);
         let connections = network.connections.count() as u64;
         [
-            capacity(
-                memory.max_keys_bytes,
-                memory.keys_bytes,
-                Limit::Keys,
-                KEY_MEMORY_BYTES,
-            ),
-            disk.and_then(|(used, free)| capacity(used + free, used, Limit::QuotaBytes, 1)),
+            capacity(memory.max_keys_bytes, memory.keys_bytes, Limit::MemoryBytes),
+            disk.and_then(|(used, free)| capacity(used + free, used, Limit::QuotaBytes)),
             capacity(
                 network.connections_bound.get(),
                 connections,
                 Limit::Connections,
-                1,
             ),
         ]
     }

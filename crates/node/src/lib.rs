@@ -36,7 +36,6 @@ mod error;
 mod handle;
 mod inbox;
 mod inspect;
-mod lanes;
 mod leader;
 mod leases;
 mod links;
@@ -92,7 +91,7 @@ pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,
 };
-pub use scope::{Account, Counts, Load, OpenRequest, Rate, RateLimiter, Scope};
+pub use scope::{Load, Meter, Scope};
 pub use shortage::Shortages;
 pub use slow::SlowRequests;
 pub use spool::Spool;

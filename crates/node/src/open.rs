@@ -227,6 +227,7 @@ impl Running {
         let state = Arc::new(State::new(
             state_machine,
             identities,
+            quorate_net::Ledger::new(budget.tenant_buffer_bytes()),
             queue.clone(),
             segments.clone(),
         ));

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use quorate_member::admission::{SpaceCheck, SpaceStep};
+use quorate_accounts::{Decision, LaneId, Weight};
+use quorate_member::admission::{SpaceCheck, SpaceStep, free_memory_bytes};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Cost, Outcome, Refusal, Requester, Store, StoreId, tenant};
 use tokio::runtime::Handle;
@@ -20,7 +21,6 @@ use crate::auth::Identities;
 use crate::cluster::Cluster;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::{Inbox, Queue};
-use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
 use crate::reader::{Reader, check_cost};
@@ -31,6 +31,8 @@ use crate::waiters::{ProposalResult, Responder, WaitingWrite};
 
 /// A write with a longer response waits until there is memory for it.
 const SHORT_RESPONSE_BYTES: u64 = 16 << 10;
+/// The approximate memory of a decoded operation or comparison of a txn, in bytes.
+const OPERATION_BYTES: u64 = 256;
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +64,14 @@ enum Submitted {
     Refused(Outcome),
     /// With its deadline.
     Queued(oneshot::Receiver<ProposalResult>, Instant),
+}
+
+/// What bounds the memory of a write.
+enum Room {
+    /// The operator's write, with a permit if its response is long.
+    Response(Option<OwnedSemaphorePermit>),
+    /// A tenant's write, and the memory that its writes in flight may add to its store, in bytes.
+    Lane(Cost, u64),
 }
 
 /// A write that gets a line in the audit log. If this is dropped while the write is queued, because
@@ -116,9 +126,9 @@ impl Proposer {
         let is_client = || *requester != Requester::Member;
         match result.as_ref().map(|outcome| &outcome.result) {
             Ok(Err(Refusal::Tenant(refusal))) if is_client() => {
-                self.reader.scope.count_refusal(refusal);
+                self.reader.scope.meter.count_refusal(refusal);
             }
-            Err(error) if is_client() => self.reader.scope.count_error(*error),
+            Err(error) if is_client() => _ = self.reader.scope.meter.refuse(*error),
             Ok(_) | Err(_) => {}
         }
     }
@@ -204,18 +214,56 @@ impl Proposer {
                 return Ok(Submitted::Refused(Outcome { revision, result }));
             }
         };
-        // A tenant's lane limits its writes instead, so that it cannot delay those of others.
-        let room = if cost.response_bytes > SHORT_RESPONSE_BYTES && !self.reader.is_limited() {
+        let room = if self.reader.is_limited() {
+            let free_bytes = self.free_memory(operation, &cost).await;
+            free_bytes.map(|free_bytes| Room::Lane(cost, free_bytes))
+        } else if cost.response_bytes > SHORT_RESPONSE_BYTES {
             // Boxed to keep the future of other writes small.
-            Some(Box::pin(self.reserve_response(cost.response_bytes)).await?)
+            let permit = Box::pin(self.reserve_response(cost.response_bytes)).await?;
+            Ok(Room::Response(Some(permit)))
         } else {
-            None
+            Ok(Room::Response(None))
         };
-        // ADMISSION-1: nothing waits between this check and the queue.
+        // ADMISSION-1: nothing waits between this check and the queue. NOSPACE comes before the
+        // errors of `room`, because clients know it.
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
-        self.queue(requester, operation, &cost, room, client)
+        self.queue(requester, operation, room?, client)
+    }
+
+    /// The memory that a tenant's writes in flight may add to its store, in bytes. Fails if this
+    /// write alone has no room.
+    async fn free_memory(&self, operation: &Operation, cost: &Cost) -> Result<u64, Unavailable> {
+        // ADMISSION-2
+        if operation.growth_bytes().is_none() {
+            return Ok(u64::MAX);
+        }
+        let free_bytes = self.state.view(|state_machine| {
+            let store = self
+                .reader
+                .store_in(state_machine)
+                .ok_or(Unavailable::TenantClosed)?;
+            let (free_bytes, limit) = (free_memory_bytes(store), tenant::Limit::MemoryBytes);
+            let tenants = state_machine.state().tenant_count() as u64;
+            if free_bytes <= cost.memory_bytes {
+                Err(self.reader.scope.meter.exceeded(limit))
+            } else if !self
+                .space
+                .shortages
+                .has_share(store, tenants, cost.memory_bytes > 0)
+            {
+                Err(Unavailable::ShareUsed)
+            } else {
+                // The other members admit writes meanwhile, and the share is checked only here.
+                let max_bytes = store
+                    .limits()
+                    .max(limit)
+                    .min(self.space.shortages.budget.state_bytes() / 4);
+                Ok(free_bytes.min(max_bytes / 8).max(cost.memory_bytes))
+            }
+        });
+        free_bytes.await
     }
 
     /// Waits until the responses of earlier writes leave room for one of this length (APPLY-2).
@@ -263,42 +311,38 @@ impl Proposer {
         &self,
         requester: &Requester,
         operation: &Operation,
-        cost: &Cost,
-        response_room: Option<OwnedSemaphorePermit>,
+        room: Room,
         client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
         let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
         let (responder, receiver) = Responder::new(client);
         let mut inbox = self.inbox.lock();
         let proposal = self.proposal(&inbox, store, requester, operation)?;
-        if self.reader.is_limited() && *requester != Requester::Member && self.is_disk_full() {
-            self.reader.scope.use_reserve(proposal.len())?;
-        }
-        let lane = self.reader.is_limited().then(|| {
-            let is_upkeep = *requester == Requester::Member;
-            (
-                LaneId { store, is_upkeep },
-                lanes::weight(proposal.len(), cost.work),
-            )
-        });
-        if let Some((lane, weight)) = lane {
-            match (inbox.waiters.lanes).decide(lane, weight, self.is_crowded(&inbox)) {
-                Decision::Propose => inbox.waiters.lanes.begin(lane, weight),
-                Decision::Refuse => return Err(self.too_many_requests()),
-                Decision::Wait => {
-                    let write = WaitingWrite {
-                        requester: requester.clone(),
-                        operation: operation.clone(),
-                        responder,
-                        deadline,
-                    };
-                    inbox.waiters.lanes.push(lane, weight, write);
-                    return Ok(Submitted::Queued(receiver, deadline));
-                }
+        let mut lane = None;
+        if let Room::Lane(cost, free_bytes) = &room {
+            // A member proposes the logins, but clients decide how many there are.
+            let is_upkeep =
+                *requester == Requester::Member && !matches!(operation, Operation::Auth(_));
+            let id = self.reader.scope.meter.lane(is_upkeep);
+            let bytes = proposal.len() as u64 + cost.operations * OPERATION_BYTES;
+            let weight = Weight::new(bytes, cost.response_bytes, cost.work, cost.memory_bytes);
+            if cost.memory_bytes > free_bytes.saturating_sub(inbox.waiters.lanes.growth_bytes(id)) {
+                return Err(self.too_many_requests());
+            } else if self.enter_lane(&mut inbox, id, weight, &proposal)? == Decision::Wait {
+                let write = WaitingWrite {
+                    scope: self.reader.scope.clone(),
+                    requester: requester.clone(),
+                    operation: operation.clone(),
+                    responder,
+                    deadline,
+                };
+                inbox.waiters.lanes.push(id, weight, write);
+                return Ok(Submitted::Queued(receiver, deadline));
             }
+            lane = Some((id, weight));
         }
         inbox.waiters.add(responder, proposal.len(), lane, deadline);
-        if let Some(room) = response_room {
+        if let Room::Response(Some(room)) = room {
             inbox.waiters.reserve_for_last(room);
         }
         let is_first = !inbox.arrived.has_requests();
@@ -308,6 +352,29 @@ impl Proposer {
             self.inbox.request_turn();
         }
         Ok(Submitted::Queued(receiver, deadline))
+    }
+
+    fn enter_lane(
+        &self,
+        inbox: &mut Queue,
+        lane: LaneId,
+        weight: Weight,
+        proposal: &Proposal,
+    ) -> Result<Decision, Unavailable> {
+        let (is_crowded, is_disk_full) = (self.is_crowded(inbox), self.is_disk_full());
+        let decision = self.state.scopes.ledger.with(|accounts| {
+            if is_disk_full && !lane.is_upkeep {
+                accounts.use_reserve(lane.account, proposal.len() as u64)?;
+            }
+            inbox
+                .waiters
+                .lanes
+                .submit(accounts, lane, weight, is_crowded)
+        });
+        decision.map_err(|refusal| {
+            self.process.metrics().requests_refused.increment();
+            self.reader.scope.meter.error(refusal)
+        })
     }
 
     /// Encodes the next proposal, if the member's queue has room for it.
@@ -363,15 +430,27 @@ impl Proposer {
         let (now, mut inbox) = (Instant::now(), self.inbox.lock());
         loop {
             let is_crowded = self.is_crowded(&inbox);
-            let Some((lane, weight, write)) = inbox.waiters.lanes.next(is_crowded) else {
+            let next = self
+                .state
+                .scopes
+                .ledger
+                .with(|accounts| inbox.waiters.lanes.next(accounts, is_crowded));
+            let Some((lane, weight, write, admitted)) = next else {
                 break;
             };
             let proposal = if write.deadline <= now || !write.responder.has_client() {
                 Err(TIMED_OUT)
+            } else if let Err(refusal) = admitted {
+                Err(write.scope.meter.error(refusal))
             } else if is_full && !lane.is_upkeep {
                 Err(self.too_many_requests())
             } else {
-                self.proposal(&inbox, lane.store, &write.requester, &write.operation)
+                self.proposal(
+                    &inbox,
+                    write.scope.store(),
+                    &write.requester,
+                    &write.operation,
+                )
             };
             match proposal {
                 Ok(proposal) => {

@@ -7,30 +7,33 @@
 mod long_reads;
 mod meter;
 mod refusals;
-mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
 
-use quorate_store::tenant::{Limit, Refusal, Tenant};
+use quorate_accounts::Usage;
+use quorate_net::Ledger;
+use quorate_store::tenant::{Limit, Tenant};
 use quorate_store::{AlarmKind, ReplicatedState, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};
+use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::auth::{Identities, client_address};
+use crate::auth::Identities;
 use crate::error::Unavailable;
 use crate::mutex::Mutex;
 use long_reads::LongReads;
-pub use meter::{Account, OpenRequest, RateLimiter};
-use meter::{AnonymousMeters, Meter};
-use refusals::{Cause, Refusals};
-pub use usage::{Counts, Load, Rate};
+pub use meter::Meter;
 
-/// Rows of a tenant's sorted ranges that are being sent. Each takes 16 bytes meanwhile.
-const MAX_SORTED_ROWS: u32 = 4 << 20;
+/// What the clients of a store use on this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Load {
+    /// Open watches.
+    pub watches: u64,
+    /// Since this member has started, or the tenant was restored.
+    pub usage: Usage,
+}
 
 /// One store, as requests see it.
 pub struct Scope {
@@ -51,10 +54,8 @@ pub struct Scope {
     pub(crate) long_reads: LongReads,
     /// One permit: the clients of a tenant scan on one blocking thread at a time.
     pub(crate) scans: Arc<Semaphore>,
-    sorted_rows: Arc<Semaphore>,
-    meter: Arc<Meter>,
-    anonymous_meters: Mutex<AnonymousMeters>,
-    pub(crate) refusals: Arc<Refusals>,
+    /// Its accounts.
+    pub meter: Meter,
 }
 
 /// The tenant or job that a store belongs to; zeros for the default store. When a job hands the
@@ -86,8 +87,7 @@ pub(crate) struct NoSpace {
 }
 
 impl Scope {
-    fn new(id: StoreId, store: &Store, identities: Identities) -> Arc<Self> {
-        let refusals = Arc::new(Refusals::default());
+    fn new(id: StoreId, store: &Store, identities: Identities, ledger: &Arc<Ledger>) -> Arc<Self> {
         let scope = Self {
             store: id,
             owner: Owner::of(store),
@@ -102,10 +102,7 @@ impl Scope {
             published: Mutex::new(Mark::of(store)),
             long_reads: LongReads::default(),
             scans: Arc::new(Semaphore::new(1)),
-            sorted_rows: Arc::new(Semaphore::new(MAX_SORTED_ROWS as usize)),
-            meter: Meter::new(refusals.clone()),
-            anonymous_meters: Mutex::new(AnonymousMeters::new(refusals.clone())),
-            refusals,
+            meter: Meter::new(ledger),
         };
         scope.follow(store);
         scope.follow_tenant(store);
@@ -137,55 +134,16 @@ impl Scope {
         *self.closings.borrow() == u64::MAX
     }
 
-    /// Admits this task's connection to a tenant. `needs_login`: it has no rights yet.
-    ///
-    /// # Errors
-    /// [`Unavailable::Exceeded`].
-    pub fn connect(&self, needs_login: bool) -> Result<Account, Unavailable> {
-        let meter = match needs_login {
-            true => self.anonymous_meters.lock().of(client_address()),
-            false => self.meter.clone(),
-        };
-        Account::open(&meter, &self.meter)
-    }
-
     /// Checks that a client may add a watch. Threads that do so at once may each add one.
     ///
     /// # Errors
     /// [`Unavailable::Exceeded`], only for a tenant.
     pub fn admit_watch(&self) -> Result<(), Unavailable> {
-        if self.tenant_id().is_none() {
-            return Ok(());
+        let max_watches = self.meter.max(Limit::Watches);
+        if max_watches < u64::MAX && self.watches() >= max_watches {
+            return Err(self.meter.refuse(self.meter.exceeded(Limit::Watches)));
         }
-        let watches = self.watches();
-        (self.meter).admit(|usage| usage.check(Limit::Watches, watches))
-    }
-
-    /// Admits a write of this length while a disk is full (USAGE-4).
-    pub(crate) fn use_reserve(&self, bytes: usize) -> Result<(), Unavailable> {
-        self.meter.with(|usage| usage.use_reserve(bytes as u64))
-    }
-
-    /// Remembers an error for the operator, if a limit has caused it. [`Account`] and
-    /// [`Self::admit_watch`] do that themselves.
-    pub fn count_error(&self, error: Unavailable) {
-        if let Some(cause) = Cause::of_error(error) {
-            self.refusals.add(cause, Instant::now());
-        }
-    }
-
-    /// The same for a refusal by the store.
-    pub(crate) fn count_refusal(&self, refusal: &Refusal) {
-        if let Some(cause) = Cause::of_refusal(refusal) {
-            self.refusals.add(cause, Instant::now());
-        }
-    }
-
-    /// Waits until the tenant may keep the order of this many more rows.
-    pub(crate) async fn keep_sorted(&self, rows: u64) -> OwnedSemaphorePermit {
-        let rows = rows.min(MAX_SORTED_ROWS.into()) as u32;
-        let permit = self.sorted_rows.clone().acquire_many_owned(rows).await;
-        permit.expect("it is never closed")
+        Ok(())
     }
 
     fn watches(&self) -> u64 {
@@ -195,7 +153,7 @@ impl Scope {
     pub(crate) fn load(&self) -> Load {
         Load {
             watches: self.watches(),
-            ..self.meter.with(|usage| usage.load()) + self.anonymous_meters.lock().load()
+            usage: self.meter.usage(),
         }
     }
 
@@ -266,10 +224,7 @@ impl Scope {
             return;
         }
         *tenant = store.tenant().cloned().map(Arc::new);
-        if let Some(tenant) = &*tenant {
-            self.meter.with(|usage| usage.set_limits(tenant.limits));
-            self.anonymous_meters.lock().set_limits(tenant.limits);
-        }
+        self.meter.set_limits(*store.limits());
         let is_active = tenant.as_ref().is_none_or(|tenant| tenant.is_served());
         if self.is_active.swap(is_active, Ordering::AcqRel) && !is_active {
             self.closings.send_modify(|count| *count += 1);
@@ -287,14 +242,25 @@ impl Scope {
 /// The scopes of all stores.
 pub(crate) struct Scopes {
     pub(crate) default: Arc<Scope>,
+    pub(crate) ledger: Arc<Ledger>,
     tenants: Mutex<BTreeMap<StoreId, Arc<Scope>>>,
 }
 
 impl Scopes {
     /// `identities` are those of the `default` store.
-    pub(crate) fn new(default: &ReplicatedState, identities: Identities) -> Self {
+    pub(crate) fn new(
+        default: &ReplicatedState,
+        identities: Identities,
+        ledger: Arc<Ledger>,
+    ) -> Self {
         let scopes = Self {
-            default: Scope::new(StoreId::DEFAULT, default.default_store(), identities),
+            default: Scope::new(
+                StoreId::DEFAULT,
+                default.default_store(),
+                identities,
+                &ledger,
+            ),
+            ledger,
             tenants: Mutex::default(),
         };
         scopes.follow_tenants(default);
@@ -333,26 +299,8 @@ impl Scopes {
                 };
                 scopes
                     .entry(id)
-                    .or_insert_with(|| Scope::new(id, store, identities()));
+                    .or_insert_with(|| Scope::new(id, store, identities(), &self.ledger));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    #[test]
-    fn sorted_ranges_wait_for_rows_and_a_longer_one_runs_alone() {
-        let scope = Scope::new(StoreId(1), &Store::default(), Identities::for_test());
-        let keep = |rows: u32| scope.keep_sorted(rows.into()).now_or_never();
-        let permits = Vec::from_iter((0..400).filter_map(|_| keep(MAX_SORTED_ROWS / 4)));
-        assert_eq!(permits.len(), 4);
-        drop(permits);
-        let longer = keep(100 * MAX_SORTED_ROWS);
-        assert!(longer.is_some() && keep(1).is_none());
     }
 }

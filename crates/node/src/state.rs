@@ -51,11 +51,12 @@ impl State {
     pub(crate) fn new(
         state_machine: StateMachine,
         identities: Identities,
+        ledger: Arc<quorate_net::Ledger>,
         log: LogQueue,
         segments: Arc<Segments>,
     ) -> Self {
         Self {
-            scopes: Scopes::new(state_machine.state(), identities),
+            scopes: Scopes::new(state_machine.state(), identities, ledger),
             state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
             log,

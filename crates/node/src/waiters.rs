@@ -7,12 +7,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use quorate_accounts::{LaneId, Lanes, Weight};
 use quorate_store::{Operation, Outcome, Requester};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
-use crate::lanes::{LaneId, Lanes, Weight};
+use crate::scope::Scope;
 
 /// The times are present if requests are traced.
 pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
@@ -44,6 +45,7 @@ impl Responder {
 
 /// A write that waits in its tenant's lane.
 pub(super) struct WaitingWrite {
+    pub(super) scope: Arc<Scope>,
     pub(super) requester: Requester,
     pub(super) operation: Operation,
     pub(super) responder: Responder,

@@ -77,14 +77,14 @@ impl TreeHub {
 
     /// Wakes the watchers of the changed paths, the recursive ones above them, and, since a
     /// directory may have been removed, those below it. Costs a look-up for each part of a path.
-    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>, max_visits: usize) {
         let watchers = self.lock();
         if watchers.open == 0 {
             return;
         }
         let mut visits = 0;
         for change in changes {
-            if visits > MAX_VISITS_PER_WATCHER * watchers.open {
+            if visits > max_visits.min(MAX_VISITS_PER_WATCHER * watchers.open) {
                 return watchers.all().for_each(|w| w.wake_for(change.revision));
             }
             let key = &change.key[..];
@@ -247,7 +247,7 @@ mod tests {
                 key: b"/a/b"[..].into(),
                 wall: UnixMs(0),
             };
-            hub.publish([&change, &change].into_iter());
+            hub.publish([&change, &change].into_iter(), usize::MAX);
             let first_change = watchers
                 .each_ref()
                 .map(|it| it.progress().take_first_change());

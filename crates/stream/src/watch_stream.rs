@@ -43,6 +43,8 @@ pub struct WatchStream {
     /// Always empty between calls; reused to save an allocation.
     notifications: Vec<Notification>,
     watchers: BTreeMap<i64, Watcher>,
+    /// See [`Self::memory_bytes`].
+    memory_bytes: usize,
     queue: Queue,
     /// Where the search for a free watch id continues.
     next_id: i64,
@@ -77,6 +79,7 @@ impl WatchStream {
             budget: limits.changes,
             notifications: Vec::new(),
             watchers: BTreeMap::new(),
+            memory_bytes: 0,
             queue: Queue::default(),
             next_id: 0,
             request: None,
@@ -125,6 +128,11 @@ impl WatchStream {
     /// Whether a watcher is behind, and may hold events that it has not sent.
     pub fn is_reading(&self) -> bool {
         !self.queue.ids.is_empty()
+    }
+
+    /// The approximate memory of its watchers, without their events, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Starts a round of progress notifications.
@@ -282,6 +290,7 @@ impl WatchStream {
             self.queue.push(id, &mut watcher);
         }
         self.needs_ticks |= options.progress_notify;
+        self.memory_bytes += watcher.memory_bytes();
         self.watchers.insert(id, watcher);
         Ok(id)
     }
@@ -298,6 +307,7 @@ impl WatchStream {
     /// Removes a watcher and tells the client, if it exists.
     fn cancel(&mut self, id: i64, header: Revision, reason: Content, output: &mut impl Output) {
         if let Some(mut watcher) = self.watchers.remove(&id) {
+            self.memory_bytes -= watcher.memory_bytes();
             self.queue.remove(&mut watcher);
             send(output, id, header, reason);
         }

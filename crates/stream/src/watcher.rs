@@ -15,6 +15,9 @@ use crate::hub::Registration;
 use crate::limits::Limits;
 use crate::messages::{Content, Create, Event, EventSource, Output, Response};
 
+/// The approximate memory of a watcher without its keys, in bytes.
+const WATCHER_BYTES: usize = 512;
+
 /// A watcher of a stream.
 pub(crate) struct Watcher {
     pub(crate) registration: Registration,
@@ -234,6 +237,12 @@ impl Watcher {
     pub(crate) fn set_ticket(&mut self, ticket: Option<NonZeroU64>) {
         self.ticket = ticket;
         self.registration.set_next(ticket.map(|_| self.next));
+    }
+
+    /// The hub has a second copy of the keys.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let (key, range_end) = self.registration.range().parts();
+        WATCHER_BYTES + 2 * (key.len() + range_end.len())
     }
 
     fn watches(&self, change: &Change) -> bool {

@@ -31,7 +31,7 @@ const NOISY: &str = "noisy";
 const UNLIMITED: [(&str, u64); 3] = [
     ("max-connections", 0),
     ("max-watches", 0),
-    ("max-requests-per-second", 0),
+    ("log-bytes-per-second", 0),
 ];
 const NEIGHBOURS: [&str; 6] = [
     "noisy-flood",
@@ -186,7 +186,7 @@ fn prepare(side: &Side, case: &str, divisor: u32) -> Result<()> {
     let began = Instant::now();
     let report = send(side, template, THOUSAND, count, Until::Count(count.into()))?;
     ensure!(report.failed == 0, "{case}: {:?}", report.failure);
-    change(side, "SET", NOISY, &[("max-requests-per-second", 5_000)]);
+    change(side, "SET", NOISY, &[("log-bytes-per-second", 2 << 20)]);
     match case {
         "noisy-expiry" => sleep(ttl.saturating_sub(began.elapsed())),
         _ => side.await_idle()?,

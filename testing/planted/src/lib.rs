@@ -178,6 +178,12 @@ bugs! {
     ResumesBeforeSuspended,
     /// A tenant that raises its CORRUPT alarm gets writes logged although a disk is full.
     TenantAlarmHidesFullDisk,
+    /// A full pool closes a connection of the tenant that needs memory, not of the largest holder.
+    EvictsRequester,
+    /// A tenant continues at once after a long step.
+    SkipsRest,
+    /// Writes that already wait in a lane are proposed regardless of their account.
+    ReleasesLaneInDebt,
 
     // Jobs.
     /// A store accepts the copy of a job that another one has taken over.

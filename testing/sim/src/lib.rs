@@ -9,6 +9,7 @@
 //!
 //! See docs/simulation.md.
 
+mod accounts;
 mod admission;
 mod backup;
 pub mod cluster;

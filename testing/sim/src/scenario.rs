@@ -36,6 +36,8 @@ pub enum Scenario {
     Jobs,
     /// Continuous backups to a faulty object store.
     Backup,
+    /// Hostile tenants that use up connections, memory, the log and the threads.
+    Accounts,
 }
 
 impl Scenario {
@@ -60,6 +62,7 @@ impl Scenario {
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
+            Self::Accounts => crate::accounts::run(seed, trace),
             Self::Jobs => jobs(seed, trace).tally,
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
@@ -176,6 +179,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::WalksNeighbour => (Tenants, 1),
         Bug::ResumesBeforeSuspended => (Tenants, 7),
         Bug::TenantAlarmHidesFullDisk => (Tenants, 284),
+        Bug::EvictsRequester | Bug::SkipsRest | Bug::ReleasesLaneInDebt => (Accounts, 1),
 
         // Jobs.
         Bug::WritesWhileHeld | Bug::RollbackKeepsHold | Bug::ForgetsVerdict => (Jobs, 21),

@@ -23,10 +23,6 @@ use crate::grpc::{Api, framed};
 /// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds
 /// a third.
 const JSON_FACTOR: usize = 4;
-/// A tenant's longer messages are decoded on another thread, one at a time.
-const MAX_INLINE_BYTES: usize = 32 << 10;
-/// Fields and items in a tenant's message. Each takes about 100 bytes while it is decoded.
-const MAX_TENANT_VALUES: usize = 100_000;
 
 /// The messages in the body of a request.
 pub(super) struct Requests {
@@ -124,20 +120,18 @@ impl Requests {
             Next::Value(text) => text,
             other => return Ok(other),
         };
-        let (is_limited, input) = (self.api.account.is_some(), self.input.clone());
-        let is_long = text.len() > MAX_INLINE_BYTES;
-        let max_values = if is_limited {
-            MAX_TENANT_VALUES
-        } else {
-            usize::MAX
-        };
+        let (allowance, input) = (&self.api.allowance, self.input.clone());
+        let (is_long, max_values) = (
+            text.len() > allowance.max_inline_json_bytes,
+            allowance.max_json_values,
+        );
         let decode = move || decode::message(&text, input, max_values).map(|it| framed(&it));
-        if !(is_limited && is_long) {
+        if !is_long {
             return decode().map(Next::Value);
         }
         // The thread keeps them, or a client that reconnects would get a new lock.
         let resources = self.api.resources.clone();
-        let decoded = run_in_turn(resources.decoding.clone(), move || {
+        let decoded = run_in_turn(allowance.decoding.clone(), move || {
             let _resources = resources;
             decode()
         });

@@ -22,12 +22,6 @@ const PREV_KV: u32 = 3;
 const KEY: u32 = 1;
 const MOD: u32 = 3;
 
-/// Number of cache slots of the default store, and of a tenant. An event can be in only one slot.
-/// Both are powers of two.
-const SLOTS: (usize, usize) = (1 << 10, 64);
-/// Their caches are cleared once they hold more than this many bytes.
-const MAX_CACHED_BYTES: (usize, usize) = (4 << 20, 32 << 10);
-
 /// Cache of recently encoded events: a change with many watchers is encoded once.
 #[derive(Debug)]
 pub(super) struct EventCache {
@@ -47,13 +41,13 @@ struct EventKey {
 }
 
 impl EventCache {
-    /// The cache of one store. That of a tenant is small, since there may be thousands.
-    pub(super) fn new(is_tenant: bool) -> Self {
-        let pick = |(default, tenant)| if is_tenant { tenant } else { default };
+    /// An event can be in only one of the `slots`, whose number is a power of two. The cache is
+    /// cleared once it holds more than `max_bytes`.
+    pub(super) fn new(slots: usize, max_bytes: usize) -> Self {
         Self {
-            slots: (0..pick(SLOTS)).map(|_| Mutex::default()).collect(),
+            slots: (0..slots).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
-            max_bytes: pick(MAX_CACHED_BYTES),
+            max_bytes,
         }
     }
 

@@ -52,7 +52,7 @@ impl Api {
             Names | Usage | Writes | History | Undo => {
                 // A refusal waits for the leader, and would keep the permit meanwhile.
                 self.permit(requester, |_, _| true).await?;
-                Some(self.resources.collecting.acquire().await)
+                Some(self.allowance.collecting.acquire().await)
             }
             _ => None,
         };
@@ -63,7 +63,7 @@ impl Api {
             InspectMethod::Writes => store.writes(requester, decode(message)?).await?,
             InspectMethod::History => store.history(requester, decode(message)?).await?,
             InspectMethod::Decode => {
-                let mut response = self.resources.decoder.decode(decode(message)?).await?;
+                let mut response = self.allowance.decoder.decode(decode(message)?).await?;
                 response.header = self.latest_header();
                 framed(&response)
             }

@@ -153,9 +153,10 @@ impl StoreApi {
         // Sorting takes the member's lock, so only a user may cause it.
         self.permit(requester, |_, _| true).await?;
         // The list is kept while the permissions are checked.
-        let _permit = match self.account.is_some() && self.node.logins().identities().is_enabled() {
-            true => Some(self.resources.collecting.acquire().await),
-            false => None,
+        let _permit = if self.node.logins().identities().is_enabled() {
+            Some(self.allowance.lease_lists.acquire().await)
+        } else {
+            None
         };
         let leases = self.node.leases().leases_by_end();
         let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);

@@ -22,12 +22,8 @@ use tonic::{Code, Status};
 use super::status;
 use super::unary::{self, PREFIX_BYTES};
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
-use quorate_node::RateLimiter;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::method::Method;
-
-/// For a tenant's rate, a message counts once more for each multiple of this length.
-const BYTES_PER_MESSAGE: usize = 1 << 10;
 
 /// The framed responses of a call.
 pub(super) type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
@@ -102,8 +98,6 @@ pub(super) struct Messages<Q> {
     /// Runs while the client pauses within a message. Between messages, it may pause for ever.
     pause: Option<Pin<Box<Sleep>>>,
     admit_long: AdmitLong,
-    /// Slows the messages of a tenant. None is refused, so no keep-alive or cancellation is lost.
-    pub(super) limiter: Option<RateLimiter>,
     metrics: Arc<Metrics>,
     method: Method,
     of: PhantomData<fn() -> Q>,
@@ -123,7 +117,6 @@ impl<Q: Message + Default> Messages<Q> {
             arriving: ArrivingBytes::new(&call.metrics.network),
             pause: None,
             admit_long,
-            limiter: None,
             metrics: call.metrics.clone(),
             method: call.method,
             of: PhantomData,
@@ -138,9 +131,6 @@ impl<Q: Message + Default> Messages<Q> {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Q, Status>>> {
-        if let Some(limiter) = &mut self.limiter {
-            ready!(limiter.poll_ready(context));
-        }
         loop {
             if let Some(message) = self.take(context).transpose() {
                 return Poll::Ready(Some(message));
@@ -209,9 +199,6 @@ impl<Q: Message + Default> Messages<Q> {
         }
         self.arriving.shrink(self.received.len());
         self.metrics.received(self.method, len);
-        if let Some(limiter) = &mut self.limiter {
-            limiter.charge(1 + len / BYTES_PER_MESSAGE);
-        }
         unary::decode(message.slice(PREFIX_BYTES..)).map(Some)
     }
 }

@@ -147,8 +147,17 @@ impl ClusterApi<'_> {
         selection: Selection,
         is_untrusted: bool,
     ) -> Api {
+        let resources = self.cluster.tenants.get(&node, &self.api.allowance);
+        // The clients of a tenant must not use up the permits that the operator needs in it.
+        let is_operator = matches!(selection, Selection::Operator);
+        let allowance = if is_operator {
+            &self.api.allowance
+        } else {
+            &resources.allowance
+        };
         let store = StoreApi {
-            resources: self.cluster.tenants.get(&node, &self.api.resources),
+            allowance: allowance.clone(),
+            resources,
             node,
             selection,
             is_untrusted,

@@ -3,7 +3,6 @@
 //! Those of a tenant exist only while a connection or a call uses them.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use quorate_node::StoreHandle;
@@ -14,69 +13,118 @@ use super::event::EventCache;
 use super::hash::HashCache;
 use super::lease;
 use crate::decoder::Decoder;
-use crate::tenant::{Share, is_tenant};
 
-/// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a
-/// key.
-const MAX_SNAPSHOTS: usize = 16;
-/// How many of them one tenant may have.
-const MAX_TENANT_SNAPSHOTS: usize = 2;
-/// Maximum number of calls that collect their response in several steps, in the default store and
-/// in a tenant. Each can hold some 10 MB. Stores share no permits: a client can pause such a call.
-const MAX_COLLECTING: usize = 16;
-const MAX_TENANT_COLLECTING: usize = 2;
+/// Maximum number of concurrent snapshots of all tenants: a quarter of the blocking threads.
+const MAX_TENANT_SNAPSHOTS: usize = 128;
 
-/// The caches, lease ids and permits of one store.
+/// The caches and lease ids of one store.
 pub(crate) struct Resources {
     pub(super) lease_ids: lease::Ids,
     pub(super) hashes: HashCache,
     pub(super) recent_events: EventCache,
-    /// Bytes of events that the clients of a tenant have not read.
-    pub(super) unread_events: Arc<AtomicUsize>,
-    pub(super) snapshots: Share,
-    pub(crate) collecting: Semaphore,
-    pub(crate) decoder: Decoder,
-    /// Held while the gateway decodes a long message of a tenant.
-    pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
+    /// That of the store's own clients.
+    pub(super) allowance: Arc<Allowance>,
     /// The last revision of the batch that the Mirror service proposed last.
     pub(crate) mirror_proposed: watch::Sender<Revision>,
 }
 
-impl Resources {
-    pub(super) fn new(node: &StoreHandle) -> Self {
+/// The permits and limits of the operator, or of the clients of one tenant.
+pub(crate) struct Allowance {
+    /// A snapshot takes a permit of each: its caller's, and the one that tenants share.
+    pub(super) snapshots: Vec<Arc<Semaphore>>,
+    /// For calls that collect their response in several steps. Each can hold some 10 MB, and its
+    /// client can pause it.
+    pub(crate) collecting: Semaphore,
+    /// The same for lists of leases.
+    pub(super) lease_lists: Semaphore,
+    pub(crate) decoder: Decoder,
+    /// Held while the gateway decodes a message of over `max_inline_json_bytes` on another thread.
+    pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) max_inline_json_bytes: usize,
+    /// Maximum number of fields and items in a JSON message.
+    pub(crate) max_json_values: usize,
+    /// Maximum length of the keys of a watch, which each write compares, in bytes.
+    pub(super) max_watch_key_bytes: usize,
+}
+
+impl Allowance {
+    fn of_operator() -> Self {
         Self {
-            lease_ids: lease::Ids::new(node.member_id()),
-            hashes: HashCache::default(),
-            recent_events: EventCache::new(is_tenant(node)),
-            unread_events: Arc::default(),
-            snapshots: Share::new(MAX_SNAPSHOTS),
-            collecting: Semaphore::new(MAX_COLLECTING),
+            snapshots: vec![Arc::new(Semaphore::new(16))],
+            collecting: Semaphore::new(16),
+            lease_lists: Semaphore::new(Semaphore::MAX_PERMITS),
             decoder: Decoder::default(),
             decoding: Arc::default(),
-            mirror_proposed: watch::Sender::default(),
+            max_inline_json_bytes: usize::MAX,
+            max_json_values: usize::MAX,
+            max_watch_key_bytes: usize::MAX,
         }
+    }
+
+    fn of_tenant(operator: &Self, shared_snapshots: Arc<Semaphore>) -> Self {
+        Self {
+            snapshots: vec![Arc::new(Semaphore::new(2)), shared_snapshots],
+            collecting: Semaphore::new(2),
+            lease_lists: Semaphore::new(2),
+            decoder: operator.decoder.for_tenant(),
+            decoding: Arc::default(),
+            max_inline_json_bytes: 32 << 10,
+            max_json_values: 100_000,
+            max_watch_key_bytes: 16 << 10,
+        }
+    }
+}
+
+impl Resources {
+    pub(super) fn of_default_store(node: &StoreHandle) -> Arc<Self> {
+        Self::new(
+            node,
+            EventCache::new(1 << 10, 4 << 20),
+            Allowance::of_operator(),
+        )
+    }
+
+    fn new(node: &StoreHandle, recent_events: EventCache, allowance: Allowance) -> Arc<Self> {
+        Arc::new(Self {
+            lease_ids: lease::Ids::new(node.member_id()),
+            hashes: HashCache::default(),
+            recent_events,
+            allowance: Arc::new(allowance),
+            mirror_proposed: watch::Sender::default(),
+        })
     }
 }
 
 /// The resources of the tenants that are in use. A restore gives a store to another tenant, so the
 /// key has both.
-#[derive(Default)]
-pub(super) struct Tenants(Mutex<BTreeMap<(StoreId, u64), Weak<Resources>>>);
+pub(super) struct Tenants {
+    resources: Mutex<BTreeMap<(StoreId, u64), Weak<Resources>>>,
+    snapshots: Arc<Semaphore>,
+}
+
+impl Default for Tenants {
+    fn default() -> Self {
+        Self {
+            resources: Mutex::default(),
+            snapshots: Arc::new(Semaphore::new(MAX_TENANT_SNAPSHOTS)),
+        }
+    }
+}
 
 impl Tenants {
-    /// Returns the resources of `node`'s tenant. New ones share the permits of `default`.
-    pub(super) fn get(&self, node: &StoreHandle, default: &Resources) -> Arc<Resources> {
+    /// Returns the resources of `node`'s tenant.
+    pub(super) fn get(&self, node: &StoreHandle, operator: &Allowance) -> Arc<Resources> {
         let key = (node.scope().store(), node.cluster_id());
-        let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self
+            .resources
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Some(resources) = tenants.get(&key).and_then(Weak::upgrade) {
             return resources;
         }
-        let resources = Arc::new(Resources {
-            snapshots: default.snapshots.for_tenant(MAX_TENANT_SNAPSHOTS),
-            collecting: Semaphore::new(MAX_TENANT_COLLECTING),
-            decoder: default.decoder.for_tenant(),
-            ..Resources::new(node)
-        });
+        let allowance = Allowance::of_tenant(operator, self.snapshots.clone());
+        // The cache is small, since there may be thousands of tenants.
+        let resources = Resources::new(node, EventCache::new(64, 32 << 10), allowance);
         let is_new = tenants.insert(key, Arc::downgrade(&resources)).is_none();
         // Removes unused entries only now and then, because that visits all.
         if is_new && tenants.len().is_power_of_two() {

@@ -34,7 +34,7 @@ use crate::audit::Source;
 use crate::tenant::{self, Selection};
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
-use quorate_node::{Node, Rate, RateLimiter, StoreHandle};
+use quorate_node::{Node, StoreHandle};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
@@ -49,14 +49,15 @@ impl Api {
     /// Creates the v3 API of a member. `progress_interval` is etcd's
     /// `watch-progress-notify-interval`.
     pub fn new(node: Node, progress_interval: Duration) -> Self {
+        let resources = Resources::of_default_store(&node);
         let store = StoreApi {
             receive_bytes: limits::receive_bytes(node.config()),
-            resources: Arc::new(Resources::new(&node)),
+            allowance: resources.allowance.clone(),
+            resources,
             node: StoreHandle::clone(&node),
             source: Source::Grpc,
             selection: Selection::Default,
             is_untrusted: false,
-            account: None,
             progress_interval,
             range_limits: Default::default(),
         };
@@ -266,11 +267,11 @@ impl Api {
         let (caller, mut over) = (admitted.caller, Box::pin(over));
         let responses = match method {
             StreamMethod::Watch => {
-                let requests = self.messages(&caller, body, &call, Rate::WatchMessages);
+                let requests = self.messages(&caller, body, &call);
                 return self.watch(call, caller, requests, over).await;
             }
             StreamMethod::LeaseKeepAlive => {
-                let requests = self.messages(&caller, body, &call, Rate::KeepAlives);
+                let requests = self.messages(&caller, body, &call);
                 messages::await_first(self.keep_alives(caller, requests), &mut over).await
             }
             StreamMethod::KvRangeStream => {
@@ -307,15 +308,11 @@ impl Api {
         caller: &Caller,
         body: Body,
         call: &Call<Arc<Metrics>>,
-        rate: Rate,
     ) -> Messages<Q> {
         let (api, caller) = (self.store.clone(), caller.clone());
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
-        let mut messages =
-            Messages::new(body, self.max_request_bytes(call.method), call, admit_long);
-        messages.limiter = (self.account.clone()).map(|account| RateLimiter::new(account, rate));
-        messages
+        Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
     }
 
     /// Returns the request of a streaming call that has only one, and checks the permission.

@@ -18,8 +18,10 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use http::HeaderValue;
-use quorate_etcd_files::{SnapshotHeader, SnapshotWriter, WriteError};
+use quorate_etcd_files::{SnapshotHeader, SnapshotWriter, Source as _, WriteError};
+use quorate_net::MemoryCharge;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use quorate_store::Store;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
@@ -34,6 +36,9 @@ use quorate_node::{SnapshotSource, Spool, StoreHandle, Unavailable};
 const BLOB_BYTES: usize = 64 << 10;
 /// Number of blobs buffered for the client.
 const WAITING: usize = 4;
+/// The approximate memory of a snapshot, and that for each version of a key, in bytes.
+const BUFFER_BYTES: u64 = 1 << 20;
+const VERSION_BYTES: u64 = 32;
 /// A snapshot is aborted if its client reads nothing for this long.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit of a snapshot: this, plus its size divided by `MIN_BYTES_PER_SECOND`.
@@ -75,8 +80,13 @@ pub(super) fn stream(
     api: &StoreApi,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
-    let Some(permit) = api.resources.snapshots.try_acquire() else {
-        api.node.scope().count_error(Unavailable::TooManyRequests);
+    let permits = api
+        .allowance
+        .snapshots
+        .iter()
+        .map(|permits| permits.clone().try_acquire_owned());
+    let Ok(permit) = permits.collect::<Result<Vec<_>, _>>() else {
+        api.node.scope().meter.refuse(Unavailable::TooManyRequests);
         let status = status::unavailable(Unavailable::TooManyRequests);
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);
@@ -88,7 +98,9 @@ pub(super) fn stream(
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
     let state = node.state_number();
-    api.node.reader().clone().hold(move |header, source| {
+    let mut charge = MemoryCharge::current();
+    api.node.reader().clone().hold(move |header, mut source| {
+        charge.set(BUFFER_BYTES + VERSION_BYTES * source.with_store(Store::version_count) as u64);
         let result = make(&node, state, (header, source), sender, &size, &mut entry);
         entry.finish(match &result {
             Ok(()) => Outcome::Done,
@@ -96,7 +108,7 @@ pub(super) fn stream(
             Err(status) => Outcome::Unknown(status.message()),
         });
         // First, so that the client can start another snapshot at once.
-        drop(permit);
+        drop((permit, charge));
         // This fails only if the client has disconnected.
         let _ = end.send(result);
     });

@@ -214,6 +214,8 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
+        | Unavailable::BuffersFull
+        | Unavailable::ShareUsed
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader
         | Unavailable::Incomplete

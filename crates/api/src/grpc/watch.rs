@@ -5,7 +5,6 @@
 //! ([`super::event`]) and the responses of a stream are sent together ([`output`]).
 
 mod output;
-mod reservation;
 mod stream;
 
 use std::sync::Arc;
@@ -23,16 +22,15 @@ use quorate_node::metrics::{Call, Metrics};
 use stream::WatchBody;
 use tonic::Status;
 
-/// Maximum length of the keys of a tenant's watch, which stay in memory, in bytes.
-const MAX_TENANT_KEY_BYTES: usize = 16 << 10;
-
 impl StoreApi {
     /// Checks one more watch, whose keys have `key_bytes`, against the limits of a tenant.
     pub(super) fn admit_watch(&self, key_bytes: usize) -> Result<(), Unavailable> {
-        match self.account {
-            None => Ok(()),
-            Some(_) if key_bytes > MAX_TENANT_KEY_BYTES => Err(Unavailable::TooLarge),
-            Some(_) => self.node.scope().admit_watch(),
+        if key_bytes > self.allowance.max_watch_key_bytes {
+            Err(Unavailable::TooLarge)
+        } else if matches!(self.selection, crate::tenant::Selection::Operator) {
+            Ok(())
+        } else {
+            self.node.scope().admit_watch()
         }
     }
 

@@ -1,11 +1,10 @@
-//! Enforces a tenant's limits on the requests of its connections, in all APIs.
+//! Charges the requests of a tenant to its account, in all APIs.
 //!
-//! A request is admitted before its API sees it. Its bytes and those of its response are counted
-//! as they pass, and a response in several pieces is slowed: a long list, a snapshot or a watch.
-//! `quorate_node::Account` decides.
+//! A request is admitted before its API sees it. Its bytes count as memory of the tenant until its
+//! response ends, because a request that waits, such as a campaign, keeps its message.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,8 +13,8 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quorate_net::body::OverBudget;
-use quorate_net::{CONNECTION, CallResponse, OpenConnection};
-use quorate_node::{Account, OpenRequest, Rate, RateLimiter, Unavailable};
+use quorate_net::{CONNECTION, CallResponse, MemoryCharge};
+use quorate_node::{Scope, Unavailable};
 use quorate_proto::method::{Method, StreamMethod};
 use quorate_store::tenant::Limit;
 
@@ -48,9 +47,12 @@ impl Format {
     /// Returns the response to a request that a limit has refused.
     pub(super) async fn refuse(self, refusal: Unavailable) -> Response<Body> {
         tokio::time::sleep(REFUSAL_DELAY).await;
-        if matches!(refusal, Unavailable::Exceeded(Limit::Connections, _)) {
-            let _ = CONNECTION.try_with(OpenConnection::drain);
-        }
+        let is_excess = matches!(refusal, Unavailable::Exceeded(Limit::Connections, _));
+        let _ = CONNECTION.try_with(|open| {
+            if is_excess || open.account().is_none() {
+                open.drain();
+            }
+        });
         let code = StatusCode::TOO_MANY_REQUESTS;
         match self {
             Self::Grpc => status::unavailable(refusal).into_http(),
@@ -63,7 +65,7 @@ impl Format {
 
 /// Passes a request to `respond`, unless a limit refuses it.
 pub(super) async fn serve<F: Future<Output = Response<Body>>>(
-    account: &Arc<Account>,
+    scope: &Arc<Scope>,
     format: Format,
     request: Request<Body>,
     respond: impl FnOnce(Request<Body>) -> F,
@@ -78,72 +80,48 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     let head_bytes = headers.map(|(name, value)| name.as_str().len() + value.len());
     let target = request.uri().path_and_query();
     let head_bytes = head_bytes.sum::<usize>() + target.map_or(0, |it| it.as_str().len());
-    let open = match account.begin_request(is_keep_alive, head_bytes) {
-        Ok(open) => Arc::new(open),
+    let charge = match scope.meter.begin_request(is_keep_alive, head_bytes) {
+        Ok(charge) => Arc::new(Mutex::new(charge)),
         Err(refusal) => {
             drop(request);
             return format.refuse(refusal).await;
         }
     };
-    open.wait().await;
-    // The messages of a keep-alive stream have a limit of their own (USAGE-2).
-    let charge = match method {
-        Some(Method::Stream(StreamMethod::LeaseKeepAlive)) => Charge::Nothing,
-        Some(Method::Stream(StreamMethod::Watch)) => Charge::Count,
-        _ => Charge::Keep,
-    };
-    let request = request.map(|body| Metered::wrap(body, open.clone(), charge));
-    let charge = match is_keep_alive {
-        true => Charge::Nothing,
-        false => Charge::slow(account),
-    };
-    let response = respond(request).await;
-    response.map(|body| Metered::wrap(body, open, charge))
+    // These two streams drop each message once they have handled it.
+    let keeps_body = !is_keep_alive && method != Some(Method::Stream(StreamMethod::Watch));
+    let request =
+        request.map(|body| Metered::wrap(body, charge.clone(), keeps_body.then(|| scope.clone())));
+    respond(request)
+        .await
+        .map(|body| Metered::wrap(body, charge, None))
 }
 
-/// Counts the response to a unary call whose request was counted.
-pub(super) fn finish_call(
-    account: &Arc<Account>,
-    open: OpenRequest,
-    response: CallResponse,
-) -> CallResponse {
-    match response {
-        CallResponse::Message(message) => {
-            open.charge(message.len());
-            CallResponse::Message(message)
+/// Keeps the charge of a unary call while its long response is sent.
+pub(super) fn finish_call(charge: Option<MemoryCharge>, response: CallResponse) -> CallResponse {
+    match (charge, response) {
+        (Some(charge), CallResponse::Http(response)) => {
+            let charge = Arc::new(Mutex::new(charge));
+            CallResponse::Http(response.map(|body| Metered::wrap(body, charge, None)))
         }
-        CallResponse::Http(response) => {
-            let charge = Charge::slow(account);
-            CallResponse::Http(response.map(|body| Metered::wrap(body, Arc::new(open), charge)))
-        }
+        (_, response) => response,
     }
 }
 
-/// What happens to the bytes of a body.
-enum Charge {
-    Nothing,
-    Count,
-    /// They are counted, and may stay in memory until the request ends.
-    Keep,
-    Slow(RateLimiter),
-}
-
-impl Charge {
-    fn slow(account: &Arc<Account>) -> Self {
-        Self::Slow(RateLimiter::new(account.clone(), Rate::Bytes))
-    }
-}
-
-/// A body that keeps its request open.
+/// A body that keeps the charge of its request.
 struct Metered {
     body: Body,
-    open: Arc<OpenRequest>,
-    charge: Charge,
+    charge: Arc<Mutex<MemoryCharge>>,
+    /// Present if the bytes of the body are added to the charge.
+    scope: Option<Arc<Scope>>,
 }
 
 impl Metered {
-    fn wrap(body: Body, open: Arc<OpenRequest>, charge: Charge) -> Body {
-        Body::new(Self { body, open, charge })
+    fn wrap(body: Body, charge: Arc<Mutex<MemoryCharge>>, scope: Option<Arc<Scope>>) -> Body {
+        Body::new(Self {
+            body,
+            charge,
+            scope,
+        })
     }
 }
 
@@ -156,22 +134,16 @@ impl HttpBody for Metered {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
-        if let Charge::Slow(limiter) = &mut this.charge {
-            ready!(limiter.poll_ready(context));
-        }
         let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
+            && let Some(scope) = &this.scope
         {
-            match &mut this.charge {
-                Charge::Nothing => {}
-                Charge::Count => this.open.charge(data.len()),
-                Charge::Keep => {
-                    this.open.charge(data.len());
-                    this.open.keep(data.len()).map_err(|_| OverBudget)?;
-                }
-                Charge::Slow(limiter) => limiter.charge(data.len()),
-            }
+            let mut charge = this.charge.lock().unwrap_or_else(PoisonError::into_inner);
+            scope
+                .meter
+                .grow(&mut charge, data.len() as u64)
+                .map_err(|_| OverBudget)?;
         }
         Poll::Ready(frame.map(|frame| frame.map_err(axum_core::Error::into_inner)))
     }

@@ -12,6 +12,7 @@
 //! Source: docs/decisions/020-tenants.md.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
@@ -19,7 +20,7 @@ use http::header::{CONNECTION, HOST};
 use http::{HeaderValue, Request, Response, StatusCode};
 use quorate_net::tls::InvalidTenantUri;
 use quorate_net::{ClientInfo, OpenConnection};
-use quorate_node::{Access, Node, StoreHandle, Unavailable};
+use quorate_node::{Access, Node, Scope, StoreHandle, Unavailable};
 use quorate_store::ReplicatedState;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -29,8 +30,12 @@ use crate::audit::{AuditEntry, Outcome, Source};
 use crate::domain::{endpoints, host_name};
 use crate::gateway::Gateway;
 use crate::grpc::{Api, ClusterApi};
-use crate::tenant::{Selection, is_tenant};
+use crate::tenant::Selection;
 use crate::web::text_response;
+
+/// How long a connection beyond its tenant's limit stays open, so that its first request can get
+/// the error.
+const EXCESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Selects the store of one connection.
 pub(super) struct Selector {
@@ -137,6 +142,31 @@ impl Selector {
         }
         let target = self.selected(|| Some(host));
         target.is_some_and(|it| it.name.is_none() && !it.grpc.needs_login())
+    }
+
+    /// Charges a new connection to the tenant that its TLS handshake names. Its first request
+    /// still selects the store, and gets the errors.
+    pub(super) async fn charge_handshake(&self) {
+        if !self.client.is_tls || self.target.get().is_some() {
+            return;
+        }
+        let name = match &self.client.server_name {
+            Some(server_name) => self.named_by(server_name).await.unwrap_or(None),
+            None => None,
+        };
+        let id = self.certified().unwrap_or(None);
+        let name = name.as_deref().filter(|_| id.is_none());
+        if let Ok(target) = self.find_tenant(id, name).await
+            && target.connect().is_err()
+            && let Ok(open) = quorate_net::CONNECTION.try_with(Arc::clone)
+        {
+            tokio::spawn(async move {
+                tokio::time::sleep(EXCESS_TIMEOUT).await;
+                if open.account().is_none() {
+                    open.drain();
+                }
+            });
+        }
     }
 
     /// Returns the store of any request. The first one that has a store fixes the connection.
@@ -338,17 +368,30 @@ impl Target {
     #[inline]
     fn is_served(&self) -> bool {
         let (api, node) = (&self.grpc, &self.grpc.node);
-        !is_tenant(node)
+        self.name.is_none()
             || node.scope().is_active()
                 && (!api.is_untrusted || node.logins().identities().serves_untrusted())
     }
 
+    /// The scope of its tenant, whose accounts are charged for its requests.
+    #[inline]
+    pub(super) fn metered_scope(&self) -> Option<&Arc<Scope>> {
+        self.name.as_ref().map(|_| self.grpc.node.scope())
+    }
+
+    fn connect(&self) -> Result<(), Unavailable> {
+        self.grpc
+            .node
+            .scope()
+            .meter
+            .connect(self.grpc.needs_login())
+    }
+
     /// Counts this task's connection for the tenant, and notes the tenant in it, for logs and for
     /// the list of clients.
-    fn bound(mut self) -> Result<Self, Refusal> {
+    fn bound(self) -> Result<Self, Refusal> {
         if let Some(name) = self.name.as_deref() {
-            let account = self.grpc.node.scope().connect(self.grpc.needs_login());
-            self.grpc.store.account = Some(Arc::new(account.map_err(Refusal::Exceeded)?));
+            self.connect().map_err(Refusal::Exceeded)?;
             let _ = quorate_net::CONNECTION.try_with(|open| open.tenant.set(name.into()));
         }
         Ok(self)

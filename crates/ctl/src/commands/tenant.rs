@@ -295,7 +295,8 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
             Limit::Leases => Some(tenant.leases),
             Limit::Watches => Some(load.watches),
             Limit::Connections => Some(load.connections),
-            Limit::KeysPerWrite | Limit::RequestsPerSecond | Limit::BytesPerSecond => None,
+            Limit::MemoryBytes => Some(load.state_memory_bytes),
+            Limit::KeysPerWrite | Limit::LogBytesPerSecond => None,
         });
         let number = |value: u64| match limit.name.contains("bytes") {
             true => size(value),
@@ -308,5 +309,12 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
             ("USED", used.map(number).unwrap_or_default()),
         ]
     };
-    text + "\n" + &crate::print::columns(&tenant.limits, row)
+    format!(
+        "{text}\n{}\nThis member uses {} for the tenant's connections.\n\
+         Since its start, it has logged {} and used {:.1} s of thread time for the tenant.\n",
+        crate::print::columns(&tenant.limits, row),
+        size(load.buffer_memory_bytes),
+        size(load.logged_bytes),
+        load.thread_time_us as f64 / 1e6
+    )
 }

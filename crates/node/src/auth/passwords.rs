@@ -77,10 +77,10 @@ impl Passwords {
     pub async fn hash(&self, user: &str, password: &str) -> Result<String, TooLong> {
         let (cost, new) = (self.cost, password.to_owned());
         let permit = self.hashing.clone().acquire_owned().await;
-        let hashed = spawn_blocking(move || {
+        let hashed = spawn_blocking(quorate_net::charged(move || {
             let _permit = permit;
             bcrypt::non_truncating_hash(new, cost)
-        });
+        }));
         let hash = hashed.await.ok().and_then(Result::ok).ok_or(TooLong)?;
         self.queue
             .lock()
@@ -152,7 +152,7 @@ impl Passwords {
 }
 
 /// The network of the client that this task serves.
-pub(crate) fn client_address() -> IpAddr {
+fn client_address() -> IpAddr {
     let network = CONNECTION.try_with(|connection| connection.network());
     network.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
 }

@@ -11,6 +11,7 @@ use quorate_store::Outcome;
 use quorate_store::command::RequestId;
 
 use super::EventLoop;
+use super::stopwatch::Stopwatch;
 use crate::disk;
 use crate::unlocked::Unlocked;
 
@@ -24,6 +25,7 @@ struct Applying<'a> {
     batch: Vec<Committed>,
     recipients: Recipients,
     effects: &'a mut Vec<Effect>,
+    stopwatch: &'a mut Stopwatch,
     /// `None` once the state is unlocked.
     state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
     /// `None` once the changes are published.
@@ -49,12 +51,14 @@ impl EventLoop {
             incarnation: self.process.incarnation(),
             counter: self.inbox.lock().waiters.first_counter(),
         });
+        let mut stopwatch = take(&mut self.turns.stopwatch);
         let (state_machine, values) = self.state.write_with_values(unlocked);
         let mut applying = Applying {
             event_loop: self,
             batch,
             recipients,
             effects,
+            stopwatch: &mut stopwatch,
             state_machine: Some(state_machine),
             values: Some(values),
             timing: (Instant::now(), Duration::ZERO),
@@ -66,6 +70,8 @@ impl EventLoop {
         let (entries, outcomes) = (take(&mut applying.entries), take(&mut applying.outcomes));
         let (timing, has_new_members) = (applying.timing, applying.has_new_members);
         drop(applying);
+        stopwatch.charge(&entries, &self.state.scopes, &self.inbox);
+        self.turns.stopwatch = stopwatch;
         // Also before the responses, but it must lock the state again.
         if has_new_members {
             self.link(unlocked);
@@ -84,7 +90,10 @@ impl Applier for Applying<'_> {
         let values = loader.values(self.values.as_ref().expect("DRIVER-1"));
         let max_keys = if loader.is_running() { 0 } else { SLICE_KEYS };
         let batch = take(&mut self.batch);
-        let applied = state_machine.apply_slice(batch, &values, max_keys, self.recipients);
+        let begin = &mut |store| self.stopwatch.switch_to(store);
+        let applied =
+            state_machine.apply_observed(batch, &values, max_keys, self.recipients, begin);
+        self.stopwatch.stop();
         let cold = values.into_cold();
         let mut applied = applied.inspect_err(|_| loader.clear())?;
         applied.notice.has_loaded_values = loader.take_progress();
@@ -114,7 +123,8 @@ impl Applier for Applying<'_> {
     fn publish(&mut self, applied: &Applied) {
         let state = self.state_machine.as_ref().expect("DRIVER-1").state();
         let values = self.values.take().expect("DRIVER-1");
-        self.event_loop.publish(state, &values, &applied.notice);
+        self.event_loop
+            .publish(state, &values, &applied.notice, self.stopwatch);
         self.has_new_members = applied.notice.members.is_some();
     }
 

@@ -6,6 +6,7 @@ use quorate_member::{Notice, Quarantine};
 use quorate_store::{Action, Change, KeyKind, ReplicatedState, Store, V2Event, Values, tree};
 
 use super::EventLoop;
+use super::stopwatch::Stopwatch;
 use crate::quarantine::describe;
 
 const QUARANTINED: &str = "this member's state is wrong or incomplete: it refuses clients and \
@@ -14,7 +15,13 @@ memory and disk";
 
 impl EventLoop {
     /// Called before the state machine's lock is released.
-    pub(super) fn publish(&self, state: &ReplicatedState, values: &dyn Values, notice: &Notice) {
+    pub(super) fn publish(
+        &self,
+        state: &ReplicatedState,
+        values: &dyn Values,
+        notice: &Notice,
+        stopwatch: &mut Stopwatch,
+    ) {
         if notice.has_changed_tenants {
             self.state.scopes.follow_tenants(state);
         }
@@ -22,6 +29,7 @@ impl EventLoop {
             let Some((store, scope)) = state.get(*id).zip(self.state.scopes.get(*id)) else {
                 continue;
             };
+            stopwatch.resume(*id);
             let changes_from = scope.revision().next();
             scope
                 .hubs
@@ -32,6 +40,7 @@ impl EventLoop {
                 self.process.metrics().tree.expired(ended.count() as u64);
             }
         }
+        stopwatch.stop();
     }
 
     /// The same for a state that has replaced this member's.

@@ -73,7 +73,7 @@ impl Reader {
 
     /// Whether it serves the clients of a tenant, and not the operator.
     #[inline]
-    pub(crate) fn is_limited(&self) -> bool {
+    pub fn is_limited(&self) -> bool {
         self.scope.tenant_id().is_some() && !self.is_operator
     }
 
@@ -97,10 +97,12 @@ impl Reader {
     /// [`Unavailable::Quarantined`], [`Unavailable::TenantClosed`].
     pub fn admit(&self) -> Result<(), Unavailable> {
         self.state.admit()?;
-        match self.scope.is_active() || self.is_operator && !self.scope.is_deleted() {
-            true => Ok(()),
-            false => Err(Unavailable::TenantClosed),
-        }
+        self.check_open()
+    }
+
+    fn check_open(&self) -> Result<(), Unavailable> {
+        let is_open = self.scope.is_active() || self.is_operator && !self.scope.is_deleted();
+        is_open.then_some(()).ok_or(Unavailable::TenantClosed)
     }
 
     /// The same for requests that read keys, which are also refused while some are missing, because
@@ -209,10 +211,7 @@ impl Reader {
             TIMED_OUT
         })?;
         // The entries that it has waited for may have closed the store.
-        match self.scope.tenant_id() {
-            Some(_) => self.admit(),
-            None => Ok(()),
-        }
+        self.check_open()
     }
 
     /// Checks a permission. If the local state refuses it, catches up with the cluster and checks

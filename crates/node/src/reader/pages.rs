@@ -9,12 +9,12 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorate_net::MemoryCharge;
 use quorate_net::{long_read_turn, response_room, while_room};
 use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
     Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,
 };
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::access::Reader;
 use super::encoder::RangeEncoder;
@@ -47,8 +47,8 @@ pub struct Pages<E> {
     summary: RangeSummary,
     rest: Rest,
     remaining_rows: u64,
-    /// A tenant's permits for the keys of [`Rest::Sorted`].
-    sorted_rows: Option<OwnedSemaphorePermit>,
+    /// The memory of the keys of [`Rest::Sorted`].
+    sorted_keys: MemoryCharge,
 }
 
 /// Source of the next rows.
@@ -72,15 +72,16 @@ impl<E: RangeEncoder> Pages<E> {
             summary: RangeSummary::default(),
             rest: Rest::InOrder(range.range.clone()),
             remaining_rows: 0,
-            sorted_rows: None,
+            sorted_keys: MemoryCharge::default(),
         };
         pages.summary.latest = latest;
         pages.measure().await?;
         let is_in_order = range.sort.target == SortTarget::Key && !range.sort.descending;
         if !is_in_order && !range.count_only {
-            if reader.is_limited() {
-                pages.sorted_rows = Some(reader.scope.keep_sorted(pages.remaining_rows).await);
-            }
+            pages.sorted_keys = MemoryCharge::current();
+            pages
+                .sorted_keys
+                .set(pages.remaining_rows * size_of::<Key>() as u64);
             // The limit now selects other rows, but as many.
             let (pinned, summary) = (pages.pinned.clone(), &mut pages.summary);
             let (keys, bytes) = sorted::keys(pinned, range.clone(), encoder, summary.count).await?;

@@ -111,7 +111,7 @@ impl Reader {
             move |store: &Store, values: &dyn Values| {
                 store.permit_read_txn(requester, txn)?;
                 let cost = store.admit_read(txn, limits);
-                let cost = cost.inspect_err(|refusal| self.scope.count_refusal(refusal));
+                let cost = cost.inspect_err(|refusal| self.scope.meter.count_refusal(refusal));
                 if let Err(error) = check_cost(&cost.map_err(Refusal::from)?, &limits) {
                     return Ok(Err(error));
                 }
@@ -128,7 +128,7 @@ impl Reader {
             result => result,
         };
         if let Ok(Err(error)) = &result {
-            self.scope.count_error(*error);
+            self.scope.meter.refuse(*error);
         }
         result
     }

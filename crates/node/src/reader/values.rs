@@ -141,6 +141,7 @@ mod tests {
             State::new(
                 state_machine,
                 crate::auth::Identities::for_test(),
+                quorate_net::Ledger::new(0),
                 LogQueue::new().0,
                 segments,
             ),

@@ -32,6 +32,12 @@ impl Cause {
             Some(Self::Setting(limit, value))
         } else if error == Unavailable::TooManyRequests {
             Some(Self::BuiltIn("requests in flight"))
+        } else if error == Unavailable::BuffersFull {
+            Some(Self::BuiltIn(
+                "the memory of connections (see --memory-bytes)",
+            ))
+        } else if error == Unavailable::ShareUsed {
+            Some(Self::BuiltIn("its share of a nearly full disk or memory"))
         } else {
             matches!(
                 error,

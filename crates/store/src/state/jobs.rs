@@ -427,8 +427,7 @@ fn copy_for(job: JobId, tenant: &Tenant) -> Tenant {
     copy.limits.set([
         (Limit::Watches, 0),
         (Limit::Connections, 0),
-        (Limit::RequestsPerSecond, 0),
-        (Limit::BytesPerSecond, 0),
+        (Limit::LogBytesPerSecond, 0),
     ]);
     copy
 }
@@ -458,7 +457,13 @@ fn check_replacement(old: &Store, tenant: &Tenant, copy: &Store) -> Result<(), R
     if keys == 0 && old.live_key_count() > 0 {
         return Err(Refusal::Empty(old.live_key_count()));
     }
-    for (limit, count) in [(Limit::Keys, keys), (Limit::Leases, leases)] {
+    // Writes through several members can together exceed the limit on memory (IMPORT-2).
+    let memory_bytes = copy.live_memory / crate::tenant::import::HEADROOM;
+    for (limit, count) in [
+        (Limit::Keys, keys),
+        (Limit::Leases, leases),
+        (Limit::MemoryBytes, memory_bytes),
+    ] {
         if count > tenant.limits.max(limit) {
             return Err(Refusal::Exceeds(limit, count));
         }

@@ -33,6 +33,11 @@ impl Store {
         self.memory - self.live_memory + (self.history.len() * size_of::<Change>()) as u64
     }
 
+    /// The sum of both: what counts against a tenant's limit on memory.
+    pub fn memory_bytes(&self) -> u64 {
+        self.live_memory_bytes() + self.history_memory_bytes()
+    }
+
     /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
     /// of each key. Longer values are not in memory.
     pub fn history_bytes(&self) -> u64 {

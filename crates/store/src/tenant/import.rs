@@ -19,9 +19,6 @@ use crate::Revision;
 /// command, and a repeated copy has old and new keys for a while.
 pub const HEADROOM: u64 = 2;
 
-/// The memory that the limit on keys allows a copy for each key, if its quota allows less.
-pub const BYTES_PER_KEY: u64 = 2 << 10;
-
 /// Leases that a copy may have beyond its limit, because the history of its keys names them.
 pub const HISTORY_LEASES: u64 = 1_000_000;
 

@@ -3,6 +3,14 @@
 use alloc::format;
 use alloc::string::String;
 
+/// The limits whose default is the quota divided by a number, and their minimum. `apply` uses this
+/// table, so it is part of the log's format. Checkpoints copy the memory of the state, and a member
+/// keeps three of them.
+const FOLLOW_QUOTA: [(Limit, u64, u64); 2] = [
+    (Limit::MemoryBytes, 4, 16 << 20),
+    (Limit::LogBytesPerSecond, 1_024, 64 << 10),
+];
+
 /// A limit of a tenant. The number is its code in commands and rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Limit {
@@ -22,10 +30,11 @@ pub enum Limit {
     Watches = 5,
     /// Open connections to one member.
     Connections = 6,
-    /// Requests per second to one member.
-    RequestsPerSecond = 7,
-    /// Bytes of requests and responses per second on one member.
-    BytesPerSecond = 8,
+    /// [`Store::memory_bytes`](crate::Store::memory_bytes), and again the memory of its connections
+    /// to one member.
+    MemoryBytes = 7,
+    /// Bytes per second that it writes to the log, and so to the backup, through all members.
+    LogBytesPerSecond = 8,
 }
 
 impl Limit {
@@ -38,8 +47,8 @@ impl Limit {
         Self::KeysPerWrite,
         Self::Watches,
         Self::Connections,
-        Self::RequestsPerSecond,
-        Self::BytesPerSecond,
+        Self::MemoryBytes,
+        Self::LogBytesPerSecond,
     ];
 
     /// Its name in the API, and as a flag of `quoratectl tenant`.
@@ -63,8 +72,12 @@ impl Limit {
             // An API server opens 62 connections, and one more for each CRD. This is enough for
             // three of them with 1,600 CRDs.
             Self::Connections => ("max-connections", 5_000, "close connections"),
-            Self::RequestsPerSecond => ("max-requests-per-second", 5_000, "try again later"),
-            Self::BytesPerSecond => ("max-bytes-per-second", 64 << 20, "try again later"),
+            Self::MemoryBytes => ("memory-bytes", 512 << 20, "delete keys and directories"),
+            Self::LogBytesPerSecond => (
+                "log-bytes-per-second",
+                2 << 20,
+                "write less, try again later",
+            ),
         }
     }
 
@@ -105,10 +118,48 @@ impl Limits {
         }
     }
 
-    /// Changes some limits.
+    /// Changes some limits. Those on the memory and the log follow a new quota, if they have the
+    /// default for the old one and are not changed, too.
     pub fn set(&mut self, values: impl IntoIterator<Item = (Limit, u64)>) {
+        let (before, mut is_set) = (*self, [false; Limit::ALL.len()]);
         for (limit, value) in values {
-            self.0[limit as usize] = value;
+            (self.0[limit as usize], is_set[limit as usize]) = (value, true);
+        }
+        for (limit, divisor, min) in FOLLOW_QUOTA {
+            let default = |limits: &Self| match limits.get(Limit::QuotaBytes) {
+                0 => 0,
+                quota_bytes => (quota_bytes / divisor).max(min),
+            };
+            if !is_set[limit as usize] && before.get(limit) == default(&before) {
+                self.0[limit as usize] = default(self);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Limit::{LogBytesPerSecond, MemoryBytes, QuotaBytes};
+    use super::*;
+
+    #[test]
+    fn memory_and_log_follow_the_quota_until_they_are_set() {
+        let mut limits = Limits::default();
+        for (values, expected) in [
+            (&[(QuotaBytes, 8 << 30)][..], [2 << 30, 8 << 20]),
+            (&[(QuotaBytes, 0)], [0, 0]),
+            (&[(QuotaBytes, 1)], [16 << 20, 64 << 10]),
+            (
+                &[(MemoryBytes, 16 << 20), (QuotaBytes, 1 << 30)],
+                [16 << 20, 1 << 20],
+            ),
+            (&[(QuotaBytes, 2 << 30)], [16 << 20, 2 << 20]),
+        ] {
+            limits.set(values.iter().copied());
+            assert_eq!(
+                [MemoryBytes, LogBytesPerSecond].map(|limit| limits.get(limit)),
+                expected
+            );
         }
     }
 }

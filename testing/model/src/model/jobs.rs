@@ -249,6 +249,6 @@ fn has_no_effect(job: &Job, action: &Action, time: ClusterTime) -> bool {
 fn copy_limits(tenant: &Tenant) -> Limits {
     let mut limits = tenant.limits;
     limits.set([Limit::Watches, Limit::Connections].map(|limit| (limit, 0)));
-    limits.set([Limit::RequestsPerSecond, Limit::BytesPerSecond].map(|limit| (limit, 0)));
+    limits.set([(Limit::LogBytesPerSecond, 0)]);
     limits
 }

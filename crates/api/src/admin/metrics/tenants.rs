@@ -17,7 +17,7 @@ const STEP_TENANTS: usize = 256;
 /// The label of the sum. It is not a valid name.
 const OTHERS: &str = "(others)";
 
-const NAMES: [&str; 8] = [
+const NAMES: [&str; 10] = [
     "quorate_tenant_bytes",
     "quorate_tenant_history_bytes",
     "quorate_tenant_full",
@@ -25,7 +25,9 @@ const NAMES: [&str; 8] = [
     "quorate_tenant_watches",
     "quorate_tenant_requests_last_minute",
     "quorate_tenant_refused_last_minute",
-    "quorate_tenant_transferred_bytes_last_minute",
+    "quorate_tenant_memory_bytes",
+    "quorate_tenant_logged_bytes_last_minute",
+    "quorate_tenant_thread_millicores",
 ];
 
 /// The name of a tenant, and its value of each metric in [`NAMES`].
@@ -101,11 +103,13 @@ fn values(store: &Store, load: Load) -> [u64; NAMES.len()] {
         store.live_bytes(),
         store.history_bytes(),
         store.is_raised(AlarmKind::NoSpace).into(),
-        load.connections,
+        load.usage.connections,
         load.watches,
-        load.last_minute.requests,
-        load.last_minute.refused,
-        load.last_minute.bytes,
+        load.usage.last_minute.requests,
+        load.usage.last_minute.refused,
+        store.memory_bytes() + load.usage.buffer_bytes,
+        load.usage.last_minute.logged_bytes,
+        load.usage.last_minute.thread_time_us / 60_000,
     ]
 }
 

@@ -49,7 +49,7 @@ impl InspectApi<'_> {
         self.api
             .permit_read(requester, &below(&request.prefix))
             .await?;
-        let permit = self.api.resources.decoder.admit()?;
+        let permit = self.api.allowance.decoder.admit()?;
         let (mut changes, mut has_more) = (Changes::new(&request), true);
         while has_more {
             let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
@@ -75,7 +75,7 @@ impl InspectApi<'_> {
         let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &recovery.range()).await?;
-        let permit = self.api.resources.decoder.admit_recovery().await;
+        let permit = self.api.allowance.decoder.admit_recovery().await;
         let (reader, at) = (self.api.node.reader(), Moment::from_wire(request.at));
         let pinned = reader.read(|store, values| {
             let revision = at.map_or(Some(store.revision()), |at| {
@@ -142,7 +142,7 @@ mod tests {
             let member = Member::start().await;
             let api = Api::new(member.node.clone(), Duration::from_secs(600));
             let (release, released) = std::sync::mpsc::channel::<()>();
-            let permit = api.resources.decoder.admit().unwrap();
+            let permit = api.allowance.decoder.admit().unwrap();
             assert!(permit.run(move || released.recv()).now_or_never().is_none());
             drop(permit);
 

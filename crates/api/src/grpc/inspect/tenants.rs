@@ -181,11 +181,14 @@ impl ClusterApi<'_> {
 fn describe(state: &ReplicatedState, store: &Store, load: Load) -> Option<inspect::Tenant> {
     Some(inspect::Tenant {
         load: Some(inspect::TenantLoad {
-            connections: load.connections,
+            connections: load.usage.connections,
             watches: load.watches,
-            requests: load.total.requests,
-            refused_requests: load.total.refused,
-            transferred_bytes: load.total.bytes,
+            requests: load.usage.total.requests,
+            refused_requests: load.usage.total.refused,
+            state_memory_bytes: store.memory_bytes(),
+            buffer_memory_bytes: load.usage.buffer_bytes,
+            logged_bytes: load.usage.total.logged_bytes,
+            thread_time_us: load.usage.total.thread_time_us,
         }),
         ..convert::tenant::describe(state, store)?
     })

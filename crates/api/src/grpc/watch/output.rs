@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use quorate_net::MemoryCharge;
 use quorate_node::IdentifyError;
 use quorate_node::auth::{Caller, Identities};
 use quorate_node::metrics::{Call, Metrics};
@@ -14,13 +15,14 @@ use quorate_store::{Auth, Requester, ValueError};
 use quorate_stream::{Content, CreateError, Event, EventSource, NO_WATCHER, Output, Response};
 use tonic::Status;
 
-use super::reservation::Reservation;
 use crate::grpc::event::EventCache;
 use crate::grpc::limits::{MAX_SENT_BYTES, too_long};
 use crate::grpc::{encode, status, unary};
 
 /// An event of at least this many bytes is not copied: streams share its buffer.
 const SHARED_BYTES: usize = 4 << 10;
+/// A stream of a tenant may hold this many bytes of events, however full its account is.
+const SHORT_BYTES: u64 = 64 << 10;
 
 /// The output of one step of a stream.
 pub(super) struct Encoder<'a> {
@@ -44,10 +46,10 @@ pub(super) struct Outgoing {
     /// The length of a message that no client accepts. Nothing is added after it.
     oversized: Option<usize>,
     /// For a client of a tenant: `bytes` and `unsent_bytes`.
-    reservation: Option<Reservation>,
+    charge: MemoryCharge,
     /// Events that the stream has encoded, but not added yet.
     unsent_bytes: usize,
-    /// Why the reservation could not grow.
+    /// Why the charge could not grow.
     refusal: Option<Status>,
 }
 
@@ -94,12 +96,13 @@ impl Output for Encoder<'_> {
 
     fn reserve(&mut self, bytes: usize) -> bool {
         let out = &mut *self.out;
-        let Some(reservation) = &mut out.reservation else {
-            return true;
-        };
-        match reservation.try_set(out.bytes + bytes) {
-            Ok(()) => out.unsent_bytes = bytes,
-            Err(status) => (out.unsent_bytes, out.refusal) = (0, Some(status)),
+        let total_bytes = (out.bytes + bytes) as u64;
+        // Stalled streams must not end those with short events.
+        if total_bytes <= SHORT_BYTES || out.charge.try_set(total_bytes).is_ok() {
+            out.unsent_bytes = bytes;
+        } else {
+            (out.unsent_bytes, out.refusal) =
+                (0, Some(no_room(total_bytes, out.charge.max_bytes())));
         }
         out.refusal.is_none()
     }
@@ -120,9 +123,9 @@ impl Output for Encoder<'_> {
 }
 
 impl Outgoing {
-    pub(super) fn new(reservation: Option<Reservation>) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            reservation,
+            charge: MemoryCharge::current(),
             ..Self::default()
         }
     }
@@ -130,13 +133,11 @@ impl Outgoing {
     /// Notes that the stream holds no events.
     pub(super) fn note_idle(&mut self) {
         self.unsent_bytes = 0;
-        self.update_reservation();
+        self.update_charge();
     }
 
-    fn update_reservation(&mut self) {
-        if let Some(reservation) = &mut self.reservation {
-            reservation.set(self.bytes + self.unsent_bytes);
-        }
+    fn update_charge(&mut self) {
+        self.charge.set((self.bytes + self.unsent_bytes) as u64);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -157,11 +158,8 @@ impl Outgoing {
         }
         let chunk = self.chunks.pop_front()?;
         self.bytes -= chunk.len();
-        self.update_reservation();
-        Some(match &self.reservation {
-            Some(reservation) => reservation.attach_to(chunk),
-            None => chunk,
-        })
+        self.update_charge();
+        Some(chunk)
     }
 
     /// Adds the new messages to the metrics.
@@ -218,6 +216,20 @@ impl Outgoing {
             self.chunks.push_back(buffer.freeze());
         }
     }
+}
+
+/// The status of a stream whose tenant has no memory for `bytes` of events.
+fn no_room(bytes: u64, max_bytes: u64) -> Status {
+    // The connections use a part, so a revision near the limit would be retried in vain.
+    if bytes > max_bytes / 4 * 3 {
+        return Status::resource_exhausted(format!(
+            "the events of one revision do not fit into the tenant's limit of {} MiB: watch \
+             without prev_kv, or from a later revision",
+            max_bytes >> 20
+        ));
+    }
+    // Clients resume their watches after this code.
+    Status::unavailable("the tenant's watches have too many unread events: watch again later")
 }
 
 /// etcd's `cancel_reason` for a watcher that was not created.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quorate_metrics::Open;
-use quorate_net::PacedWaker;
+use quorate_net::{MemoryCharge, PacedWaker};
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_node::{Unavailable, Waits};
@@ -25,7 +25,6 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
 use super::output::{Encoder, Outgoing};
-use super::reservation::Reservation;
 use crate::grpc::messages::Messages;
 use crate::grpc::{StoreApi, limits, status, unary};
 
@@ -53,6 +52,7 @@ pub(in crate::grpc) struct WatchBody {
     /// Pending reads of values that are not in memory.
     waits: Waits,
     out: Outgoing,
+    watcher_charge: MemoryCharge,
     /// Status that ends the call after all ready responses are sent.
     end: Option<Status>,
     _open: Open,
@@ -68,8 +68,6 @@ impl WatchBody {
     ) -> Self {
         let limits = Limits::new(limits::receive_bytes(api.node.config()));
         let hubs = api.node.watches().clone();
-        let reservation =
-            (api.account.as_ref()).map(|_| Reservation::new(&api.resources.unread_events));
         Self {
             stream: WatchStream::new(hubs, limits, quorate_net::connection_id()),
             _open: api.node.metrics().watch_streams.open(),
@@ -82,7 +80,8 @@ impl WatchBody {
             ticker: None,
             read_index: None,
             waits: Waits::default(),
-            out: Outgoing::new(reservation),
+            out: Outgoing::new(),
+            watcher_charge: MemoryCharge::current(),
             end: None,
         }
     }
@@ -131,10 +130,16 @@ impl WatchBody {
         Ok(None)
     }
 
-    fn admit(&self, message: &WatchRequest) -> Result<(), Unavailable> {
+    fn admit(&mut self, message: &WatchRequest) -> Result<(), Unavailable> {
         match &message.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                (self.api).admit_watch(create.key.len() + create.range_end.len())
+                let key_bytes = create.key.len() + create.range_end.len();
+                self.api.admit_watch(key_bytes)?;
+                self.api
+                    .node
+                    .scope()
+                    .meter
+                    .grow(&mut self.watcher_charge, key_bytes as u64)
             }
             _ => Ok(()),
         }
@@ -169,6 +174,7 @@ impl WatchBody {
         let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
             self.stream.step(store, values, waker, &mut encoder)
         });
+        self.watcher_charge.set(self.stream.memory_bytes() as u64);
         self.out.check()?;
         match stepped {
             Poll::Ready(next) => next.map_err(status::value),

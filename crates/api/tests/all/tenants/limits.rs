@@ -12,8 +12,6 @@ use tokio::time::timeout;
 
 use super::client::{Client, HANG_TIMEOUT, assert_refused, base64, change, create, start};
 
-const REQUESTS: &str = "limit max-requests-per-second of 1 is exceeded";
-
 /// Sets a limit of the tenant `a`.
 pub(super) async fn set(member: &Member, limit: Limit, value: u64) {
     let set = Change::Set {
@@ -42,75 +40,67 @@ async fn run_all<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
     stream::iter(calls).buffer_unordered(20).collect().await
 }
 
-/// Sends 200 reads, and returns the errors.
-async fn flood(client: &Client) -> Vec<String> {
-    let results = run_all((0..200).map(|_| client.get())).await;
-    let errors = results.into_iter().filter_map(Result::err);
-    Vec::from_iter(errors.map(|status| status.message().to_owned()))
+/// One number of the tenant's accounts.
+async fn balance(operator: &Client, name: &str) -> u64 {
+    let load = load(operator).await;
+    load[name]
+        .as_str()
+        .map_or(0, |text| text.parse().expect("a number"))
 }
 
 #[test]
-fn requests_beyond_the_rate_are_refused_in_every_api_but_keep_alives_continue() {
+fn writes_beyond_the_rate_of_the_log_are_refused_but_reads_and_keep_alives_continue() {
     block_on(async {
         let member = start().await;
         let [a, b, operator] = connect(&member).await;
         a.ok("Lease/LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
-        set(&member, Limit::RequestsPerSecond, 1).await;
-        let errors = flood(&a).await;
-        assert!(errors.len() > 100 && errors.iter().all(|it| it.contains(REQUESTS)));
-        for (method, path, body) in [
-            ("POST", "/v3/kv/range", r#"{"key":"aw=="}"#),
-            ("GET", "/v2/keys/", ""),
-            ("GET", "/version", ""),
-        ] {
-            let responses = run_all((0..100).map(|_| a.http(method, path, body))).await;
-            let refused = responses.iter().filter(|it| it.0 == 429);
-            assert!(refused.filter(|it| it.2.contains(REQUESTS)).count() > 50);
-        }
-        let streams = (0..100).map(|_| a.call("KV/RangeStream", json!({"key": base64("k")})));
-        assert!(run_all(streams).await.iter().flatten().count() < 50);
-        for _ in 0..20 {
-            let renewed = a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await;
-            assert_eq!(renewed["TTL"], "600");
-            let renewed = a.http("POST", "/v3/lease/keepalive", r#"{"ID":7}"#).await;
-            assert!(renewed.2.contains("600"), "{renewed:?}");
-        }
-        assert_eq!(flood(&b).await, [""; 0]);
-        assert_eq!(flood(&operator.in_tenant("a")).await, [""; 0]);
-        let load = load(&operator).await;
-        let count = |name: &str| load[name].as_str().unwrap().parse::<u64>().unwrap();
-        assert_eq!((count("connections"), count("requests")), (1, 641));
-        assert!(count("refused_requests") > 300 && count("transferred_bytes") > 0);
-        set(&member, Limit::RequestsPerSecond, 0).await;
-        assert_eq!(flood(&a).await, [""; 0]);
+        set(&member, Limit::LogBytesPerSecond, 1).await;
+        let nothing = json!({"key": base64(&"x".repeat(100_000))});
+        a.ok("KV/DeleteRange", nothing.clone()).await;
+        let text = "limit log-bytes-per-second of 1 is exceeded";
+        assert_refused(a.call("KV/DeleteRange", nothing).await, text);
+        assert!(a.http("PUT", "/v2/keys/k", "").await.2.contains(text));
+        assert_eq!(
+            a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await["TTL"],
+            "600"
+        );
+        b.put("1").await.unwrap();
+        operator.in_tenant("a").put("1").await.unwrap();
+        assert_eq!(a.get().await.unwrap(), "1");
+        assert!((100_000..101_000).contains(&balance(&operator, "logged_bytes").await));
+        assert_eq!(balance(&operator, "refused_requests").await, 2);
+        assert!(balance(&operator, "thread_time_us").await > 0);
+        set(&member, Limit::LogBytesPerSecond, 0).await;
+        a.put("2").await.unwrap();
         member.stop().await;
     });
 }
 
 #[test]
-fn bytes_beyond_the_rate_refuse_requests_and_slow_watches_until_the_limit_is_raised() {
+fn deep_directories_count_as_memory_which_is_free_again_after_their_deletion() {
     block_on(async {
         let member = start().await;
-        let [a, _, operator] = connect(&member).await;
-        let (mut watch, operator) = (a.watch().await, operator.in_tenant("a"));
-        set(&member, Limit::BytesPerSecond, 1).await;
-        operator.put(&"1".repeat(3_000)).await.unwrap();
-        watch.next().await.unwrap();
-        assert_refused(a.get().await, "limit max-bytes-per-second of 1 is exceeded");
-        operator.put("2").await.unwrap();
-        assert_refused(a.get().await, "max-bytes-per-second");
-        assert!(watch.next().now_or_never().is_none());
-        set(&member, Limit::BytesPerSecond, 0).await;
-        let event = watch.next().await.unwrap();
-        assert_eq!(event["events"][0]["kv"]["value"], base64("2"));
-        for is_gateway in [false, true] {
-            set(&member, Limit::BytesPerSecond, 2 + u64::from(is_gateway)).await;
-            let long = "x".repeat(10_000);
-            match is_gateway {
-                false => drop(a.put(&long).await.unwrap()),
-                true => drop(a.http("POST", "/v3/kv/range", &long).await),
-            }
-            assert_refused(a.get().await, "max-bytes-per-second");
+        let [a, b, operator] = connect(&member).await;
+        set(&member, Limit::MemoryBytes, 2 << 20).await;
+        let create = async |number: usize| {
+            let path = format!("/v2/keys/d/{number:0>1000}{}?dir=true", "/a".repeat(100));
+            a.http("PUT", &path, "").await
+        };
+        run_all((0..200).map(&create)).await;
+        for number in 200..220 {
+            create(number).await;
+        }
+        assert!(create(999).await.2.contains("limit memory-bytes"));
+        assert!((1 << 20..9 << 18).contains(&balance(&operator, "state_memory_bytes").await));
+        b.put("1").await.unwrap();
+        // One revision then has more tombstones than fit, and cannot be compacted away.
+        assert_eq!(
+            a.http("DELETE", "/v2/keys/d?recursive=true", "").await.0,
+            200
+        );
+        for number in 0..5 {
+            let is_created = async { while create(number).await.0 != 201 {} };
+            timeout(HANG_TIMEOUT, is_created).await.unwrap();
         }
         member.stop().await;
     });
@@ -181,14 +171,12 @@ fn meter_1_clients_without_a_login_do_not_use_up_the_limits_of_a_tenant() {
         let a = a.log_in("root").await;
         a.put("1").await.unwrap();
         a.get().await.unwrap();
-        set(&member, Limit::BytesPerSecond, 1_000).await;
+        let (first, ended) = Client::with_end(&member, "a.etcd.test").await;
+        first.get().await.unwrap_err();
         let stranger = Client::connect(&member, "a.etcd.test").await;
-        for _ in 0..10 {
-            stranger.put(&"x".repeat(15_000)).await.unwrap_err();
-        }
-        assert_refused(stranger.get().await, "max-bytes-per-second");
+        assert_refused(stranger.get().await, super::client::ANONYMOUS);
+        timeout(HANG_TIMEOUT, ended).await.unwrap().unwrap();
         assert_eq!(a.get().await.unwrap(), "1");
-        set(&member, Limit::BytesPerSecond, 0).await;
         let second = stranger.log_in("root").await;
         assert_refused(second.get().await, "max-connections");
         member.stop().await;
@@ -394,28 +382,35 @@ fn the_gateway_decodes_long_messages_but_not_too_many_items() {
 }
 
 #[test]
-fn requests_that_wait_keep_a_limited_number_of_bytes() {
+fn open_requests_and_watches_count_as_memory_until_they_end() {
     block_on(async {
         let member = start().await;
-        set(&member, Limit::BytesPerSecond, 0).await;
-        let [a, b, _] = connect(&member).await;
-
-        let store = member.node.view_cluster(|it| it.find_by_id(0xa)).await;
-        let node = member
-            .node
-            .for_tenant(store.unwrap(), Access::Client)
-            .unwrap();
-        let account = node.scope().connect(false).unwrap();
-        let open = (0..1_000).filter_map(|_| account.begin_request(false, 1 << 20).ok());
-        let mut open = Vec::from_iter(open);
-        assert_eq!(open.len(), 128);
-        assert_eq!(a.http("GET", "/v2/keys/k", "").await.0, 429);
-        assert_refused(a.put("1").await, "too many requests");
-        b.put("1").await.unwrap();
-        open.pop();
-        assert_refused(a.put(&"x".repeat(1_400_000)).await, "too many requests");
-        a.put("1").await.unwrap();
-        drop((open, account));
+        set(&member, Limit::MemoryBytes, 1 << 20).await;
+        let [a, b, operator] = connect(&member).await;
+        a.ok("Lease/LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
+        let create = json!({"create_request": {"key": base64(&"k".repeat(16_000))}});
+        let mut streams = Vec::new();
+        loop {
+            let mut stream = a.open("Watch/Watch", create.clone()).await;
+            if !stream
+                .next()
+                .await
+                .is_ok_and(|response| response["canceled"].is_null())
+            {
+                break;
+            }
+            streams.push(stream);
+        }
+        assert!((1_000..2_000).contains(&streams.len()), "{}", streams.len());
+        assert_refused(a.put(&"x".repeat(1 << 20)).await, "too many requests");
+        assert_eq!(
+            a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await["TTL"],
+            "600"
+        );
+        b.put(&"x".repeat(1 << 20)).await.unwrap();
+        drop((streams, a));
+        let is_empty = async { while balance(&operator, "buffer_memory_bytes").await > 0 {} };
+        timeout(HANG_TIMEOUT, is_empty).await.unwrap();
         member.stop().await;
     });
 }
@@ -426,6 +421,7 @@ fn a_revision_beyond_the_limit_on_unread_events_ends_only_the_watches_that_need_
         let member = start().await;
         let [a, _, operator] = connect(&member).await;
         let operator = operator.in_tenant("a");
+        set(&member, Limit::MemoryBytes, 128 << 20).await;
         for key in 0..140 {
             let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
             operator.ok("KV/Put", put).await;

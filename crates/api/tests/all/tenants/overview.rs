@@ -177,7 +177,8 @@ fn a_status_has_only_the_most_frequent_refusals_of_a_thousand_tenants() {
             let node = member.node.for_tenant(store.unwrap(), Access::Client);
             node.unwrap()
                 .scope()
-                .count_error(Unavailable::TooManyRequests);
+                .meter
+                .refuse(Unavailable::TooManyRequests);
         }
         let refusals = member.node.inspector().own_status().await.refusals;
         assert_eq!((refusals.len(), &*refusals[0].tenant), (100, "t777"));

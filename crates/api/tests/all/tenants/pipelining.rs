@@ -1,14 +1,12 @@
-//! Tests a tenant's client that sends requests faster than its slices serve them (GROUP-2).
+//! Tests a tenant's client that sends requests faster than its slices serve them (TURNS-1).
 
 use quorate_embedded::block_on;
 use quorate_store::StoreId;
-use quorate_store::tenant::Limit;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::{HANG_TIMEOUT, start};
-use super::limits::set;
 
 const REQUESTS: u64 = 30_000;
 const DATA: u8 = 0;
@@ -68,7 +66,6 @@ fn take_responses(output: &mut Vec<u8>) -> u64 {
 fn a_connection_reads_no_more_requests_while_it_has_a_backlog() {
     block_on(async {
         let member = start().await;
-        set(&member, Limit::RequestsPerSecond, 0).await;
         let socket = TcpStream::connect(member.client.address).await.unwrap();
         let (reader, mut writer) = socket.into_split();
         let writing =
@@ -79,7 +76,7 @@ fn a_connection_reads_no_more_requests_while_it_has_a_backlog() {
                 .await
                 .unwrap()
                 .unwrap();
-            let begun = member.node.state().load(StoreId(1)).total.requests;
+            let begun = member.node.state().load(StoreId(1)).usage.total.requests;
             while let Ok(bytes) = reader.try_read_buf(&mut output) {
                 assert!(bytes > 0, "the connection was closed");
             }

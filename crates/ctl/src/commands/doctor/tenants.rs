@@ -94,6 +94,10 @@ fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {
         (Limit::QuotaBytes, tenant.bytes),
         (Limit::Keys, tenant.keys),
         (Limit::Leases, tenant.leases),
+        (
+            Limit::MemoryBytes,
+            tenant.load.unwrap_or_default().state_memory_bytes,
+        ),
     ];
     usage.into_iter().find_map(|(limit, used)| {
         let max = tenant.limits.iter().find(|it| it.name == limit.name())?;

@@ -78,12 +78,18 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
         if !names.insert(name.clone()) {
             return Err(format!("line {number}: {name} is there twice"));
         }
-        let complete = Limit::ALL.map(|limit| {
-            let given = settings.limits.0.iter().find(|it| it.name == limit.name());
-            TenantLimit {
-                name: limit.name().to_owned(),
-                value: given.map_or(Limits::default().get(limit), |it| it.value),
-            }
+        let mut limits = Limits::default();
+        limits.set(Limit::ALL.into_iter().filter_map(|limit| {
+            let flag = settings
+                .limits
+                .0
+                .iter()
+                .find(|flag| flag.name == limit.name())?;
+            Some((limit, flag.value))
+        }));
+        let complete = Limit::ALL.map(|limit| TenantLimit {
+            name: limit.name().to_owned(),
+            value: limits.get(limit),
         });
         settings.limits.0 = complete.into();
         settings.open.get_or_insert(false);
@@ -101,8 +107,10 @@ fn help(limit: Limit) -> &'static str {
         Limit::KeysPerWrite => "Keys that one write deletes or examines, and keys of one lease",
         Limit::Watches => "Watches on each member",
         Limit::Connections => "Connections to each member",
-        Limit::RequestsPerSecond => "Requests per second to each member",
-        Limit::BytesPerSecond => "Bytes of requests and responses per second on each member",
+        Limit::MemoryBytes => {
+            "Memory for its keys and history, and again for its connections; follows the quota"
+        }
+        Limit::LogBytesPerSecond => "Average rate of its writes to the log; follows the quota",
     }
 }
 

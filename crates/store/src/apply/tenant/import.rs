@@ -13,8 +13,7 @@ use crate::command::{Blob, MAX_TTL_S};
 use crate::mirror::{Batch, Change, V2Batch, V2Node, V2Write, Write};
 use crate::quota::node_memory_bytes;
 use crate::tenant::import::{
-    BYTES_PER_KEY, HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal, check_hash,
-    quote,
+    HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal, check_hash, quote,
 };
 use crate::tenant::{Limit, Limits, MAX_KEY_BYTES};
 use crate::{Auth, KeyRange, Revision, Store, path};
@@ -26,12 +25,12 @@ const fn floor(limit: Limit) -> u64 {
         Limit::Keys => 1_000_000,
         Limit::Leases => 100_000,
         Limit::KeysPerWrite => 10_000,
+        Limit::MemoryBytes => 512 << 20,
         Limit::QuotaBytes
         | Limit::HistoryBytes
         | Limit::Watches
         | Limit::Connections
-        | Limit::RequestsPerSecond
-        | Limit::BytesPerSecond => 0,
+        | Limit::LogBytesPerSecond => 0,
     }
 }
 
@@ -159,15 +158,14 @@ impl Target<'_> {
     /// Bounds the number and the names of all live keys and directories. Unlike the bytes that
     /// count against the quota, their memory does not depend on how far this member has purged.
     fn check_memory(&self, new_bytes: u64) -> Result<(), Refusal> {
-        let bytes = self.store.live_memory + new_bytes;
-        // Clients can fill their quota with directories (IMPORT-2). A copy for a new tenant has no
-        // quota, so the limit on keys decides then.
-        let quota_bytes = self.limits.get(Limit::QuotaBytes);
-        if new_bytes == 0 || bytes <= quota_bytes.saturating_mul(HEADROOM) {
+        if new_bytes == 0 {
             return Ok(());
         }
-        let item = || format!("the memory of the copy, at {BYTES_PER_KEY} bytes for a key,");
-        self.check_limit(Limit::Keys, bytes.div_ceil(BYTES_PER_KEY), item)
+        self.check_limit(
+            Limit::MemoryBytes,
+            self.store.live_memory + new_bytes,
+            || "the copy".into(),
+        )
     }
 
     fn check_new_keys(&self, new_keys: u64) -> Result<(), Refusal> {
@@ -297,7 +295,7 @@ mod tests {
 
     /// IMPORT-1
     #[test]
-    fn the_memory_of_a_copy_is_limited_across_commands_even_without_a_quota() {
+    fn the_memory_of_a_copy_is_limited_across_commands() {
         let nodes = [V2Node {
             path: crate::tree::Path::parse("/a/b".into()).unwrap(),
             is_dir: true,
@@ -305,7 +303,7 @@ mod tests {
             ttl_s: None,
         }];
         let new_bytes = node_memory_bytes(b"/a") + node_memory_bytes(b"/a/b");
-        for (quota_bytes, max_bytes) in [(0, 4_096_000_000), (8 << 30, 16 << 30)] {
+        for (quota_bytes, max_bytes) in [(1, 1 << 30), (8 << 30, 4 << 30)] {
             let mut limits = Limits::default();
             limits.set([(Limit::QuotaBytes, quota_bytes)]);
             let mut store = Store::default();

@@ -24,7 +24,7 @@ struct Resource {
 const RESOURCES: [Resource; 3] = [
     Resource {
         capacity: |status| status.memory,
-        flag: "--max-keys",
+        flag: "--memory-bytes",
         name: "memory for keys",
         format: size,
         remedy: "add memory (see --memory-limit-bytes)",
@@ -85,8 +85,8 @@ fn refusals(cluster: &Cluster) -> Vec<Finding> {
         .into_iter()
         .map(|((tenant, limit, value), reports)| {
             let (limit, action) = if value == 0 {
-                let action = "this limit cannot be raised: its clients must send fewer or smaller \
-                          requests";
+                let action = "its clients must send fewer or smaller requests: see \"Set limits\" in \
+                              the guide on tenants";
                 (format!("the built-in limit on {limit}"), action.to_owned())
             } else {
                 let action = format!(

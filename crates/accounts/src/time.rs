@@ -1,0 +1,128 @@
+//! A tenant's time on the threads that all tenants share.
+//!
+//! Short steps only need turns: another tenant then waits for one of them. A long step cannot be
+//! interrupted, so it must be rare instead. The rest after it grows with the cube of its length:
+//! 7 ms after 3 ms, and 250 ms after 10 ms. With that curve, steps of up to 15 ms add at most 8 ms
+//! to the 99th percentile of others, and slightly long steps cost their tenant little.
+
+use std::time::Duration;
+
+use quorate_planted::planted;
+
+/// A step that needs more CPU time than this is followed by a rest.
+pub const LONG_STEP: Duration = Duration::from_millis(2);
+/// Rests that add up to less are skipped: a few page faults must not pause a quiet tenant.
+const FREE_REST: Duration = Duration::from_secs(1);
+/// A tenant is busy while it uses over this part of a thread.
+const SHARES: u32 = 8;
+/// How far it may be ahead of that part: by 1 ms of work at once.
+const BUSY_AFTER: Duration = Duration::from_millis(7);
+/// Longest time for which a tenant counts as busy after its last step.
+const MAX_BUSY_TIME: Duration = Duration::from_millis(20);
+
+/// The kind of work in a step, which decides what rests after it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Step {
+    /// One poll of a connection. All connections of the tenant rest.
+    Connection,
+    /// Applying the tenant's entries of one batch. Only its writes rest.
+    Apply,
+}
+
+/// When a connection may take its next step.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Pace {
+    /// At once.
+    Free,
+    /// In its tenant's turn.
+    InTurn,
+    /// Not within this time.
+    Resting(Duration),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ThreadTime {
+    /// When the steps of its connections would be complete, if it had its part of a thread.
+    busy_end: Duration,
+    /// When all rests are over, for each [`Step`].
+    rest_ends: [Duration; 2],
+}
+
+impl Step {
+    /// Connections also carry keep-alives, and writes must not reach their timeout.
+    fn max_rest(self) -> Duration {
+        match self {
+            Self::Connection => Duration::from_millis(500),
+            Self::Apply => Duration::from_secs(2),
+        }
+    }
+}
+
+impl ThreadTime {
+    pub(crate) fn add_slice(&mut self, now: Duration, duration: Duration) {
+        let end = self.busy_end.max(now.saturating_sub(duration)) + SHARES * duration;
+        self.busy_end = end.min(now + MAX_BUSY_TIME);
+    }
+
+    /// Adds the rest after a long step. `tenants` take long steps, and share the time for them.
+    /// Returns when that rest is over.
+    pub(crate) fn add_rest(
+        &mut self,
+        now: Duration,
+        step: Step,
+        duration: Duration,
+        tenants: usize,
+    ) -> Duration {
+        let factor = duration.div_duration_f64(LONG_STEP).powi(2) * tenants as f64;
+        let max_rest = step.max_rest().max(duration);
+        let rest = duration.mul_f64(factor.min(1e6)).min(max_rest);
+        let end = &mut self.rest_ends[step as usize];
+        *end = ((*end).max(now) + rest).min(now + FREE_REST + max_rest);
+        *end
+    }
+
+    pub(crate) fn rest(&self, now: Duration, step: Step) -> Duration {
+        if planted!(SkipsRest) {
+            return Duration::ZERO;
+        }
+        self.rest_ends[step as usize].saturating_sub(now + FREE_REST)
+    }
+
+    pub(crate) fn pace(&self, now: Duration) -> Pace {
+        match self.rest(now, Step::Connection) {
+            Duration::ZERO if self.busy_end > now + BUSY_AFTER => Pace::InTurn,
+            Duration::ZERO => Pace::Free,
+            rest => Pace::Resting(rest),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn a_tenant_is_busy_beyond_its_part_of_a_thread_and_not_for_long_afterwards() {
+        for (percent, expected) in [(12, Pace::Free), (13, Pace::InTurn), (100, Pace::InTurn)] {
+            let mut time = ThreadTime::default();
+            (1..=100_000).for_each(|number| time.add_slice(number * MS, MS * percent / 100));
+            assert_eq!(time.pace(100_000 * MS), expected, "{percent} %");
+            assert_eq!(time.pace(100_000 * MS + MAX_BUSY_TIME), Pace::Free);
+        }
+    }
+
+    #[test]
+    fn a_few_long_steps_are_free_and_many_leave_a_bounded_rest() {
+        let mut time = ThreadTime::default();
+        let rests: Vec<_> = (0..1_000)
+            .map(|_| {
+                time.add_rest(MS, Step::Apply, 10 * MS, 1);
+                time.rest(MS, Step::Apply).as_millis()
+            })
+            .collect();
+        assert_eq!((&rests[3..6], rests[999]), (&[0, 250, 500][..], 2_000));
+        assert_eq!(time.pace(MS), Pace::Free, "keep-alives and reads continue");
+    }
+}
