@@ -1,12 +1,13 @@
 //! Login attempts that wait for bcrypt, which takes about 50 ms of CPU time for each.
 //!
-//! A client that sends many wrong passwords delays only itself: the next attempt is one of the
-//! tenant with the fewest waiting attempts, and there from the address with the fewest. Ties go to
-//! the user with the fewest, then to the newest attempt. Results are cached, so a client that
-//! repeats a password, right or wrong, costs no CPU.
+//! A client that sends many wrong passwords delays only itself. Tenants take turns. Within one, the
+//! next attempt is from the address with the fewest waiting ones. Ties go to the user with the
+//! fewest, then to the newest attempt. Every other turn of a tenant goes to its oldest attempt
+//! instead, so that none waits for ever. Results are cached, so a client that repeats a password,
+//! right or wrong, costs no CPU.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 
 use tokio::sync::watch::{Receiver, Sender};
@@ -39,6 +40,8 @@ pub(super) struct Queue {
     /// In order of arrival.
     waiting: Vec<Pending>,
     running: Vec<Pending>,
+    /// The tenants with waiting attempts, and whether the oldest attempt of each is next.
+    turns: VecDeque<(u64, bool)>,
 }
 
 struct Pending {
@@ -68,6 +71,13 @@ impl Queue {
         if self.waiting.len() >= MAX_WAITING {
             self.refuse_half();
         }
+        if self
+            .turns
+            .iter()
+            .all(|(tenant, _)| *tenant != attempt.tenant)
+        {
+            self.turns.push_back((attempt.tenant, false));
+        }
         let (result, receiver) = tokio::sync::watch::channel(None);
         self.waiting.push(Pending { attempt, result });
         receiver
@@ -76,7 +86,22 @@ impl Queue {
     /// Takes the next attempt; the caller then calls [`Self::finish`].
     pub(super) fn next(&mut self) -> Option<Attempt> {
         self.waiting.retain(|pending| !pending.result.is_closed());
-        let (.., Reverse(position)) = self.ranks().min()?;
+        let position = loop {
+            let (tenant, takes_oldest) = self.turns.pop_front()?;
+            let mut ranks = self
+                .ranks()
+                .filter(|rank| self.waiting[rank.3.0].attempt.tenant == tenant);
+            let rank = if takes_oldest {
+                ranks.next()
+            } else {
+                ranks.by_ref().min()
+            };
+            drop(ranks);
+            if let Some((.., Reverse(position))) = rank {
+                self.turns.push_back((tenant, !takes_oldest));
+                break position;
+            }
+        };
         let next = self.waiting.remove(position);
         let attempt = next.attempt.clone();
         self.running.push(next);
@@ -95,8 +120,8 @@ impl Queue {
         }
     }
 
-    /// Refuses the half of the attempts that would be compared last. Refusing one at a time would
-    /// rank the whole queue for each attempt of a flood.
+    /// Refuses the half of the attempts with the highest ranks: first those of the tenant with the
+    /// most. Refusing one at a time would rank the whole queue for each attempt of a flood.
     fn refuse_half(&mut self) {
         let ranks: Vec<_> = self.ranks().collect();
         let mut sorted = ranks.clone();
@@ -149,8 +174,22 @@ mod tests {
         let flood = |number: u16| add(&mut queue, "x", 200 + (number % 50) as u8, number);
         let _flood = Vec::from_iter((0..4_000).map(flood));
         for _ in 0..40 {
-            assert_eq!(queue.next().unwrap().tenant, 0);
+            assert_eq!([(); 2].map(|()| queue.next().unwrap().tenant), [0, 1]);
         }
+    }
+
+    #[test]
+    fn a_right_password_is_not_overtaken_for_ever_by_guesses_for_the_same_user() {
+        let mut queue = Queue::default();
+        let mut guesses: Vec<_> = (0..12)
+            .map(|number| add(&mut queue, "root", 1, number))
+            .collect();
+        let _right = add(&mut queue, "root", 1, 9_999);
+        let turns = (100..1_000).position(|number| {
+            guesses.extend([1, 200].map(|address| add(&mut queue, "root", address, number)));
+            next(&mut queue) == "9999"
+        });
+        assert_eq!(turns, Some(50));
     }
 
     fn next(queue: &mut Queue) -> String {
