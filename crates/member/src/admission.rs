@@ -84,7 +84,7 @@ impl SpaceCheck {
         })
     }
 
-    /// Returns the next step. `limits` are those of the `default` store, and the write is for
+    /// Returns the next step. `limits` are those of the default store, and the write is for
     /// `store`. `is_disk_low`: only the reserve is left on this member's disk, or its
     /// memory is full ([`crate::MemoryUse::is_full`]).
     #[inline]
@@ -92,17 +92,17 @@ impl SpaceCheck {
         &mut self,
         own_id: u64,
         limits: &StateLimits,
-        (default, store): (&ReplicatedState, &Store),
+        (state, store): (&ReplicatedState, &Store),
         is_disk_low: bool,
     ) -> SpaceStep {
         let limits = limits.of(store);
         let is_full = [self.is_over_quota(&limits, store), is_disk_low];
         let [is_over_quota, is_disk_low] =
-            is_full.map(|it| it && !default.membership().is_replica(own_id));
+            is_full.map(|it| it && !state.membership().is_replica(own_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied. That of
         // a tenant counts last: its root can raise it, and must not get past a full disk this way.
         let kinds = || [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();
-        let of_cluster = || kinds().find(|kind| default.is_raised_for_cluster(*kind));
+        let of_cluster = || kinds().find(|kind| state.is_raised_for_cluster(*kind));
         let own = || kinds().find(|kind| store.is_raised(*kind));
         let alarm = match planted!(TenantAlarmHidesFullDisk) {
             true => own().or_else(of_cluster),

@@ -259,20 +259,20 @@ impl Upkeep {
     pub fn decide_for_tenants(
         &mut self,
         now: Now,
-        default: &ReplicatedState,
+        state: &ReplicatedState,
         own_member: &Member,
         refusals: &BTreeMap<StoreId, u64>,
     ) -> Vec<(StoreId, Operation)> {
         let due = match now.monotonic >= self.next_tenants {
             true => {
                 self.next_tenants = after(now.monotonic, INTERVAL_MS);
-                self.tenants.retain(|id, _| default.get(*id).is_some());
-                Vec::from_iter(default.stores(StoreId(1)))
+                self.tenants.retain(|id, _| state.get(*id).is_some());
+                Vec::from_iter(state.stores(StoreId(1)))
             }
             false => Vec::from_iter(
                 refusals
                     .keys()
-                    .filter_map(|id| Some((*id, default.get(*id)?))),
+                    .filter_map(|id| Some((*id, state.get(*id)?))),
             ),
         };
         let mut commands = Vec::new();
@@ -292,7 +292,7 @@ impl Upkeep {
                 refused_for_quota: refusals.get(&id).copied().unwrap_or(0),
                 ..Space::default()
             };
-            let decided = upkeep.decide(now, (default, store), own_member, space);
+            let decided = upkeep.decide(now, (state, store), own_member, space);
             commands.extend(decided.into_iter().map(|operation| (id, operation)));
         }
         commands

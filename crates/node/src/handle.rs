@@ -239,7 +239,7 @@ impl StoreHandle {
     /// An index of the log for a client. It counts the writes of all stores, so a tenant gets its
     /// `revision` instead (VIEW-1). That also grows, and shows whether a member lags.
     pub fn log_index(&self, index: u64, revision: Revision) -> u64 {
-        self.scope().tenant_id().map_or(index, |_| revision.get())
+        self.scope().log_index(index, revision)
     }
 
     /// Why this member is in quarantine, if it is. The details have an index of the log (VIEW-1).

@@ -8,6 +8,7 @@ use quorate_member::Member;
 use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
 use quorate_store::{ReplicatedState, StoreId};
+use tokio::sync::Semaphore;
 
 use crate::activity::Activity;
 use crate::backup::Backups;
@@ -99,6 +100,8 @@ impl Node {
             identities: identities.clone(),
             scope: scope.clone(),
             is_operator: false,
+            limits: quorate_store::CostLimits::WIDE,
+            scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
         });
         let proposer = Arc::new(Proposer {
             process: process.clone(),

@@ -10,7 +10,7 @@ use std::time::Instant;
 use quorate_accounts::{Decision, LaneId, Weight};
 use quorate_member::admission::{SpaceCheck, SpaceStep, free_memory_bytes};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Cost, Outcome, Refusal, Requester, Store, StoreId, tenant};
+use quorate_store::{Cost, CostLimits, Outcome, Refusal, Requester, Store, StoreId, tenant};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
@@ -525,12 +525,11 @@ impl Proposer {
         let (space, own_id) = (&self.space, self.process.member_id());
         loop {
             let advanced = self.state.view(|state_machine| {
-                let (default, store) =
-                    (state_machine.state(), self.reader.store_in(state_machine)?);
+                let (state, store) = (state_machine.state(), self.reader.store_in(state_machine)?);
                 let step = check.advance(
                     own_id,
                     &space.limits,
-                    (default, store),
+                    (state, store),
                     space.is_low_on_space() || space.shortages.is_memory_full(),
                 );
                 Some((step, store.revision()))
@@ -573,14 +572,17 @@ impl Proposer {
         identities: Arc<Identities>,
         is_operator: bool,
     ) -> Arc<Self> {
-        let reader = Arc::new(Reader {
+        let mut reader = Reader {
             scope,
             identities,
             is_operator,
             ..Reader::clone(&self.reader)
-        });
+        };
+        if reader.is_limited() {
+            (reader.limits, reader.scans) = (CostLimits::TENANT, reader.scope.scans.clone());
+        }
         Arc::new(Self {
-            reader,
+            reader: Arc::new(reader),
             ..self.clone()
         })
     }

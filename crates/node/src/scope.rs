@@ -119,6 +119,11 @@ impl Scope {
         Some(self.owner.id).filter(|id| *id != 0)
     }
 
+    /// See [`crate::StoreHandle::log_index`].
+    pub(crate) fn log_index(&self, index: u64, revision: Revision) -> u64 {
+        self.tenant_id().map_or(index, |_| revision.get())
+    }
+
     /// The tenant's current settings; `None` for the default store, and for a deleted one.
     pub fn tenant(&self) -> Option<Arc<Tenant>> {
         self.tenant.lock().clone()
@@ -172,8 +177,8 @@ impl Scope {
 
     /// This scope's store, unless it is deleted.
     #[inline]
-    pub(crate) fn find<'a>(&self, default: &'a ReplicatedState) -> Option<&'a Store> {
-        default
+    pub(crate) fn find<'a>(&self, state: &'a ReplicatedState) -> Option<&'a Store> {
+        state
             .get(self.store)
             .filter(|store| Owner::of(store) == self.owner)
     }
@@ -247,23 +252,18 @@ pub(crate) struct Scopes {
 }
 
 impl Scopes {
-    /// `identities` are those of the `default` store.
+    /// `identities` are those of the default store.
     pub(crate) fn new(
-        default: &ReplicatedState,
+        state: &ReplicatedState,
         identities: Identities,
         ledger: Arc<Ledger>,
     ) -> Self {
         let scopes = Self {
-            default: Scope::new(
-                StoreId::DEFAULT,
-                default.default_store(),
-                identities,
-                &ledger,
-            ),
+            default: Scope::new(StoreId::DEFAULT, state.default_store(), identities, &ledger),
             ledger,
             tenants: Mutex::default(),
         };
-        scopes.follow_tenants(default);
+        scopes.follow_tenants(state);
         scopes
     }
 
@@ -281,16 +281,16 @@ impl Scopes {
     }
 
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
-    pub(crate) fn follow_tenants(&self, default: &ReplicatedState) {
-        self.default.follow_logins(default.default_store());
-        (self.default.identities).set_open(default.tenant_count() == 0);
+    pub(crate) fn follow_tenants(&self, state: &ReplicatedState) {
+        self.default.follow_logins(state.default_store());
+        (self.default.identities).set_open(state.tenant_count() == 0);
         let mut scopes = self.tenants.lock();
         scopes.retain(|_, scope| {
-            let store = scope.find(default);
+            let store = scope.find(state);
             store.map_or_else(|| scope.delete(), |store| scope.follow_tenant(store));
             store.is_some()
         });
-        for (id, store) in default.stores(StoreId::DEFAULT) {
+        for (id, store) in state.stores(StoreId::DEFAULT) {
             if let Some(tenant) = store.tenant() {
                 let identities = || {
                     self.default

@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::unary::{decode, framed};
 use super::{Api, StoreApi, status};
-use crate::{exposure, tenant};
+use crate::exposure;
 use quorate_node::LoginError;
 use quorate_node::auth::Caller;
 
@@ -127,7 +127,7 @@ impl AuthApi<'_> {
         };
         // All tenants wait for the same threads to compare their passwords.
         let passwords = &self.api.node.logins().identities().passwords;
-        if tenant::is_tenant(&self.api.node) && passwords.is_expensive(&password) {
+        if passwords.is_expensive(&password) {
             return Err(Status::invalid_argument(
                 "the hash of the password has a higher cost than --bcrypt-cost: send the password",
             ));

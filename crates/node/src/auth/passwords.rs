@@ -26,6 +26,8 @@ const HASH_BYTES: usize = 60;
 /// Hashes and compares passwords, a few at a time.
 pub struct Passwords {
     cost: u32,
+    /// The highest cost of a hash that a client may send.
+    max_cost: u32,
     key: [u8; 32],
     /// Maximum number of concurrent comparisons: half of the cores.
     max_running: usize,
@@ -50,6 +52,7 @@ impl Passwords {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             cost,
+            max_cost: u32::MAX,
             key: crate::random(),
             max_running: (cores / 2).max(1),
             queue: Arc::default(),
@@ -63,6 +66,8 @@ impl Passwords {
         Self {
             // No cluster would accept a copy of a more expensive hash.
             cost: self.cost.min(MAX_HASH_COST),
+            // 10 is etcd's default.
+            max_cost: self.cost.clamp(10, MAX_HASH_COST),
             queue: self.queue.clone(),
             tenant,
             hashing: Arc::new(Semaphore::new(1)),
@@ -88,11 +93,10 @@ impl Passwords {
         Ok(hash)
     }
 
-    /// Whether comparing a password with `hash` takes longer than with one of this member, and than
-    /// with one of etcd's default cost.
+    /// Whether comparing a password with `hash` would take too long.
     pub fn is_expensive(&self, hash: &str) -> bool {
         let cost = hash.parse::<bcrypt::HashParts>().map(|it| it.get_cost());
-        cost.is_ok_and(|cost| cost > self.cost.max(10))
+        cost.is_ok_and(|cost| cost > self.max_cost)
     }
 
     /// Whether a password matches `hash`, the user's stored hash. `hash` is `None` if the user is

@@ -13,7 +13,7 @@ use quorate_store::auth::Refusal;
 use quorate_store::tenant::Tenant;
 use quorate_store::{Cost, CostLimits, ReplicatedState, Revision, Store, StoreId, Values};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::values::Waits;
 use crate::auth::Identities;
@@ -43,6 +43,10 @@ pub struct Reader {
     pub(crate) scope: Arc<Scope>,
     /// Whether it also reads a tenant that is not active.
     pub(crate) is_operator: bool,
+    /// See [`Self::cost_limits`].
+    pub(crate) limits: CostLimits,
+    /// A permit for each blocking thread on which it may scan.
+    pub(crate) scans: Arc<Semaphore>,
 }
 
 /// Refuses a command whose cost exceeds the limits with which it was computed.
@@ -73,17 +77,13 @@ impl Reader {
 
     /// Whether it serves the clients of a tenant, and not the operator.
     #[inline]
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.scope.tenant_id().is_some() && !self.is_operator
     }
 
     /// The limits on the work that one request does under the state's lock.
     pub fn cost_limits(&self) -> CostLimits {
-        let mut limits = if self.is_limited() {
-            CostLimits::TENANT
-        } else {
-            CostLimits::WIDE
-        };
+        let mut limits = self.limits;
         let max_bytes = limits
             .response_bytes
             .max(2 * self.process.config().max_request_bytes);

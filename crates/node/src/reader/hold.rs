@@ -33,7 +33,7 @@ impl Reader {
                 let head = state_machine.state().head_of(store);
                 let (index, term) = state_machine.applied();
                 // The index of the log would reveal how much other tenants write.
-                let index = store.tenant().map_or(index, |_| store.revision().get());
+                let index = self.scope.log_index(index, store.revision());
                 SnapshotHeader {
                     applied: (index, term),
                     time: state_machine.time(),

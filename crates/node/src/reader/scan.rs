@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 
 use quorate_store::{ReadError, Refusal, Revision, Store, Values, tenant};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::access::Reader;
 use super::pinned::Pinned;
@@ -85,7 +84,7 @@ impl Reader {
         revision: i64,
         work: impl Fn(&mut Scan<'_>, Revision, i64) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let (reader, permit) = (self.clone(), scan_permit(self).await);
+        let (reader, permit) = (self.clone(), self.scans.clone().acquire_owned().await);
         let scanned = on_thread(move |thread, caller| {
             let _permit = permit;
             let version = |store: &Store| (store.compacted(), reader.state.state_number());
@@ -120,7 +119,7 @@ impl Pinned {
         self: Arc<Self>,
         work: impl FnOnce(&mut Scan<'_>) -> T + Send + 'static,
     ) -> T {
-        let permit = scan_permit(&self.reader).await;
+        let permit = self.reader.scans.clone().acquire_owned().await;
         let scanned = on_thread(move |thread, caller| {
             let _permit = permit;
             work(&mut Scan {
@@ -131,14 +130,6 @@ impl Pinned {
             })
         });
         scanned.await
-    }
-}
-
-/// Waits for the other scans of a tenant's clients.
-async fn scan_permit(reader: &Reader) -> Option<OwnedSemaphorePermit> {
-    match reader.is_limited() {
-        true => reader.scope.scans.clone().acquire_owned().await.ok(),
-        false => None,
     }
 }
 
