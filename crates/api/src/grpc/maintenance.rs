@@ -28,9 +28,6 @@ use quorate_node::auth::Caller;
 /// and clients divide by its size.
 pub(crate) const EMPTY_BYTES: u64 = 16 << 10;
 
-/// Number of alarms at which the clients of a tenant can raise no more.
-const MAX_ALARMS: usize = 64;
-
 impl Api {
     /// Executes a unary call of the Maintenance service.
     pub(super) async fn maintenance(
@@ -138,9 +135,6 @@ impl MaintenanceApi<'_> {
                 raised.iter().map(convert::alarm).collect()
             }
             (Ok(action), Some(kind)) => {
-                if action == AlarmAction::Activate {
-                    self.check_alarm_count().await?;
-                }
                 let operation = Operation::Alarm {
                     alarm: Alarm {
                         member: request.member_id,
@@ -162,18 +156,6 @@ impl MaintenanceApi<'_> {
         };
         let header = self.api.latest_header();
         Ok(framed(&AlarmResponse { header, alarms }))
-    }
-
-    /// A client may name any member in an alarm, and alarms count against no quota.
-    async fn check_alarm_count(&self) -> Result<(), Status> {
-        let is_full =
-            |store: &Store| store.tenant().is_some() && store.alarms().len() >= MAX_ALARMS;
-        match self.api.view(is_full).await {
-            true => Err(Status::resource_exhausted(format!(
-                "the tenant has {MAX_ALARMS} alarms already: disarm them first"
-            ))),
-            false => Ok(()),
-        }
     }
 
     /// Sends a snapshot of the store. `store` is the header that names it.

@@ -197,7 +197,7 @@ fn a_tenant_sees_the_alarms_that_stop_it_and_clears_only_its_own() {
         for id in 0..64 {
             raise(id).await.unwrap();
         }
-        assert_refused(raise(64).await, "has 64 alarms");
+        assert_refused(raise(64).await, "maximum of 64 alarms");
         drop(tenant);
         member.stop().await;
     });
