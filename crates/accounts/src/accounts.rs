@@ -20,6 +20,8 @@ const MAX_LOG_DELAY: Duration = Duration::from_secs(1);
 /// What a tenant may log while a disk is full: some hundred deletions per second. Checkpoints then
 /// free the log before the disk's reserve is used up, which would stop the member.
 const RESERVE_BYTES_PER_SECOND: u64 = 64 << 10;
+/// The rate of a tenant's logged renewals and logins: 32,768 leases per second, in batches.
+const UPKEEP_BYTES_PER_SECOND: u64 = 256 << 10;
 
 /// Identifies an account. It is never used again.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -76,6 +78,7 @@ struct Account {
     buffer_bytes: u64,
     log: Bucket,
     reserve: Bucket,
+    upkeep: Bucket,
     time: ThreadTime,
     history: History,
 }
@@ -115,6 +118,7 @@ impl Accounts {
             buffer_bytes: 0,
             log: Bucket::new(u64::MAX, LOG_BURST_SECONDS),
             reserve: Bucket::new(RESERVE_BYTES_PER_SECOND, 1),
+            upkeep: Bucket::new(UPKEEP_BYTES_PER_SECOND, 4),
             time: ThreadTime::default(),
             history: History::default(),
         };
@@ -343,6 +347,18 @@ impl Accounts {
             return Err(Refusal::LogRate);
         }
         Ok(delay.is_zero() && account.time.rest(self.now, Step::Apply).is_zero())
+    }
+
+    pub(crate) fn may_write_upkeep(&self, id: AccountId) -> bool {
+        self.accounts
+            .get(&id)
+            .is_none_or(|account| account.upkeep.delay(self.now).is_zero())
+    }
+
+    pub(crate) fn charge_upkeep(&mut self, id: AccountId, bytes: u64) {
+        if let Some(account) = self.accounts.get_mut(&id) {
+            account.upkeep.charge(self.now, bytes);
+        }
     }
 
     /// Adds to the counters of an account, which decide nothing.

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// A tenant may log the bytes of this many seconds at once. At the default rate, that is its quota.
 pub const LOG_BURST_SECONDS: u64 = 1_024;
 /// The largest debt beyond the burst, in bytes: more than the windows of five members. Only the
-/// operator's writes and a member's catch-up exceed it, and clients must not wait for those.
+/// operator's writes and a member's catch-up exceed it, and clients must not wait long for those.
 const MAX_EXCESS_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, Copy, Debug)]

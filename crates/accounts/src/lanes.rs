@@ -31,6 +31,7 @@ const MAX_LANE_WEIGHT: u64 = 64 * WINDOW;
 pub struct Weight {
     in_flight: u64,
     waiting: u64,
+    bytes: u64,
     growth_bytes: u64,
 }
 
@@ -43,6 +44,7 @@ impl Weight {
         Self {
             in_flight: waiting + work.min(WINDOW),
             waiting,
+            bytes,
             growth_bytes,
         }
     }
@@ -53,7 +55,8 @@ impl Weight {
 pub struct LaneId {
     /// The account of its tenant.
     pub account: AccountId,
-    /// Renewals of leases and automatic commands wait neither for clients nor for the account.
+    /// Renewals of leases, logins and automatic commands wait neither for the tenant's other writes
+    /// nor for their debts. They have a rate of their own.
     pub is_upkeep: bool,
 }
 
@@ -110,9 +113,15 @@ impl<T> Lane<T> {
 impl LaneId {
     fn may_write(self, accounts: &Accounts) -> Result<bool, Refusal> {
         if self.is_upkeep {
-            return Ok(true);
+            return Ok(accounts.may_write_upkeep(self.account));
         }
         accounts.may_write(self.account)
+    }
+
+    fn begin(self, accounts: &mut Accounts, weight: Weight) {
+        if self.is_upkeep {
+            accounts.charge_upkeep(self.account, weight.bytes);
+        }
     }
 }
 
@@ -123,7 +132,7 @@ impl<T> Lanes<T> {
     /// [`Refusal::LogRate`], [`Refusal::Backlog`].
     pub fn submit(
         &mut self,
-        accounts: &Accounts,
+        accounts: &mut Accounts,
         id: LaneId,
         weight: Weight,
         is_crowded: bool,
@@ -138,6 +147,7 @@ impl<T> Lanes<T> {
             MAX_LANE_WEIGHT
         };
         if may_write && lane.waiting.is_empty() && lane.fits(weight, is_crowded) {
+            id.begin(accounts, weight);
             lane.in_flight += weight.in_flight;
             lane.growth_bytes += weight.growth_bytes;
             Ok(Decision::Propose)
@@ -204,7 +214,7 @@ impl<T> Lanes<T> {
     /// follow in both cases.
     pub fn next(
         &mut self,
-        accounts: &Accounts,
+        accounts: &mut Accounts,
         is_crowded: bool,
     ) -> Option<(LaneId, Weight, T, Result<(), Refusal>)> {
         for _ in 0..self.ready.len() {
@@ -225,6 +235,7 @@ impl<T> Lanes<T> {
                 continue;
             }
             let (_, write) = lane.waiting.pop_front()?;
+            id.begin(accounts, weight);
             lane.in_flight += weight.in_flight;
             lane.waiting_weight -= weight.waiting;
             self.waiting_weight -= weight.waiting;
@@ -261,7 +272,7 @@ mod tests {
 
     /// Offers `count` writes, and returns how many are proposed and how many wait.
     fn flood(
-        accounts: &Accounts,
+        accounts: &mut Accounts,
         lanes: &mut Lanes<u64>,
         id: LaneId,
         weight: Weight,
@@ -292,7 +303,10 @@ mod tests {
         ] {
             let (mut accounts, mut lanes) = start();
             let (id, other) = (open(&mut accounts), open(&mut accounts));
-            assert_eq!(flood(&accounts, &mut lanes, id, weight, 100_000), expected);
+            assert_eq!(
+                flood(&mut accounts, &mut lanes, id, weight, 100_000),
+                expected
+            );
             for id in [
                 other,
                 LaneId {
@@ -301,11 +315,11 @@ mod tests {
                 },
             ] {
                 assert_eq!(
-                    lanes.submit(&accounts, id, weight, true),
+                    lanes.submit(&mut accounts, id, weight, true),
                     Ok(Decision::Propose)
                 );
             }
-            assert_eq!(lanes.next(&accounts, false), None);
+            assert_eq!(lanes.next(&mut accounts, false), None);
         }
     }
 
@@ -315,14 +329,17 @@ mod tests {
             let ((mut accounts, mut lanes), weight) = (start(), Weight::new(4_096, 0, 0, 1));
             let (mut in_flight, mut next_numbers) = (VecDeque::new(), BTreeMap::new());
             for id in [open(&mut accounts), open(&mut accounts)] {
-                assert_eq!(flood(&accounts, &mut lanes, id, weight, 1_000), (64, 936));
+                assert_eq!(
+                    flood(&mut accounts, &mut lanes, id, weight, 1_000),
+                    (64, 936)
+                );
                 assert_eq!(lanes.growth_bytes(id), 1_000);
                 in_flight.extend([id; 64]);
                 next_numbers.insert(id, 64);
             }
             while let Some(ended) = in_flight.pop_front() {
                 lanes.end(ended, weight);
-                while let Some((lane, _, number, _)) = lanes.next(&accounts, is_crowded) {
+                while let Some((lane, _, number, _)) = lanes.next(&mut accounts, is_crowded) {
                     assert_eq!(next_numbers.insert(lane, number + 1), Some(number));
                     let others = in_flight.iter().filter(|other| **other == lane).count();
                     assert!(others < if is_crowded { 1 } else { 64 });
@@ -335,12 +352,41 @@ mod tests {
     }
 
     #[test]
+    fn a_flood_of_renewals_waits_for_its_own_rate() {
+        let ((mut accounts, mut lanes), weight) = (start(), Weight::new(8 << 10, 0, 1_024, 0));
+        let id = LaneId {
+            is_upkeep: true,
+            ..open(&mut accounts)
+        };
+        assert_eq!(
+            flood(&mut accounts, &mut lanes, id, weight, 2_000),
+            (1, 1_999)
+        );
+        lanes.end(id, weight);
+        for (seconds, expected) in [(0, 128), (1, 32), (2, 32)] {
+            accounts.advance(Duration::from_secs(seconds));
+            let write = || {
+                lanes
+                    .next(&mut accounts, false)
+                    .map(|_| lanes.end(id, weight))
+            };
+            assert_eq!(std::iter::from_fn(write).count(), expected);
+        }
+    }
+
+    #[test]
     fn lanes_3_many_floods_leave_each_lane_two_windows() {
         let (mut accounts, mut lanes) = start();
         for number in 0..100 {
             let id = open(&mut accounts);
             let waiting = if number < 8 { MAX_LANE_WEIGHT } else { WINDOW };
-            let admitted = flood(&accounts, &mut lanes, id, Weight::new(0, 0, 0, 0), 10_000);
+            let admitted = flood(
+                &mut accounts,
+                &mut lanes,
+                id,
+                Weight::new(0, 0, 0, 0),
+                10_000,
+            );
             assert_eq!(admitted, (WINDOW, waiting));
         }
     }

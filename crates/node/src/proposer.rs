@@ -320,9 +320,7 @@ impl Proposer {
         let proposal = self.proposal(&inbox, store, requester, operation)?;
         let mut lane = None;
         if let Room::Lane(cost, free_bytes) = &room {
-            // A member proposes the logins, but clients decide how many there are.
-            let is_upkeep =
-                *requester == Requester::Member && !matches!(operation, Operation::Auth(_));
+            let is_upkeep = *requester == Requester::Member;
             let id = self.reader.scope.meter.lane(is_upkeep);
             let bytes = proposal.len() as u64 + cost.operations * OPERATION_BYTES;
             let weight = Weight::new(bytes, cost.response_bytes, cost.work, cost.memory_bytes);

@@ -119,10 +119,10 @@ impl Store {
                 (walk.cost.new_leases, walk.cost.memory_bytes) = (1, LEASE_MEMORY_BYTES);
             }
             Operation::LeaseRevoke { id } => walk.cost.work = walk.lease_keys(*id),
+            Operation::LeaseRenewBatch { ids } => walk.cost.work = ids.len() as u64,
             Operation::Auth(auth::Change::Login(_))
             | Operation::Compact { .. }
             | Operation::LeaseRenew { .. }
-            | Operation::LeaseRenewBatch { .. }
             | Operation::LeaseEnds { .. }
             | Operation::Alarm { .. }
             | Operation::Expire

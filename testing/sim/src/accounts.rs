@@ -216,7 +216,7 @@ impl World {
         for _ in 0..if is_hostile { 8 } else { 1 } {
             let decision = member
                 .lanes
-                .submit(&member.accounts, lane, write.weight(), false);
+                .submit(&mut member.accounts, lane, write.weight(), false);
             self.trace.note(format_args!("{write:?}: {decision:?}"));
             assert!(is_hostile || decision == Ok(Decision::Propose), "LANES-1");
             match decision {
@@ -335,7 +335,7 @@ impl World {
                 let decision =
                     member
                         .lanes
-                        .submit(&member.accounts, lane, Weight::new(0, 0, 0, 0), true);
+                        .submit(&mut member.accounts, lane, Weight::new(0, 0, 0, 0), true);
                 assert_eq!(
                     (decision, member.accounts.pace(lane.account)),
                     (Ok(Decision::Propose), Pace::Free)
