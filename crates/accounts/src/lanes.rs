@@ -5,7 +5,8 @@
 //! wait in the lane, and are proposed as the earlier ones complete, and as its account allows.
 //!
 //! LANES-1: a lane has writes of at most [`WINDOW`] in flight, or a single one. While the member's
-//!     queue is crowded, only lanes without any add one.
+//!     queue is crowded, only lanes without any add one, and only a short one. So the rest of the
+//!     queue is left to small writers and to the operator.
 //! LANES-2: the writes of a lane are proposed in order, and a lane with waiting writes has one in
 //!     flight, or is ready.
 //! LANES-3: the waiting writes of one lane, and those of all lanes, are bounded.
@@ -20,6 +21,8 @@ use crate::time::Step;
 
 /// The bytes that count as much as one command.
 const UNIT_BYTES: u64 = 4_096;
+/// The longest write that enters a crowded queue, in bytes.
+const SHORT_BYTES: u64 = 16 << 10;
 /// Weight of a lane's writes in flight: 128 commands, 512 KiB, or 2,048 deleted keys.
 const WINDOW: u64 = 128;
 /// Weight of the waiting writes of one lane: 8,192 commands, or 32 MiB. Here, only their memory
@@ -106,7 +109,10 @@ impl<T> Lane<T> {
 
     /// LANES-1
     fn fits(&self, weight: Weight, is_crowded: bool) -> bool {
-        self.in_flight == 0 || !is_crowded && self.in_flight + weight.in_flight <= WINDOW
+        if is_crowded {
+            return self.in_flight == 0 && weight.bytes <= SHORT_BYTES;
+        }
+        self.in_flight == 0 || self.in_flight + weight.in_flight <= WINDOW
     }
 }
 
@@ -232,6 +238,9 @@ impl<T> Lanes<T> {
             let weight = lane.waiting.front()?.0;
             lane.is_ready = false;
             if !lane.fits(weight, is_crowded) {
+                // LANES-2: no write of its own will end, and make it ready again.
+                lane.is_ready = lane.in_flight == 0;
+                self.ready.extend(lane.is_ready.then_some(id));
                 continue;
             }
             let (_, write) = lane.waiting.pop_front()?;
@@ -315,7 +324,7 @@ mod tests {
                 },
             ] {
                 assert_eq!(
-                    lanes.submit(&mut accounts, id, weight, true),
+                    lanes.submit(&mut accounts, id, weight, false),
                     Ok(Decision::Propose)
                 );
             }
@@ -371,6 +380,29 @@ mod tests {
                     .map(|_| lanes.end(id, weight))
             };
             assert_eq!(std::iter::from_fn(write).count(), expected);
+        }
+    }
+
+    #[test]
+    fn lanes_1_long_writes_wait_until_the_queue_is_no_longer_crowded() {
+        let (mut accounts, mut lanes) = start();
+        let [short, long] = [100, 1 << 20].map(|bytes| Weight::new(bytes, 0, 0, 0));
+        for number in 0..100 {
+            let id = open(&mut accounts);
+            assert_eq!(
+                lanes.submit(&mut accounts, id, long, true),
+                Ok(Decision::Wait)
+            );
+            lanes.push(id, long, number);
+        }
+        let id = open(&mut accounts);
+        assert_eq!(
+            lanes.submit(&mut accounts, id, short, true),
+            Ok(Decision::Propose)
+        );
+        for number in 0..100 {
+            assert_eq!(lanes.next(&mut accounts, true), None);
+            assert_eq!(lanes.next(&mut accounts, false).unwrap().2, number);
         }
     }
 
