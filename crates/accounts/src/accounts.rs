@@ -37,7 +37,7 @@ pub struct Limits {
     /// Bytes of entries in the log.
     pub log_bytes_per_second: u64,
     /// Whether anyone can use the account, without a login. A refusal would then let one client
-    /// lock the others out, so the address with the most connections loses one instead.
+    /// lock the others out, so the address that holds the most loses a connection instead.
     pub is_anonymous: bool,
 }
 
@@ -168,10 +168,11 @@ impl Accounts {
         let account = self.accounts.get(&id).ok_or(Refusal::Connections)?;
         let is_full = account.connections.len() as u64 >= account.limits.connections;
         if is_full && account.limits.is_anonymous {
-            self.evict(id, account.oldest_of_busiest_address());
+            self.evict(id, account.largest_connection());
         } else if is_full {
             return Err(Refusal::Connections);
-        } else if !account.has_room(CONNECTION_BYTES) {
+        } else if !account.has_room(CONNECTION_BYTES + account.limits.buffer_bytes / 4) {
+            // The last quarter is for the requests of the connections that are open.
             return Err(Refusal::Buffers);
         }
         let bytes = self.disconnect(connection);
@@ -260,11 +261,7 @@ impl Accounts {
                     .max_by_key(|(_, account)| account.buffer_bytes);
                 largest.expect("there is an account")
             };
-            let largest = account
-                .connections
-                .iter()
-                .max_by_key(|(_, entry)| entry.bytes);
-            self.evict(*id, *largest.expect("only connections have bytes").0);
+            self.evict(*id, account.largest_connection());
         }
     }
 
@@ -386,15 +383,19 @@ impl Account {
         self.limits.is_anonymous || self.buffer_bytes + bytes <= self.limits.buffer_bytes
     }
 
-    fn oldest_of_busiest_address(&self) -> u64 {
+    /// The largest connection of the address that holds the most; the oldest among equal ones.
+    fn largest_connection(&self) -> u64 {
         let mut addresses = BTreeMap::new();
         for (id, connection) in &self.connections {
-            addresses
-                .entry(connection.address)
-                .or_insert((0, Reverse(*id)))
-                .0 += 1;
+            let (bytes, largest) = addresses.entry(connection.address).or_insert((0, None));
+            *bytes += CONNECTION_BYTES + connection.bytes;
+            *largest = Some((connection.bytes, Reverse(*id))).max(*largest);
         }
-        let (_, Reverse(id)) = addresses.into_values().max().expect("no limit is 0");
+        let largest = addresses
+            .into_values()
+            .max()
+            .and_then(|(_, largest)| largest);
+        let (_, Reverse(id)) = largest.expect("only connections fill an account");
         id
     }
 }

@@ -31,11 +31,11 @@ const CLOSED_ONE_IN: usize = 64;
 /// Who pays for a connection.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Owner {
-    /// A tenant. Its clients without a login have another account than those with one.
+    /// A client of this tenant that has a user or a certificate.
     Account(AccountId),
     /// A user, or the common name of a certificate.
     Name(Arc<str>),
-    /// Any other client.
+    /// Any other client: everybody can select a tenant by its host name.
     Network(IpAddr),
 }
 
@@ -54,9 +54,9 @@ impl Candidate {
         let name = open.user().or_else(|| open.common_name.get().cloned());
         Self {
             owner: match (name, open.account()) {
-                (_, Some(account)) => Owner::Account(account.id),
+                (Some(_), Some(account)) => Owner::Account(account.id),
                 (Some(name), None) => Owner::Name(name),
-                (None, None) => Owner::Network(open.network()),
+                (None, _) => Owner::Network(open.network()),
             },
             is_unused: open.requests() == 0,
             accepted: open.stage.accepted,

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use quorate_net::note_user;
 use quorate_store::auth::{Change, Login, Refusal, Reply};
 use quorate_store::{Operation, Requester};
 
@@ -44,6 +43,11 @@ pub struct Logins {
 }
 
 impl Logins {
+    fn note_user(&self, name: &Arc<str>) {
+        quorate_net::note_user(name);
+        self.reader.scope.meter.logged_in();
+    }
+
     /// Tokens and passwords.
     pub fn identities(&self) -> &Identities {
         &self.identities
@@ -73,7 +77,7 @@ impl Logins {
             Some(requester) => requester,
         };
         if let Requester::User { name, .. } = &requester {
-            note_user(name);
+            self.note_user(name);
         }
         Ok(requester)
     }
@@ -104,7 +108,7 @@ impl Logins {
             let too_many = |_| IdentifyError::Unavailable(Unavailable::TooManyPasswords);
             if proven.await.map_err(too_many)? {
                 let name = name.into();
-                note_user(&name);
+                self.note_user(&name);
                 return Ok(Requester::User { name, revision });
             }
             // The password may have been changed on another member just now.

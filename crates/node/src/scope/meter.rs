@@ -74,6 +74,17 @@ impl Meter {
             .map_err(|refusal| self.refuse(self.error(refusal)))
     }
 
+    /// Moves this task's connection out of the anonymous account: it may never send another request
+    /// than this stream. If the tenant has no room for it, its next request fails.
+    pub(crate) fn logged_in(&self) {
+        let _ = CONNECTION.try_with(|open| {
+            let account = open
+                .account()
+                .filter(|account| account.id == self.anonymous.id);
+            account.map(|_| open.join(&self.account))
+        });
+    }
+
     /// Admits a request of this task's connection, of which `bytes` have arrived. It counts until
     /// the result is dropped.
     ///
