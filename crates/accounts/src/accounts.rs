@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_planted::planted;
 
 use crate::bucket::{Bucket, LOG_BURST_SECONDS};
-use crate::time::{LONG_STEP, Pace, Step, ThreadTime};
+use crate::time::{FREE_REST, LONG_STEP, Pace, Step, ThreadTime};
 use crate::usage::{Counts, History, Usage};
 
 /// The approximate memory of an idle connection, in bytes.
@@ -66,7 +66,7 @@ pub struct Accounts {
     used_bytes: u64,
     /// The two accounts that took a step last, with its time; the latest first.
     last_steps: [Option<(AccountId, Duration)>; 2],
-    /// The accounts that have taken long steps, and when their rests are over.
+    /// The accounts that keep taking long steps, and when their rests are over.
     rest_ends: BTreeMap<AccountId, Duration>,
     evicted: Vec<u64>,
 }
@@ -296,11 +296,14 @@ impl Accounts {
             && duration > LONG_STEP
             && other.is_some_and(|(_, time)| now < time + ACTIVE_TIME)
         {
-            self.rest_ends
-                .retain(|other, end| *other != id && *end > now);
-            let end = account
-                .time
-                .add_rest(now, step, duration, self.rest_ends.len() + 1);
+            self.rest_ends.retain(|_, end| *end > now + FREE_REST / 2);
+            // An occasional long step costs no more because of what other tenants do.
+            let tenants = if self.rest_ends.contains_key(&id) {
+                self.rest_ends.len()
+            } else {
+                1
+            };
+            let end = account.time.add_rest(now, step, duration, tenants);
             self.rest_ends.insert(id, end);
         }
     }

@@ -12,7 +12,7 @@ use quorate_planted::planted;
 /// A step that needs more CPU time than this is followed by a rest.
 pub const LONG_STEP: Duration = Duration::from_millis(2);
 /// Rests that add up to less are skipped: a few page faults must not pause a quiet tenant.
-const FREE_REST: Duration = Duration::from_secs(1);
+pub(crate) const FREE_REST: Duration = Duration::from_secs(1);
 /// A tenant is busy while it uses over this part of a thread.
 const SHARES: u32 = 8;
 /// How far it may be ahead of that part: by 1 ms of work at once.

@@ -32,8 +32,9 @@ pub struct Account {
     /// Its id in [`Accounts`].
     pub id: AccountId,
     pub(crate) ledger: Arc<Ledger>,
-    /// Keeps the connections that rest in order, so that each one gets a step.
-    pub(crate) resting: Arc<tokio::sync::Mutex<()>>,
+    /// Keeps the connections that rest in order, so that each one gets a step. Those with long
+    /// steps wait in both queues, so a keep-alive waits for only one of them.
+    pub(crate) resting: [Arc<tokio::sync::Mutex<()>>; 2],
 }
 
 impl Ledger {
@@ -52,7 +53,7 @@ impl Ledger {
         Arc::new(Account {
             id: self.with(Accounts::open),
             ledger: self.clone(),
-            resting: Arc::default(),
+            resting: Default::default(),
         })
     }
 

@@ -27,6 +27,8 @@ use crate::open::{CONNECTION, OpenConnection, current_account};
 
 /// How long a connection runs before it lets others run.
 const SLICE: Duration = Duration::from_micros(500);
+/// For this time after a long step, a connection lets the others of its tenant go first.
+const HEAVY_TIME: Duration = Duration::from_secs(60);
 
 type Waiting = quorate_accounts::Turns<Option<AccountId>, oneshot::Sender<()>>;
 
@@ -117,7 +119,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             SLICE_END.set(None);
         }
     }
-    let mut waiting = None;
+    let (mut waiting, mut last_long_step) = (None, None::<Instant>);
     let sliced = poll_fn(|context| {
         let account = open.account();
         let ledger = account.as_ref().map(|account| account.ledger.clone());
@@ -128,11 +130,12 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             .as_ref()
             .map_or(ledger.operator, |account| account.id);
         if waiting.is_none() && ledger.with(|accounts| accounts.pace(id)) != Pace::Free {
-            waiting = Some(Box::pin(await_slice(account)));
+            let is_heavy = last_long_step.is_some_and(|time| time.elapsed() < HEAVY_TIME);
+            waiting = Some(Box::pin(await_slice(account, is_heavy)));
         }
         let _position = match &mut waiting {
             Some(wait) => ready!(wait.as_mut().poll(context)),
-            None => None,
+            None => Vec::new(),
         };
         waiting = None;
         let (_end, began, cpu_before) = (EndSlice, Instant::now(), thread_cpu_time());
@@ -142,6 +145,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
         if duration > LONG_STEP {
             // The thread may have waited for a core or a lock, which is not the tenant's fault.
             duration = thread_cpu_time() - cpu_before;
+            last_long_step = (duration > LONG_STEP).then_some(began).or(last_long_step);
         }
         // The first request of a connection selects its tenant within this slice.
         ledger.charge_slice(open.account().map_or(id, |account| account.id), duration);
@@ -153,12 +157,17 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
 
 /// Waits for a turn in which the account does not rest. Its other connections that have rested wait
 /// until the result is dropped.
-async fn await_slice(account: Option<Arc<Account>>) -> Option<OwnedMutexGuard<()>> {
+async fn await_slice(account: Option<Arc<Account>>, is_heavy: bool) -> Vec<OwnedMutexGuard<()>> {
     thread_turn().await;
-    let (account, mut position) = (account?, None);
+    let mut position = Vec::new();
+    let Some(account) = account else {
+        return position;
+    };
     while let Pace::Resting(rest) = account.with(|accounts, id| accounts.pace(id)) {
-        if position.is_none() {
-            position = Some(account.resting.clone().lock_owned().await);
+        if position.is_empty() {
+            for queue in &account.resting[usize::from(!is_heavy)..] {
+                position.push(queue.clone().lock_owned().await);
+            }
         } else {
             tokio::time::sleep(rest).await;
         }
