@@ -33,8 +33,8 @@ pub enum Unavailable {
     BuffersFull,
     /// Not done: see [`quorate_accounts::max_holding`].
     #[error(
-        "the cluster is low on disk space or memory, and this tenant has used its share: delete \
-         keys and compact, or ask the operator to add capacity"
+        "this tenant has used its share of the cluster's disk space or memory: compact, delete \
+         keys, or ask the operator to add capacity"
     )]
     ShareUsed,
     /// Not done: it would block other requests for too long; see [`quorate_store::CostLimits`].

@@ -69,6 +69,12 @@ impl Shortages {
             })
     }
 
+    /// Whether a tenant's history may stay in memory, however full that gets.
+    pub(crate) fn may_pin(&self, store: &Store, tenants: u64) -> bool {
+        let state_bytes = self.budget.state_bytes();
+        store.history_memory_bytes() <= max_holding(state_bytes, state_bytes, tenants)
+    }
+
     pub(crate) fn resources(&self) -> Resources {
         Resources {
             disk: *self.disk_size.borrow(),

@@ -108,7 +108,11 @@ fn maybe_begin_search(state: &ReplicatedState, disk: DiskSize, usage: DiskUse) -
     // margin.
     let interval = usage.checkpoint_interval.max(usage.segment_bytes);
     let min_headroom = 2 * usage.segment_bytes + 3 * interval;
-    let headroom = min_headroom + 2 * interval + usage.segment_bytes;
+    let mut headroom = min_headroom + 2 * interval + usage.segment_bytes;
+    // Tenants are refused before the last eighth of the disk, so history must give way earlier.
+    if state.tenant_count() > 0 && disk.free_bytes >= headroom {
+        headroom = headroom.max(disk.total_bytes / 4);
+    }
     // Until the purge, the effect of an earlier compaction is unknown.
     let mut stores = state.stores(StoreId::DEFAULT);
     if disk.free_bytes >= headroom || !stores.all(|(_, store)| store.is_purged()) {
