@@ -50,6 +50,8 @@ enum Part {
     Bulk,
     /// 100 clusters that are migrated from etcd and back, under load and kills.
     Migrate,
+    /// Hostile tenants beside a well-behaved one.
+    Hostile,
 }
 
 impl Soak {
@@ -75,6 +77,7 @@ impl Soak {
             Part::Systems => ("interop", "systems::"),
             Part::History => ("full", "history::"),
             Part::Bulk => ("full", "bulk::"),
+            Part::Hostile => ("full", "hostile::"),
             Part::Migrate => ("interop", "while_processes_are_killed"),
         };
         let mut tests = tiers::command(target, &self.programs.directory()?);

@@ -104,6 +104,12 @@ struct Bench {
     /// noisy-drop.
     #[arg(long, conflicts_with_all = ["save", "against", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth"])]
     tenants: bool,
+    /// With --tenants, measure the delay that each attack of a hostile tenant causes instead.
+    ///
+    /// Cases: methods, v2, long-keys, directories, empty-deletions, txns, old-revisions, watches,
+    /// unread, unfinished, idle, passwords, locks, sorts, deletion, compaction, mix.
+    #[arg(long, requires = "tenants")]
+    hostile: bool,
     /// Measure what clients notice of a failed, slow or distant member instead.
     ///
     /// Cases: leader-killed, leader-frozen, leader-stopped, slow-follower, slow-leader, distance.
@@ -213,6 +219,11 @@ impl Bench {
             return faults::measure(&self.programs()?, |case| self.wants(case), rounds);
         }
         let divisor = if self.quick { 50 } else { 1 };
+        if self.hostile {
+            self.check_names(&tenants::hostile::names().collect::<Vec<_>>())?;
+            let server = self.release_server()?;
+            return tenants::hostile::measure(&server, |case| self.wants(case), divisor);
+        }
         if self.tenants {
             self.check_names(&Vec::from_iter(tenants::names()))?;
             let [(_, etcd), (_, server)] = self.programs()?;

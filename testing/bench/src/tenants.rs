@@ -3,6 +3,8 @@
 //! All clusters have three members. A tenant's load is that of a small Kubernetes cluster: one
 //! connection with 20 watches, and 5 guarded updates of 1 kB a second.
 
+pub(super) mod hostile;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{scope, sleep};

@@ -24,6 +24,7 @@ pub mod damage;
 mod gate;
 pub mod golden;
 pub mod grpc;
+pub mod hostile;
 pub mod http;
 mod member;
 pub mod minio;
@@ -58,7 +59,12 @@ pub fn scratch() -> TempDir {
 
 /// Returns `QUORATE_SEED` or a random number, and prints it for the report of a failed test.
 pub fn seed() -> u64 {
-    let seed = number_in("QUORATE_SEED").unwrap_or_else(|| fastrand::u64(..1 << 48));
+    seed_or(fastrand::u64(..1 << 48))
+}
+
+/// Like [`seed`], with a fixed default.
+pub fn seed_or(default: u64) -> u64 {
+    let seed = number_in("QUORATE_SEED").unwrap_or(default);
     println!("QUORATE_SEED={seed}");
     seed
 }

@@ -10,6 +10,8 @@ mod ctl;
 mod hangs;
 #[cfg(target_os = "linux")]
 mod history;
+#[cfg(target_os = "linux")]
+mod hostile;
 mod jobs;
 mod large;
 mod leases;
