@@ -3,20 +3,23 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_embedded::{Member, block_on};
 use quorate_net::Scheme;
 use quorate_net::tls::{Transport, client_config};
-use quorate_store::tenant::Change;
+use quorate_store::tenant::{Change, Limit};
 use quorate_testkit::certificates::Authority;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::client::{
-    ANONYMOUS, CONTRADICTORY, Client, NOT_SERVED, assert_refused, change, create, start_with,
+    ANONYMOUS, CONTRADICTORY, Client, HANG_TIMEOUT, NOT_SERVED, assert_refused, change, create,
+    start_with,
 };
 
 const A: &str = "quorate://tenant/a";
@@ -129,6 +132,37 @@ fn a_certificate_selects_its_tenant_or_is_refused() {
         let list = client.ok("Cluster/MemberList", json!({})).await.to_string();
         assert!(list.contains("https://a.") && !list.contains("http://"));
         drop(client);
+        setup.member.stop().await;
+    });
+}
+
+#[test]
+fn a_connection_counts_for_its_tenant_from_the_handshake_on() {
+    block_on(async {
+        let setup = Setup::start().await;
+        super::limits::set(&setup.member, Limit::Connections, 1).await;
+        let (address, node) = (setup.member.client.address, &setup.member.node);
+        let store = node
+            .view_cluster(|state| state.find_by_id(0xa))
+            .await
+            .unwrap();
+        let mut silent = Vec::new();
+        for _ in 0..20 {
+            silent.push(setup.tls(address, NO_NAME, &[A]).await);
+        }
+        let is_counted = async {
+            while node.state().load(store).usage.total.refused < 19 {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(HANG_TIMEOUT, is_counted).await.unwrap();
+        // Only a connection that has reached its own timeout gets a response.
+        let mut ends: FuturesUnordered<_> =
+            silent.iter_mut().map(|stream| stream.read_u8()).collect();
+        for _ in 0..19 {
+            ends.next().await.unwrap().unwrap_err();
+        }
+        setup.connect(NO_NAME, &[B]).await.put("1").await.unwrap();
         setup.member.stop().await;
     });
 }

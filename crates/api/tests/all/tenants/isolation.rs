@@ -267,6 +267,8 @@ fn a_tenant_cannot_occupy_the_snapshots_or_the_password_checks_of_a_member() {
                 .await
                 .is_empty()
         );
+        let operator = Client::connect(&member, "localhost").await.in_tenant("a");
+        assert!(!snapshot(&operator).await.is_empty());
         client.add_root("root").await;
         for (cost, is_accepted) in [(10, true), (11, false)] {
             let hash = format!("$2b${cost}$abcdefghijklmnopqrstuuWddY5gVmxAK1EDtNZQyj..q4mmDTL2W");
