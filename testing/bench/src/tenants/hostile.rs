@@ -2,6 +2,9 @@
 //!
 //! The control is their p99 beside threads that use as much CPU time as the attack does, in the
 //! members and in its client. The target for the ratio is 3, without errors.
+//!
+//! Those threads use the CPU evenly, and no disk. So a second control runs the same attack against
+//! another cluster on this machine. It shows the delay that no isolation within a member can avoid.
 
 use std::path::Path;
 use std::thread::scope;
@@ -25,26 +28,32 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 pub(crate) fn measure(server: &Path, wants: impl Fn(&str) -> bool, divisor: u32) -> Result<()> {
     os::raise_open_files_limit()?;
     let (side, seed) = (start(server)?, seed_or(56));
+    let other_side = start(server)?;
     let mut crowd = crowd(targets(&side, &create(&side, 100 / divisor)))?;
     // The first round creates the keys.
     run(&side, &mut crowd, ROUND / 4)?;
     let (alone, quiet_cores) = run(&side, &mut crowd, ROUND)?;
     println!("{:16} p99 {:.1} ms", "alone", p99_ms(&alone));
     for name in names().filter(|name| wants(name)) {
-        let mut tenant = Tenant::create(&side.member, name, &[]);
-        if ["passwords", MIX].contains(&name) {
-            tenant.enable_users();
-        }
-        let (beside, busy_cores) = attack(&side, &mut crowd, &tenant, seed, divisor)?;
-        tenant.delete();
-        side.await_idle()?;
+        let mut run_at = |target: &Side| {
+            let mut tenant = Tenant::create(&target.member, name, &[]);
+            if ["passwords", MIX].contains(&name) {
+                tenant.enable_users();
+            }
+            let result = attack([&side, target], &mut crowd, &tenant, seed, divisor);
+            tenant.delete();
+            target.await_idle()?;
+            result
+        };
+        let ((beside, busy_cores), (apart, _)) = (run_at(&side)?, run_at(&other_side)?);
         let cores = (busy_cores - quiet_cores).max(0.0);
         let (control, _) = burning(cores, || run(&side, &mut crowd, length(name)))?;
         let (beside_ms, control_ms) = (p99_ms(&beside), p99_ms(&control));
         println!(
             "{name:16} p99 {beside_ms:.1} ms, {control_ms:.1} beside {cores:.2} busy cores: \
-             ratio {:.2}, {} errors {}",
+             ratio {:.2}; {:.1} beside another cluster; {} errors {}",
             beside_ms / control_ms,
+            p99_ms(&apart),
             beside.failed,
             beside.failure.unwrap_or_default()
         );
@@ -54,7 +63,7 @@ pub(crate) fn measure(server: &Path, wants: impl Fn(&str) -> bool, divisor: u32)
 
 /// Runs a round beside the attack that has the tenant's name.
 fn attack(
-    side: &Side,
+    [side, target]: [&Side; 2],
     crowd: &mut Crowd,
     tenant: &Tenant<'_>,
     seed: u64,
@@ -71,11 +80,15 @@ fn attack(
     if let Some(attack) = attack {
         attacker.prepare(attack);
     }
-    side.await_idle()?;
+    target.await_idle()?;
     attacker.take_outcomes();
     let before = tenant.inspect();
     let result = scope(|threads| {
-        let round = threads.spawn(|| run(side, crowd, length(tenant.name)));
+        let round = threads.spawn(|| {
+            // The first long steps of a tenant are free, and would dominate so short a round.
+            run(side, crowd, ROUND / 4)?;
+            run(side, crowd, length(tenant.name))
+        });
         while !round.is_finished() {
             match attack {
                 Some(attack) => attacker.run(attack),
