@@ -2,7 +2,7 @@
 //!
 //! Short steps only need turns: another tenant then waits for one of them. A long step cannot be
 //! interrupted, so it must be rare instead. The rest after it grows with the cube of its length:
-//! 7 ms after 3 ms, and 250 ms after 10 ms. With that curve, steps of up to 15 ms add at most 8 ms
+//! 8 ms after 2 ms, and 125 ms after 5 ms. With that curve, steps of up to 8 ms add at most 4 ms
 //! to the 99th percentile of others, and slightly long steps cost their tenant little.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_planted::planted;
 
 /// A step that needs more CPU time than this is followed by a rest.
-pub const LONG_STEP: Duration = Duration::from_millis(2);
+pub const LONG_STEP: Duration = Duration::from_millis(1);
 /// Rests that add up to less are skipped: a few page faults must not pause a quiet tenant.
 pub(crate) const FREE_REST: Duration = Duration::from_secs(1);
 /// A tenant is busy while it uses over this part of a thread.
@@ -118,7 +118,7 @@ mod tests {
         let mut time = ThreadTime::default();
         let rests: Vec<_> = (0..1_000)
             .map(|_| {
-                time.add_rest(MS, Step::Apply, 10 * MS, 1);
+                time.add_rest(MS, Step::Apply, 5 * MS, 2);
                 time.rest(MS, Step::Apply).as_millis()
             })
             .collect();

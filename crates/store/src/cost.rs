@@ -26,6 +26,8 @@ const UNMEASURED_SCANS: usize = 4;
 const VALUE_BYTES_PER_STEP: usize = 256;
 /// The minimum [`Cost::work`] of a range. It may have more keys by the time it is applied.
 const RANGE_WORK: u64 = 500;
+/// The [`Cost::work`] of a put, which also decodes, searches and allocates.
+const PUT_WORK: u64 = 8;
 /// The [`Cost::work`] of a key whose value is returned. That value may grow, too.
 const RETURNED_KEY_WORK: u64 = 16;
 
@@ -414,7 +416,7 @@ impl<'a> Walk<'a> {
 
     fn count_put(&mut self, put: &Put) {
         self.cost.keys += 1;
-        self.cost.work += 1;
+        self.cost.work += PUT_WORK;
         let previous = self.store.live_version(&put.key);
         if previous.is_none() {
             self.cost.new_keys += 1;

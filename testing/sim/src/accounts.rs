@@ -22,8 +22,8 @@ const QUIET: usize = 0;
 const MAX_WRITE_BYTES: u64 = 1 << 20;
 const SHORT_STEP: Duration = Duration::from_micros(100);
 /// A long step, and the rest that must follow it.
-const LONG_STEP: Duration = Duration::from_millis(10);
-const REST_MS: u64 = 250;
+const LONG_STEP: Duration = Duration::from_millis(5);
+const REST_MS: u64 = 125;
 
 #[derive(Clone, Copy, Debug)]
 struct Write {
