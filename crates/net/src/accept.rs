@@ -15,7 +15,7 @@ use crate::open::{CONNECTION, OpenConnection, OpenConnections};
 use crate::port::{Handler, Port, shutdown};
 use crate::threads::ClientThreads;
 use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
-use crate::turns::in_slices;
+use crate::turns::{in_slices, serves_tenants};
 use crate::{Scheme, connection};
 
 /// How long to wait after a connection could not be accepted.
@@ -27,6 +27,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_CLIENT_AGE: Duration = Duration::from_millis(250);
 /// How long to wait for room before connections are evicted again.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
+/// On a thread with tenants, other tasks run after this many new connections.
+const ACCEPT_BATCH: u64 = 4;
 
 /// Serves the connections of a listener on `threads` until the server stops, then waits until the
 /// open connections end.
@@ -70,6 +72,9 @@ pub async fn accept<H: Handler>(
         match threads.spawn(&mut connections, stream, serve) {
             Ok(task) => _ = connection.task.set(task),
             Err(error) => tracing::warn!(%error, "could not serve a connection"),
+        }
+        if connection.id.is_multiple_of(ACCEPT_BATCH) && serves_tenants() {
+            tokio::task::yield_now().await;
         }
     }
     drop(listener);

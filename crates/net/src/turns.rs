@@ -200,6 +200,11 @@ pub(crate) fn is_slice_over() -> bool {
     SLICE_END.get().is_some_and(|end| Instant::now() >= end)
 }
 
+/// Whether this thread has served a tenant.
+pub(crate) fn serves_tenants() -> bool {
+    LEDGER.with_borrow(Option::is_some)
+}
+
 /// Whether [`response_room`] would return at once.
 pub fn has_response_room() -> bool {
     GATE.get() == Gate::Open
