@@ -34,11 +34,39 @@ use crate::tls::{
     Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret, server_name,
 };
 use crate::unread::Unread;
-use crate::{fast_path, panics};
+use crate::{MemoryCharge, fast_path, panics};
 
 /// The response to a request whose head did not arrive in time.
 const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nContent-Type: text/plain; charset=utf-8\r\n\
     Connection: close\r\nContent-Length: 52\r\n\r\nthe head of the request did not arrive in 20 seconds\n";
+
+/// The limit on hyper's read buffer, and so on the head of a request. A member allows one
+/// connection for twice as much memory.
+const MAX_READ_BUFFER_BYTES: usize = 128 << 10;
+
+/// Charges a tenant for hyper's read buffer, which grows with the requests and stays while the
+/// connection is idle.
+#[derive(Default)]
+struct ReadBuffer {
+    charge: MemoryCharge,
+    /// The connection's numbers of requests and of received bytes when the last request began.
+    start: (u64, u64),
+}
+
+impl ReadBuffer {
+    fn update(&mut self, open: &OpenConnection) {
+        let received_bytes = open.received_bytes.get();
+        // The buffer doubles, and its previous allocation may still be in use.
+        let bytes = 2 * (received_bytes - self.start.1).min(MAX_READ_BUFFER_BYTES as u64);
+        if open.requests() != self.start.0 {
+            self.start = (open.requests(), received_bytes);
+        }
+        if !self.charge.has_account() {
+            self.charge = MemoryCharge::current();
+        }
+        self.charge.set(bytes.max(self.charge.bytes()));
+    }
+}
 
 /// A connection whose protocol is known.
 struct Connection<H> {
@@ -171,6 +199,7 @@ impl<H: Handler> Connection<H> {
         }
         let service = self.service();
         let from = self.stream.open.address;
+        let (open, mut read_buffer) = (self.stream.open.clone(), ReadBuffer::default());
         let (read, write) = self.stream.split();
         let mut read = Rewind::new(self.first, read, self.stage.clone());
         let (gathered, output) = output::buffer_output(write);
@@ -203,6 +232,7 @@ impl<H: Handler> Connection<H> {
                     return Poll::Ready(Ok(()));
                 }
                 output.write_out(context);
+                read_buffer.update(&open);
                 unread.set(output.len());
                 match (served, unread.poll_stalled(context)) {
                     (Poll::Ready(served), _) => Poll::Ready(served.map_err(io::Error::other)),
@@ -302,6 +332,7 @@ pub fn http1_builder() -> http1::Builder {
     builder
         // Write header names as etcd does: scripts search for `X-Etcd-Index` with grep.
         .title_case_headers(true)
+        .max_buf_size(MAX_READ_BUFFER_BYTES)
         .timer(TokioTimer::new())
         // hyper's timeout would also close idle connections. `HeadTimeout` replaces it.
         .header_read_timeout(None);

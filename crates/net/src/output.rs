@@ -105,7 +105,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
 }
 
 /// A body that yields a piece only after the previous one was sent. Otherwise hyper would buffer
-/// 400 kB.
+/// 128 KiB.
 pub(crate) struct Paced<B, W> {
     body: B,
     output: Arc<Output<W>>,
