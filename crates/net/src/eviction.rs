@@ -5,7 +5,8 @@
 //! this order:
 //!
 //! 1. connections that have never sent a request, before all others;
-//! 2. among those, the connections of the [`Owner`] that has the most;
+//! 2. among those, the connections of the [`Owner`] that has the most. A connection without a
+//!    login counts for its address or for its tenant, whichever has more;
 //! 3. among those, the one that has been idle for longest. If all have open requests, the newest:
 //!    then the excess clients replace each other, and established watches continue.
 //!
@@ -43,6 +44,7 @@ enum Owner {
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     owner: Owner,
+    account: Option<AccountId>,
     is_unused: bool,
     accepted: Instant,
     /// `None` while it has an open request.
@@ -58,6 +60,7 @@ impl Candidate {
                 (Some(name), None) => Owner::Name(name),
                 (None, _) => Owner::Network(open.network()),
             },
+            account: open.account().map(|account| account.id),
             is_unused: open.requests() == 0,
             accepted: open.stage.accepted,
             idle_since: open.stage.idle_since(),
@@ -69,13 +72,24 @@ impl Candidate {
 /// choices are younger than `min_age`, no others are closed in their place.
 pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant) -> Vec<usize> {
     let mut counts: HashMap<_, usize> = HashMap::new();
+    let mut account_counts: HashMap<_, usize> = HashMap::new();
     for open in connections {
+        *account_counts
+            .entry((open.is_unused, open.account))
+            .or_default() += usize::from(open.account.is_some());
         *counts.entry((open.is_unused, &open.owner)).or_default() += 1;
     }
     let unprotected = connections.len() - PROTECTED.min(connections.len() / 2);
     let ranks = connections[..unprotected].iter().map(|open| {
         let count = counts[&(open.is_unused, &open.owner)];
-        (open.is_unused, count, open.idle_since.is_some())
+        // Behind a proxy, all clients have one address, and only their accounts differ.
+        let account_count = account_counts[&(open.is_unused, open.account)];
+        (
+            open.is_unused,
+            count.max(account_count),
+            account_count,
+            open.idle_since.is_some(),
+        )
     });
     let first_rank = ranks.clone().max();
     let ranked = ranks
@@ -104,6 +118,7 @@ mod tests {
                 now += SECOND;
                 connections.push(Candidate {
                     owner: Owner::Name(owner.into()),
+                    account: None,
                     is_unused: state == "unused",
                     accepted: now,
                     idle_since: match state {
@@ -133,6 +148,26 @@ mod tests {
         assert_eq!(first(&idle), [2]);
         let busy = [(2, "a", "idle"), (10, "b", "busy")];
         assert_eq!(first(&busy), [5]);
+    }
+
+    #[test]
+    fn eviction_2_a_flood_pays_whether_it_varies_its_address_or_its_tenant() {
+        let (mut accounts, now) = (quorate_accounts::Accounts::new(0), Instant::now());
+        let ids: Vec<_> = (0..=200).map(|_| accounts.open()).collect();
+        let candidate = |(address, tenant): (u8, u8)| Candidate {
+            owner: Owner::Network([10, 0, 0, address].into()),
+            account: Some(ids[usize::from(tenant)]),
+            is_unused: false,
+            accepted: now,
+            idle_since: (tenant == 0).then_some(now),
+        };
+        let floods: [fn(u8) -> (u8, u8); 3] =
+            [|number| (number, 1), |number| (1, number), |_| (0, 1)];
+        for flood in floods {
+            let all = [(0, 0); 20].into_iter().chain((1..=200).map(flood));
+            let chosen = choose(&all.map(candidate).collect::<Vec<_>>(), Duration::ZERO, now);
+            assert!(chosen.iter().min() >= Some(&20), "{chosen:?}");
+        }
     }
 
     #[test]
