@@ -283,7 +283,7 @@ impl Accounts {
             return;
         };
         account.history.at(now).thread_time_us += duration.as_micros() as u64;
-        if step == Step::Connection {
+        if step != Step::Apply {
             account.time.add_slice(now, duration);
         }
         let other = self
@@ -309,10 +309,10 @@ impl Accounts {
     }
 
     /// When a connection of an account may take its next step.
-    pub fn pace(&self, id: AccountId) -> Pace {
+    pub fn pace(&self, id: AccountId, step: Step) -> Pace {
         self.accounts
             .get(&id)
-            .map_or(Pace::Free, |account| account.time.pace(self.now))
+            .map_or(Pace::Free, |account| account.time.pace(self.now, step))
     }
 
     /// Charges applied entries, whichever member has proposed them (ACCOUNTS-3).

@@ -25,6 +25,9 @@ const MAX_BUSY_TIME: Duration = Duration::from_millis(20);
 pub enum Step {
     /// One poll of a connection. All connections of the tenant rest.
     Connection,
+    /// The same, but of a connection that skips rests because it keeps leases alive. After a long
+    /// one, no connection of the tenant may do that for a while.
+    KeepAlive,
     /// Applying the tenant's entries of one batch. Only its writes rest.
     Apply,
 }
@@ -44,15 +47,17 @@ pub enum Pace {
 pub(crate) struct ThreadTime {
     /// When the steps of its connections would be complete, if it had its part of a thread.
     busy_end: Duration,
-    /// When all rests are over, for each [`Step`].
+    /// When all rests are over, of its connections and of its writes.
     rest_ends: [Duration; 2],
+    /// Until then, its keep-alives rest, too.
+    distrust_end: Duration,
 }
 
 impl Step {
     /// Connections also carry keep-alives, and writes must not reach their timeout.
     fn max_rest(self) -> Duration {
         match self {
-            Self::Connection => Duration::from_millis(500),
+            Self::Connection | Self::KeepAlive => Duration::from_millis(500),
             Self::Apply => Duration::from_secs(2),
         }
     }
@@ -76,20 +81,23 @@ impl ThreadTime {
         let factor = duration.div_duration_f64(LONG_STEP).powi(2) * tenants as f64;
         let max_rest = step.max_rest().max(duration);
         let rest = duration.mul_f64(factor.min(1e6)).min(max_rest);
-        let end = &mut self.rest_ends[step as usize];
+        if step == Step::KeepAlive {
+            self.distrust_end = now + 4 * rest;
+        }
+        let end = &mut self.rest_ends[usize::from(step == Step::Apply)];
         *end = ((*end).max(now) + rest).min(now + FREE_REST + max_rest);
         *end
     }
 
     pub(crate) fn rest(&self, now: Duration, step: Step) -> Duration {
-        if planted!(SkipsRest) {
+        if step == Step::KeepAlive && now >= self.distrust_end || planted!(SkipsRest) {
             return Duration::ZERO;
         }
-        self.rest_ends[step as usize].saturating_sub(now + FREE_REST)
+        self.rest_ends[usize::from(step == Step::Apply)].saturating_sub(now + FREE_REST)
     }
 
-    pub(crate) fn pace(&self, now: Duration) -> Pace {
-        match self.rest(now, Step::Connection) {
+    pub(crate) fn pace(&self, now: Duration, step: Step) -> Pace {
+        match self.rest(now, step) {
             Duration::ZERO if self.busy_end > now + BUSY_AFTER => Pace::InTurn,
             Duration::ZERO => Pace::Free,
             rest => Pace::Resting(rest),
@@ -108,8 +116,28 @@ mod tests {
         for (percent, expected) in [(12, Pace::Free), (13, Pace::InTurn), (100, Pace::InTurn)] {
             let mut time = ThreadTime::default();
             (1..=100_000).for_each(|number| time.add_slice(number * MS, MS * percent / 100));
-            assert_eq!(time.pace(100_000 * MS), expected, "{percent} %");
-            assert_eq!(time.pace(100_000 * MS + MAX_BUSY_TIME), Pace::Free);
+            assert_eq!(
+                time.pace(100_000 * MS, Step::Connection),
+                expected,
+                "{percent} %"
+            );
+            assert_eq!(
+                time.pace(100_000 * MS + MAX_BUSY_TIME, Step::Connection),
+                Pace::Free
+            );
+        }
+    }
+
+    #[test]
+    fn keep_alives_skip_rests_unless_their_connections_take_long_steps() {
+        let mut time = ThreadTime::default();
+        for (step, expected) in [
+            (Step::Connection, Duration::ZERO),
+            (Step::KeepAlive, 500 * MS),
+        ] {
+            (0..100).for_each(|_| _ = time.add_rest(MS, step, 10 * MS, 1));
+            assert_eq!(time.rest(MS, Step::Connection), 500 * MS);
+            assert_eq!(time.rest(MS, Step::KeepAlive), expected);
         }
     }
 
@@ -123,6 +151,10 @@ mod tests {
             })
             .collect();
         assert_eq!((&rests[3..6], rests[999]), (&[0, 250, 500][..], 2_000));
-        assert_eq!(time.pace(MS), Pace::Free, "keep-alives and reads continue");
+        assert_eq!(
+            time.pace(MS, Step::Connection),
+            Pace::Free,
+            "keep-alives and reads continue"
+        );
     }
 }

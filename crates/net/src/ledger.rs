@@ -74,10 +74,8 @@ impl Ledger {
         result
     }
 
-    pub(crate) fn charge_slice(&self, id: AccountId, duration: Duration) {
-        self.with(|accounts| {
-            accounts.charge_step(id, Step::Connection, duration, id != self.operator)
-        });
+    pub(crate) fn charge_slice(&self, id: AccountId, step: Step, duration: Duration) {
+        self.with(|accounts| accounts.charge_step(id, step, duration, id != self.operator));
     }
 
     pub(crate) fn disconnect(&self, connection: u64) {

@@ -66,6 +66,8 @@ pub struct OpenConnection {
     account: Mutex<Option<Arc<Account>>>,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
+    /// Whether it has renewed a lease of a tenant.
+    pub has_keep_alives: AtomicBool,
     pub(crate) is_tls: AtomicBool,
     pub(crate) has_proved_secret: AtomicBool,
     pub(crate) stage: Arc<Stage>,
@@ -91,6 +93,7 @@ impl OpenConnection {
             tenant: OnceLock::new(),
             account: Mutex::default(),
             protocol: OnceLock::new(),
+            has_keep_alives: AtomicBool::new(false),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
             stage: Stage::new(),

@@ -13,10 +13,11 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
-use quorate_accounts::{AccountId, LONG_STEP, Pace};
+use quorate_accounts::{AccountId, LONG_STEP, Pace, Step};
 use quorate_os::thread_cpu_time;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::coop::consume_budget;
@@ -129,9 +130,14 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
         let id = account
             .as_ref()
             .map_or(ledger.operator, |account| account.id);
-        if waiting.is_none() && ledger.with(|accounts| accounts.pace(id)) != Pace::Free {
-            let is_heavy = last_long_step.is_some_and(|time| time.elapsed() < HEAVY_TIME);
-            waiting = Some(Box::pin(await_slice(account, is_heavy)));
+        let is_heavy = last_long_step.is_some_and(|time| time.elapsed() < HEAVY_TIME);
+        let step = if open.has_keep_alives.load(Relaxed) && !is_heavy {
+            Step::KeepAlive
+        } else {
+            Step::Connection
+        };
+        if waiting.is_none() && ledger.with(|accounts| accounts.pace(id, step)) != Pace::Free {
+            waiting = Some(Box::pin(await_slice(account, step, is_heavy)));
         }
         let _position = match &mut waiting {
             Some(wait) => ready!(wait.as_mut().poll(context)),
@@ -145,10 +151,17 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
         if duration > LONG_STEP {
             // The thread may have waited for a core or a lock, which is not the tenant's fault.
             duration = thread_cpu_time() - cpu_before;
-            last_long_step = (duration > LONG_STEP).then_some(began).or(last_long_step);
+            // A keep-alive on a cold cache can be slightly long, too.
+            last_long_step = (duration > 3 * LONG_STEP)
+                .then_some(began)
+                .or(last_long_step);
         }
         // The first request of a connection selects its tenant within this slice.
-        ledger.charge_slice(open.account().map_or(id, |account| account.id), duration);
+        ledger.charge_slice(
+            open.account().map_or(id, |account| account.id),
+            step,
+            duration,
+        );
         LEDGER.set(Some(ledger));
         polled
     });
@@ -157,13 +170,17 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
 
 /// Waits for a turn in which the account does not rest. Its other connections that have rested wait
 /// until the result is dropped.
-async fn await_slice(account: Option<Arc<Account>>, is_heavy: bool) -> Vec<OwnedMutexGuard<()>> {
+async fn await_slice(
+    account: Option<Arc<Account>>,
+    step: Step,
+    is_heavy: bool,
+) -> Vec<OwnedMutexGuard<()>> {
     thread_turn().await;
     let mut position = Vec::new();
     let Some(account) = account else {
         return position;
     };
-    while let Pace::Resting(rest) = account.with(|accounts, id| accounts.pace(id)) {
+    while let Pace::Resting(rest) = account.with(|accounts, id| accounts.pace(id, step)) {
         if position.is_empty() {
             for queue in &account.resting[usize::from(!is_heavy)..] {
                 position.push(queue.clone().lock_owned().await);

@@ -143,7 +143,11 @@ impl World {
         for member in &mut self.members {
             let (accounts, quiet) = (&mut member.accounts, member.ids[QUIET]);
             accounts.advance(Duration::from_millis(self.now_ms));
-            assert_eq!(accounts.pace(quiet), Pace::Free, "ACCOUNTS-4");
+            assert_eq!(
+                accounts.pace(quiet, Step::Connection),
+                Pace::Free,
+                "ACCOUNTS-4"
+            );
             accounts.charge_step(quiet, Step::Connection, SHORT_STEP, true);
             while let Some((lane, weight, write, result)) = member.lanes.next(accounts, false) {
                 match result {
@@ -230,7 +234,9 @@ impl World {
     fn poll(&mut self, member: usize, tenant: usize) {
         let member = &mut self.members[member];
         let id = member.ids[tenant];
-        if tenant != QUIET && !matches!(member.accounts.pace(id), Pace::Resting(_)) {
+        if tenant != QUIET
+            && !matches!(member.accounts.pace(id, Step::Connection), Pace::Resting(_))
+        {
             member
                 .accounts
                 .charge_step(id, Step::Connection, LONG_STEP, true);
@@ -337,7 +343,10 @@ impl World {
                         .lanes
                         .submit(&mut member.accounts, lane, Weight::new(0, 0, 0, 0), true);
                 assert_eq!(
-                    (decision, member.accounts.pace(lane.account)),
+                    (
+                        decision,
+                        member.accounts.pace(lane.account, Step::Connection)
+                    ),
                     (Ok(Decision::Propose), Pace::Free)
                 );
             }

@@ -5,6 +5,7 @@
 //!     They cannot use up the account of the tenant's users.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_accounts::{Accounts, LaneId, Refusal, Usage};
@@ -102,6 +103,7 @@ impl Meter {
         }
         let (mut charge, bytes) = (MemoryCharge::current(), REQUEST_BYTES + bytes as u64);
         if is_keep_alive {
+            let _ = CONNECTION.try_with(|open| open.has_keep_alives.store(true, Relaxed));
             charge.set(bytes);
         } else {
             self.grow(&mut charge, bytes)?;
