@@ -2,8 +2,9 @@
 //!
 //! The free space is no guide: it grows only two checkpoints after a compaction. So the decision
 //! uses the *footprint* of the state: the segments that remain once all sparse ones are reclaimed.
-//! If that leaves too little headroom, a [`Search`] goes through the changes of all stores, oldest
-//! first, and subtracts each replaced value from its segment until the footprint is small enough.
+//! If that leaves too little headroom, a [`Search`] takes the oldest change of whichever store is
+//! then the largest, and subtracts the replaced value from its segment, until the footprint is
+//! small enough.
 //!
 //! UPKEEP-6: history is compacted for disk space only if that ends the shortage, and only as far as
 //!     needed.
@@ -13,9 +14,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use quorate_store::{
-    Change, KeyKind, Position, ReplicatedState, Revision, Store, StoreId, UnixMs, Value,
-};
+use quorate_store::{Change, KeyKind, Position, ReplicatedState, Revision, Store, StoreId, Value};
 
 use super::shortage::{APPLY_MS, DiskSize, EarlyCompaction, Shortage, can_compact, previous};
 use crate::clocks::Monotonic;
@@ -39,7 +38,7 @@ struct Search {
     segments: BTreeMap<u32, u64>,
     footprint: u64,
     goal: u64,
-    /// On a full disk: a footprint that is just enough to resume writes.
+    /// A footprint that is just enough to resume writes on a full disk, or to keep it from filling.
     fallback_goal: Option<u64>,
     cursors: BinaryHeap<Reverse<Cursor>>,
     compactions: BTreeMap<StoreId, Revision>,
@@ -48,7 +47,8 @@ struct Search {
 /// The next change of one store.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Cursor {
-    wall: UnixMs,
+    /// The size of the store after its compaction so far.
+    store_bytes: Reverse<u64>,
     store: StoreId,
     position: Position,
     /// The store's revision when the search began.
@@ -108,22 +108,31 @@ fn maybe_begin_search(state: &ReplicatedState, disk: DiskSize, usage: DiskUse) -
     // margin.
     let interval = usage.checkpoint_interval.max(usage.segment_bytes);
     let min_headroom = 2 * usage.segment_bytes + 3 * interval;
-    let mut headroom = min_headroom + 2 * interval + usage.segment_bytes;
+    let headroom = min_headroom + 2 * interval + usage.segment_bytes;
     // Tenants are refused before the last eighth of the disk, so history must give way earlier.
-    if state.tenant_count() > 0 && disk.free_bytes >= headroom {
-        headroom = headroom.max(disk.total_bytes / 4);
-    }
+    let max_footprint = disk.total_bytes.saturating_sub(headroom);
+    let extra_headroom = if state.tenant_count() > 0 {
+        (disk.total_bytes / 4).min(max_footprint / 2)
+    } else {
+        0
+    };
     // Until the purge, the effect of an earlier compaction is unknown.
     let mut stores = state.stores(StoreId::DEFAULT);
-    if disk.free_bytes >= headroom || !stores.all(|(_, store)| store.is_purged()) {
+    if disk.free_bytes >= headroom + extra_headroom || !stores.all(|(_, store)| store.is_purged()) {
         return None;
     }
-    let max_footprint = disk.total_bytes.saturating_sub(headroom);
     let goal = max_footprint.saturating_sub(usage.segment_bytes);
-    let mut search = Search::new(state, usage.segment_bytes, goal);
-    let fallback_goal = disk.total_bytes.checked_sub(min_headroom);
-    search.fallback_goal = fallback_goal.filter(|_| usage.is_low_on_space);
-    (search.footprint > max_footprint).then_some(search)
+    let mut search = Search::new(
+        state,
+        usage.segment_bytes,
+        goal.saturating_sub(extra_headroom),
+    );
+    search.fallback_goal = if usage.is_low_on_space {
+        disk.total_bytes.checked_sub(min_headroom)
+    } else {
+        (search.footprint > max_footprint).then_some(goal)
+    };
+    (search.footprint > max_footprint - extra_headroom).then_some(search)
 }
 
 impl Search {
@@ -137,7 +146,7 @@ impl Search {
             .filter(|(_, store)| can_compact(state, store))
             .filter_map(|(id, store)| {
                 let first = store.changes(store.oldest().next()).next()?;
-                Some(Cursor::at(first, id, store.revision()))
+                Some(Cursor::at(first, id, store.revision(), store.live_bytes()))
             });
         Self {
             segment_bytes,
@@ -164,17 +173,19 @@ impl Search {
             };
             let mut changes = store.changes_from(cursor.position);
             if let Some(change) = changes.next().filter(|_| revision < cursor.end) {
-                self.subtract_replaced_value(cursor.store, store, change);
+                let freed_bytes = self.subtract_replaced_value(cursor.store, store, change);
+                let store_bytes = cursor.store_bytes.0.saturating_sub(freed_bytes);
                 let next = changes
                     .next()
-                    .map(|next| Cursor::at(next, cursor.store, cursor.end));
+                    .map(|next| Cursor::at(next, cursor.store, cursor.end, store_bytes));
                 self.cursors.extend(next);
             }
         }
         SearchResult::Unfinished
     }
 
-    fn subtract_replaced_value(&mut self, id: StoreId, store: &Store, change: &Change) {
+    /// Returns its length.
+    fn subtract_replaced_value(&mut self, id: StoreId, store: &Store, change: &Change) -> u64 {
         let replaced = store.version_at(&change.key, previous(change.revision));
         if let Some(replaced) = replaced.filter(|_| change.kind == KeyKind::Key)
             && let Value::Logged(at) = &replaced.value
@@ -184,15 +195,17 @@ impl Search {
             *bytes = bytes.saturating_sub(at.copy_bytes(&change.key));
             self.footprint += footprint(*bytes, self.segment_bytes);
             self.compactions.insert(id, change.revision);
+            return at.copy_bytes(&change.key);
         }
+        0
     }
 }
 
 impl Cursor {
-    fn at(change: &Change, store: StoreId, end: Revision) -> Reverse<Self> {
+    fn at(change: &Change, store: StoreId, end: Revision, store_bytes: u64) -> Reverse<Self> {
         let (revision, sub) = (change.revision, change.sub);
         Reverse(Self {
-            wall: change.wall,
+            store_bytes: Reverse(store_bytes),
             store,
             position: Position { revision, sub },
             end,

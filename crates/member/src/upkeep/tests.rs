@@ -271,6 +271,36 @@ fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
 }
 
 #[test]
+fn upkeep_6_the_largest_store_loses_its_history_first_and_before_tenants_are_refused() {
+    let mut state = logged((0..2_000).map(|_| 0));
+    let create = quorate_store::tenant::Change::Create(Tenant::new(1, "a"));
+    apply(&mut state, Some(Operation::Tenant(create)));
+    for number in 0..80_000 {
+        let position = LogPosition {
+            segment: 3 + number / 1_000,
+            ..LogPosition::default()
+        };
+        apply_in(&mut state, StoreId(1), put("0", 100), position);
+    }
+    let disk = DiskSize {
+        free_bytes: 18 * SEGMENT_BYTES,
+        total_bytes: 100 * SEGMENT_BYTES,
+    };
+    let usage = DiskUse {
+        segment_bytes: SEGMENT_BYTES,
+        checkpoint_interval: SEGMENT_BYTES,
+        is_low_on_space: false,
+    };
+    let mut upkeep = DiskUpkeep::default();
+    let compactions = (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), &state, disk, usage));
+    assert!(
+        compactions
+            .map(|compaction| compaction.store)
+            .eq([StoreId(1)])
+    );
+}
+
+#[test]
 fn no_compaction_is_proposed_that_a_corrupt_alarm_would_refuse() {
     let mut state = logged((0..100_000).map(|_| 0));
     let (member, kind, by) = (1, AlarmKind::Corrupt, AlarmBy::Client);
@@ -372,7 +402,18 @@ fn apply(state: &mut ReplicatedState, operation: Option<Operation>) {
 }
 
 fn apply_at(state: &mut ReplicatedState, operation: Option<Operation>, position: LogPosition) {
-    let proposal = Proposal::new(
+    apply_in(state, StoreId::DEFAULT, operation, position);
+}
+
+fn apply_in(
+    state: &mut ReplicatedState,
+    store: StoreId,
+    operation: Option<Operation>,
+    position: LogPosition,
+) {
+    let proposal = Proposal::for_store(
+        store,
+        &quorate_store::Requester::Anonymous,
         RequestId::default(),
         UnixMs(0),
         &operation.expect("a command"),
