@@ -65,7 +65,9 @@ impl Shortages {
         has_memory
             && disk.is_none_or(|disk| {
                 let used_bytes = disk.total_bytes.saturating_sub(disk.free_bytes);
-                store.live_bytes() <= max_holding(disk.total_bytes, used_bytes, tenants)
+                let store_bytes = store.live_bytes_after_purge();
+                let used_bytes = used_bytes.max(memory.stored_bytes).max(store_bytes);
+                store_bytes <= max_holding(disk.total_bytes, used_bytes, tenants)
             })
     }
 

@@ -34,6 +34,9 @@ pub struct MemoryUse {
     pub keys_bytes: u64,
     /// The limit on that.
     pub max_keys_bytes: u64,
+    /// What counts against the quotas. Versions can share a value in the log, so a member that
+    /// receives the state may need more disk space than this one.
+    pub stored_bytes: u64,
     /// The keys have exceeded their limit, and are not yet a tenth below it.
     pub is_full: bool,
 }
@@ -57,7 +60,9 @@ impl MemoryUpkeep {
         self.proposed_at = None;
         self.next_check_ms = now.0 + state.tenant_count() as u64 / STORES_PER_MS;
         let (mut keys_bytes, mut pinned_bytes, mut histories) = (0, 0, Vec::new());
+        let mut stored_bytes = 0;
         for (id, store) in state.stores(StoreId::DEFAULT) {
+            stored_bytes += store.live_bytes_after_purge();
             keys_bytes += store.live_memory_bytes();
             // UPKEEP-5. Another compaction would not help either.
             if !store.is_purged() {
@@ -82,6 +87,7 @@ impl MemoryUpkeep {
         self.usage = MemoryUse {
             keys_bytes,
             max_keys_bytes,
+            stored_bytes,
             is_full: keys_bytes > max_keys_bytes - margin,
         };
         // A follower first gives the leader time to compact.
