@@ -110,7 +110,7 @@ fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {
 
 fn raise(name: &str, limit: Limit) -> String {
     format!(
-        "free space in it, or raise the limit with `quoratectl tenant set {name} --{}`",
+        "delete keys and compact, or raise the limit with `quoratectl tenant set {name} --{}`",
         limit.name()
     )
 }

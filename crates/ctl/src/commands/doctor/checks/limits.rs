@@ -85,8 +85,8 @@ fn refusals(cluster: &Cluster) -> Vec<Finding> {
         .into_iter()
         .map(|((tenant, limit, value), reports)| {
             let (limit, action) = if value == 0 {
-                let action = "its clients must send fewer or smaller requests: see \"Set limits\" in \
-                              the guide on tenants";
+                let action = "its clients must use less (fewer or smaller requests, or less data \
+                              and history), or the members need more memory or disk space";
                 (format!("the built-in limit on {limit}"), action.to_owned())
             } else {
                 let action = format!(
