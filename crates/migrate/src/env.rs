@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::fmt::Display;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -135,9 +134,13 @@ impl Env {
 }
 
 /// Returns the output of the future that finishes first, and drops the other. `first` wins a tie.
-pub(crate) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
-    let (first, second) = (pin!(first), pin!(second));
-    select(first, second).await.factor_first().0
+pub(crate) fn race<T>(
+    first: impl Future<Output = T>,
+    second: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    // Boxed, because an `async fn` has room for its arguments twice, and races are nested.
+    let both = select(Box::pin(first), Box::pin(second));
+    async { both.await.factor_first().0 }
 }
 
 /// Errors of the client library name the flags of `quoratectl`.
