@@ -28,7 +28,7 @@ const RELEASES: &[Release] = &[
         features: "any feature",
     },
     Release {
-        version: "0.2.0-dev",
+        version: "0.2.0",
         format: 5,
         features: "--join, replicas or tenants",
     },
