@@ -1,32 +1,55 @@
 //! How tenants share a queue, and space that cannot be taken back.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// A queue in which the owners of the items take turns.
 #[derive(Debug)]
-pub struct Turns<K, T>(VecDeque<(K, VecDeque<T>)>);
+pub struct Turns<K, T> {
+    /// The keys of `items`, in the order of their next turns.
+    owners: VecDeque<K>,
+    items: BTreeMap<K, VecDeque<T>>,
+    pushes_until_prune: usize,
+}
 
 impl<K, T> Default for Turns<K, T> {
     fn default() -> Self {
-        Self(VecDeque::new())
+        Self {
+            owners: VecDeque::new(),
+            items: BTreeMap::new(),
+            pushes_until_prune: 0,
+        }
     }
 }
 
-impl<K: Eq, T> Turns<K, T> {
-    /// Adds an item behind the others of its owner.
-    pub fn push(&mut self, owner: K, item: T) {
-        match self.0.iter_mut().find(|(other, _)| *other == owner) {
-            Some((_, items)) => items.push_back(item),
-            None => self.0.push_back((owner, [item].into())),
+impl<K: Copy + Ord, T> Turns<K, T> {
+    /// Adds an item behind the others of its owner. Also drops abandoned items, often enough that
+    /// the queue holds at most about twice its peak number of live ones.
+    pub fn push(&mut self, owner: K, item: T, is_abandoned: impl Fn(&T) -> bool) {
+        self.pushes_until_prune = self.pushes_until_prune.saturating_sub(1);
+        if self.pushes_until_prune == 0 {
+            self.items.retain(|_, items| {
+                items.retain(|item| !is_abandoned(item));
+                self.pushes_until_prune += items.len();
+                !items.is_empty()
+            });
+            self.owners.retain(|owner| self.items.contains_key(owner));
         }
+        let items = self.items.entry(owner).or_default();
+        if items.is_empty() {
+            self.owners.push_back(owner);
+        }
+        items.push_back(item);
     }
 
     /// Takes the first item of the owner that has waited longest.
     pub fn pop(&mut self) -> Option<T> {
-        let (owner, mut items) = self.0.pop_front()?;
+        let owner = self.owners.pop_front()?;
+        let items = self.items.get_mut(&owner).expect("each owner has items");
         let item = items.pop_front();
-        if !items.is_empty() {
-            self.0.push_back((owner, items));
+        if items.is_empty() {
+            self.items.remove(&owner);
+        } else {
+            self.owners.push_back(owner);
         }
         item
     }
@@ -46,6 +69,19 @@ pub fn max_holding(total: u64, used: u64, tenants: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn abandoned_items_do_not_pile_up() {
+        for owners in [1, 100_000] {
+            let mut turns = Turns::default();
+            for number in 0..100_000 {
+                turns.push(number % owners, number, |item| item + 100 < number);
+            }
+            let left: Vec<u32> = std::iter::from_fn(|| turns.pop()).collect();
+            assert!(left.len() <= 200, "{}", left.len());
+            assert!(left.ends_with(&(99_900..100_000).collect::<Vec<_>>()));
+        }
+    }
 
     #[test]
     fn tenants_that_fill_a_pool_one_after_another_leave_room_for_all_others() {

@@ -31,7 +31,7 @@ use crate::open::{CONNECTION, OpenConnection, current_account};
 const SLICE: Duration = Duration::from_micros(500);
 
 /// Who waits for a turn.
-#[derive(Eq, PartialEq)]
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Owner {
     /// A tenant, or all connections without one.
     Account(Option<AccountId>),
@@ -115,7 +115,7 @@ fn request_turn(owner: Owner) -> Option<oneshot::Receiver<()>> {
             return None;
         };
         let (sender, turn) = oneshot::channel();
-        waiting.push(owner, sender);
+        waiting.push(owner, sender, oneshot::Sender::is_closed);
         Some(turn)
     });
     if turn.is_none() {
