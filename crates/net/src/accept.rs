@@ -15,7 +15,7 @@ use crate::open::{CONNECTION, OpenConnection, OpenConnections};
 use crate::port::{Handler, Port, shutdown};
 use crate::threads::ClientThreads;
 use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
-use crate::turns::{Owner, in_slices, serves_tenants, turn_of};
+use crate::turns::{Waiter, in_slices, serves_tenants, turn_of};
 use crate::{Scheme, connection};
 
 /// How long to wait after a connection could not be accepted.
@@ -191,7 +191,7 @@ impl<H: Handler> Port<H> {
         is_secret_only: bool,
     ) -> Option<Accepted> {
         let (from, permit) = (registered.connection.address, registered.permit.clone());
-        let turn = turn_of(Owner::Network(registered.connection.network()));
+        let turn = turn_of(Waiter::Network(registered.connection.network()));
         let in_progress = self.counters.handshakes.open();
         let accepted = self
             .tls

@@ -32,14 +32,14 @@ const SLICE: Duration = Duration::from_micros(500);
 
 /// Who waits for a turn.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Owner {
+pub(crate) enum Waiter {
     /// A tenant, or all connections without one.
     Account(Option<AccountId>),
     /// The TLS handshakes of this address.
     Network(IpAddr),
 }
 
-type Waiting = quorate_accounts::Turns<Owner, oneshot::Sender<()>>;
+type Waiting = quorate_accounts::Turns<Waiter, oneshot::Sender<()>>;
 
 thread_local! {
     /// The long reads that wait for their turn on this thread, or `None` if the next one need not
@@ -96,11 +96,11 @@ pub async fn long_read_turn() {
 ///
 /// Between two of them, the thread looks for new input and runs all tasks that are ready.
 pub async fn thread_turn() {
-    turn_of(Owner::Account(current_account().map(|account| account.id))).await;
+    turn_of(Waiter::Account(current_account().map(|account| account.id))).await;
 }
 
 /// [`thread_turn`] for any owner.
-pub(crate) async fn turn_of(owner: Owner) {
+pub(crate) async fn turn_of(owner: Waiter) {
     if let Some(turn) = request_turn(owner) {
         // An error means that the runtime stops.
         let _ = turn.await;
@@ -108,7 +108,7 @@ pub(crate) async fn turn_of(owner: Owner) {
 }
 
 /// `None` if it is this task's turn now.
-fn request_turn(owner: Owner) -> Option<oneshot::Receiver<()>> {
+fn request_turn(owner: Waiter) -> Option<oneshot::Receiver<()>> {
     let turn = WAITING.with_borrow_mut(|waiting| {
         let Some(waiting) = waiting else {
             *waiting = Some(Waiting::default());
