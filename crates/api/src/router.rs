@@ -231,12 +231,13 @@ impl Handler for Router {
         let target = match self.selector.selected(|| Hosts::of(&request).single()) {
             Some(target) => target,
             None => {
+                let format = Format::of(&request, is_grpc(&request));
+                let is_keep_alive = format.method(&request) == Some(metered::KEEP_ALIVE);
                 // Boxed, like the following, to keep the future of each gRPC call small.
-                let selecting = Box::pin(self.selector.select(Hosts::of(&request)));
+                let selecting = Box::pin(self.selector.select(Hosts::of(&request), is_keep_alive));
                 match selecting.await {
                     Ok(target) => target,
                     Err(Refusal::Exceeded(refusal)) => {
-                        let format = Format::of(&request, is_grpc(&request));
                         return Box::pin(format.refuse(refusal)).await;
                     }
                     Err(refusal) => return refusal.into_response(is_grpc(&request)),

@@ -200,10 +200,15 @@ async fn await_slice(
 }
 
 /// For a connection that has just joined its account: ends its slice if that account rests. With a
-/// new connection for each request, a tenant would otherwise never rest.
-pub async fn await_rest() {
-    let pace =
-        |account: Arc<Account>| account.with(|accounts, id| accounts.pace(id, Step::Connection));
+/// new connection for each request, a tenant would otherwise never rest. A client that
+/// reconnects to renew a lease skips the rest, as it did on its previous connection.
+pub async fn await_rest(is_keep_alive: bool) {
+    let step = if is_keep_alive {
+        Step::KeepAlive
+    } else {
+        Step::Connection
+    };
+    let pace = |account: Arc<Account>| account.with(|accounts, id| accounts.pace(id, step));
     if !matches!(current_account().map(pace), Some(Pace::Resting(_))) {
         return;
     }
@@ -389,9 +394,14 @@ mod tests {
             accounts.charge_step(quiet.id, Step::Connection, Duration::ZERO, true);
             accounts.charge_step(resting.id, Step::Connection, hour, true);
         });
-        for (account, is_served) in [(quiet, true), (resting, false)] {
+        for (account, is_keep_alive, is_served) in [
+            (&quiet, false, true),
+            (&resting, false, false),
+            (&resting, true, true),
+        ] {
             SLICE_END.set(Some(Instant::now() + hour));
-            let mut request = pin!(CONNECTION.scope(connect_to(&account), await_rest()));
+            let rest = await_rest(is_keep_alive);
+            let mut request = pin!(CONNECTION.scope(connect_to(account), rest));
             let is_done = (0..10).any(|_| request.as_mut().now_or_never().is_some());
             assert_eq!(is_done, is_served);
         }

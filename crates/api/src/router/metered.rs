@@ -23,6 +23,7 @@ use crate::{gateway, v2, web};
 
 /// Delay of a refusal. A client that retries at once would otherwise keep the member busy.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+pub(super) const KEEP_ALIVE: Method = Method::Stream(StreamMethod::LeaseKeepAlive);
 
 /// The API in whose format a request gets an error.
 #[derive(Clone, Copy)]
@@ -41,6 +42,15 @@ impl Format {
             path if gateway::serves(path.as_bytes()) => Self::Gateway,
             path if path.starts_with("/v2/") => Self::V2,
             _ => Self::Text,
+        }
+    }
+
+    /// The v3 method that a request in this format calls.
+    pub(super) fn method(self, request: &Request<Body>) -> Option<Method> {
+        match self {
+            Self::Grpc => Method::find(request.uri().path()),
+            Self::Gateway => gateway::method(request.uri().path()),
+            Self::V2 | Self::Text => None,
         }
     }
 
@@ -70,12 +80,8 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     request: Request<Body>,
     respond: impl FnOnce(Request<Body>) -> F,
 ) -> Response<Body> {
-    let method = match format {
-        Format::Grpc => Method::find(request.uri().path()),
-        Format::Gateway => gateway::method(request.uri().path()),
-        Format::V2 | Format::Text => None,
-    };
-    let is_keep_alive = method == Some(Method::Stream(StreamMethod::LeaseKeepAlive));
+    let method = format.method(&request);
+    let is_keep_alive = method == Some(KEEP_ALIVE);
     let headers = request.headers().iter();
     let head_bytes = headers.map(|(name, value)| name.as_str().len() + value.len());
     let target = request.uri().path_and_query();

@@ -173,8 +173,12 @@ impl Selector {
     ///
     /// # Errors
     /// [`Refusal`], which is logged.
-    pub(super) async fn select(&self, hosts: Hosts<'_>) -> Result<&Target, Refusal> {
-        let selected = self.try_select(&hosts).await;
+    pub(super) async fn select(
+        &self,
+        hosts: Hosts<'_>,
+        is_keep_alive: bool,
+    ) -> Result<&Target, Refusal> {
+        let selected = self.try_select(&hosts, is_keep_alive).await;
         if let Err(refusal) = &selected {
             let mut entry = AuditEntry::new(Source::Connection, "SelectTenant");
             let server_name = self.client.server_name.as_deref().map(str::as_bytes);
@@ -190,7 +194,7 @@ impl Selector {
         selected
     }
 
-    async fn try_select(&self, hosts: &Hosts<'_>) -> Result<&Target, Refusal> {
+    async fn try_select(&self, hosts: &Hosts<'_>, is_keep_alive: bool) -> Result<&Target, Refusal> {
         let requested = self.requested(hosts).await?;
         let target = match self.target.get() {
             Some(target) => target,
@@ -202,7 +206,7 @@ impl Selector {
                     None => {
                         let bound = found.bound()?;
                         let target = self.target.get_or_init(|| bound);
-                        quorate_net::await_rest().await;
+                        quorate_net::await_rest(is_keep_alive).await;
                         target
                     }
                 }
