@@ -14,7 +14,8 @@
 //! EVICTION-2: a connection that was used is closed only after those of each owner that has more,
 //!     except for their newest.
 //! EVICTION-3: whatever a flood sends, and from whichever addresses, the minimum age of connections
-//!     delays a new one by at most [`MAX_BACKLOG_DELAY`].
+//!     delays a new one by at most [`MAX_BACKLOG_DELAY`]. This needs a TCP port on Linux, which
+//!     reports its backlog, with room for twice [`PROTECTED`] connections.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

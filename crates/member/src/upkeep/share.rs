@@ -57,7 +57,7 @@ fn compaction(store: &Store, share_bytes: u64) -> Option<Revision> {
     if low > high || bytes - bytes_after(high) <= share_bytes / 16 {
         return None;
     }
-    // Each compaction enlarges the share, so one removes at most a quarter of the store.
+    // Each compaction enlarges the share, so one removes about a quarter of the store.
     while low < high {
         let middle = low.midpoint(high);
         if bytes_after(middle) <= bytes / 4 * 3 {
