@@ -51,6 +51,7 @@
 
 mod alarm;
 mod back;
+mod backoff;
 mod client;
 mod command;
 mod compare;

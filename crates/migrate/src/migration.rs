@@ -9,6 +9,7 @@ use quorate_proto::mirrorpb::{ResumeExpiryRequest, StatusResponse};
 use quorate_store::mirror::Refusal;
 use quorate_store::tenant::Limit;
 
+use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::command::Migrate;
 use crate::cut_over;
@@ -87,14 +88,16 @@ async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(
     let (source, _, command) = pair.parts();
     let (env, stopped_by) = (&source.env, &Cell::new(None));
     let copy_again = Cell::new(false);
-    let verifier = command.verify.then(|| Verifier::new(pair));
+    let backoff = &Backoff::default();
+    let verifier = command.verify.then(|| Verifier::new(pair, backoff));
     let step = async || {
         if v2::is_only_api(source, command).await? {
             return advance_v2(pair, stopped_by).await;
         }
-        let result = advance(pair, stopped_by, copy_again.get(), verifier.as_ref()).await;
-        if let (Some(verifier), Err(stop)) = (&verifier, &result) {
-            verifier.before_retry(stop).await;
+        let verifier = verifier.as_ref();
+        let result = advance(pair, stopped_by, copy_again.get(), backoff, verifier).await;
+        if let Err(stop) = &result {
+            before_retry(pair, stop, backoff, verifier).await;
         }
         copy_again.set(matches!(result, Err(Stop::CopyAgain)));
         result
@@ -113,6 +116,29 @@ async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(
             Err(release::after_failure(pair, stopped_by.get(), reason).await)
         }
         result => result,
+    }
+}
+
+/// Reports why the copy was interrupted, and backs off if it is stuck.
+async fn before_retry(
+    pair: Pair<'_>,
+    stop: &Stop,
+    backoff: &Backoff,
+    verifier: Option<&Verifier<'_>>,
+) {
+    let (source, target, command) = pair.parts();
+    let error = match stop {
+        Stop::Retry(error) => error.as_str(),
+        Stop::CopyAgain => "etcd has compacted changes that were not copied",
+        Stop::Fail(_) => return,
+    };
+    if let Some(verifier) = verifier {
+        verifier.record_error(error);
+    }
+    if let Some(pause) = backoff.fail(command, target.revision()) {
+        let env = &source.env;
+        env.note(format_args!("{error}; waiting {} s", pause.as_secs()));
+        env.host.sleep(pause).await;
     }
 }
 
@@ -136,6 +162,7 @@ async fn advance(
     pair: Pair<'_>,
     stopped_by: &Cell<Option<StoppedBy>>,
     copy_again: bool,
+    backoff: &Backoff,
     verifier: Option<&Verifier<'_>>,
 ) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
@@ -153,12 +180,11 @@ async fn advance(
     }
     let compacted = source.compacted(latest.revision).await?;
     // VERIFY-1: etcd appends even a v2 quorum read and a request for the alarms to its log.
-    if let Some(verifier) = verifier {
-        verifier.begin_attempt();
-    } else {
+    if verifier.is_none() {
         v2::check(pair).await?;
         check_alarms(source, command).await?;
     }
+    backoff.begin_attempt();
     if !copy::is_complete(&status, compacted) || copy_again {
         if command.prefix.is_some() && !status.is_mirror && source.count_prefix(0).await? == 0 {
             return Err(Stop::fail(

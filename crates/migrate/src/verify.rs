@@ -21,6 +21,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use quorate_proto::mirrorpb::StatusRequest;
 
+use crate::backoff::Backoff;
 use crate::env::race;
 use crate::pair::Pair;
 use crate::stop::Stop;
@@ -31,9 +32,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// Time between two readings of the copy's memory and disk usage.
 const USAGE_INTERVAL: Duration = Duration::from_secs(30);
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bounds of the pause after repeated failures of the copy.
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(1_800);
 
 /// The state of `--verify`. It outlives the retries of the copy, and has a bounded size.
 pub(crate) struct Verifier<'a> {
@@ -41,21 +39,17 @@ pub(crate) struct Verifier<'a> {
     report: RefCell<Report>,
     /// By [`Check`]: the time until which its earlier reads have used up the rate.
     due_at: [Cell<Duration>; 3],
-    /// Whether the copy has read data from etcd since its last failure.
-    has_attempted: Cell<bool>,
-    /// The pause after the next failure; zero after progress.
-    backoff: Cell<Duration>,
+    backoff: &'a Backoff,
 }
 
 impl<'a> Verifier<'a> {
-    pub(crate) fn new(pair: Pair<'a>) -> Self {
+    pub(crate) fn new(pair: Pair<'a>, backoff: &'a Backoff) -> Self {
         let report = Report::new(pair.source.env.host.now());
         Self {
             pair,
             report: RefCell::new(report),
             due_at: Default::default(),
-            has_attempted: Cell::default(),
-            backoff: Cell::default(),
+            backoff,
         }
     }
 
@@ -77,33 +71,8 @@ impl<'a> Verifier<'a> {
         self.report.borrow().verdict().map_err(str::to_owned)
     }
 
-    /// Records that both clusters respond, so that etcd now sends a snapshot or a backlog.
-    pub(crate) fn begin_attempt(&self) {
-        self.has_attempted.set(true);
-    }
-
-    /// Records why the copy was interrupted, such as a full quota. Backs off, because each attempt
-    /// of a stuck copy reads the same data from etcd again.
-    pub(crate) async fn before_retry(&self, stop: &Stop) {
-        let error = match stop {
-            Stop::Retry(error) => error.as_str(),
-            Stop::CopyAgain => "etcd has compacted changes that were not copied",
-            Stop::Fail(_) => return,
-        };
-        self.record_error(error);
-        if !self.has_attempted.take() {
-            return;
-        }
-        let (env, pause) = (&self.pair.source.env, self.backoff.get());
-        self.backoff
-            .set((pause * 2).clamp(MIN_BACKOFF, MAX_BACKOFF));
-        if !pause.is_zero() {
-            env.note(format_args!("{error}; waiting {} s", pause.as_secs()));
-            env.host.sleep(pause).await;
-        }
-    }
-
-    fn record_error(&self, error: &str) {
+    /// Records why the copy or a check was interrupted, such as a full quota.
+    pub(crate) fn record_error(&self, error: &str) {
         self.report.borrow_mut().interrupt(error);
         self.publish();
     }
@@ -150,7 +119,7 @@ impl<'a> Verifier<'a> {
         // A stuck copy still compares as equal, so only progress ends an interruption.
         if revision > report.revision || revision == latest.revision {
             report.is_interrupted = false;
-            self.backoff.set(Duration::ZERO);
+            self.backoff.reset();
         }
         (report.revision, report.behind) = (revision, latest.revision - revision);
         Ok(Comparison {
