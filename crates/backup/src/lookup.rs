@@ -11,7 +11,7 @@ use crate::registry::Registration;
 /// The result of a [`Lookup`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Placement {
-    pub(crate) own: Generation,
+    pub(crate) current: Generation,
     /// A later generation with a full copy, which a restore would take instead.
     pub(crate) newer: Option<Generation>,
 }
@@ -52,7 +52,7 @@ impl Lookup {
     pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<Placement>, BackupError> {
         use LookupState::*;
         let newer = self.newer;
-        let done = |own| Ok(Step::Done(Placement { own, newer }));
+        let done = |current| Ok(Step::Done(Placement { current, newer }));
         let request;
         (self.state, request) = match self.state {
             Start => (ListRegistry, Request::list(REGISTRY, 0)),
@@ -64,7 +64,7 @@ impl Lookup {
                 self.examine_next()
             }
             GetRegistration(generation) => {
-                let found = response.and_then(|it| Registration::decode(generation, it));
+                let found = response.and_then(|content| Registration::decode(generation, content));
                 let found = if_readable(found)?.flatten();
                 if found.is_some_and(|found| found.cluster_id == self.cluster_id) {
                     return done(generation);

@@ -43,7 +43,7 @@ pub fn restore_store<D: Disk>(
     };
     let no_tenant = || BackupError::NoTenant(name.to_owned());
     let state = restored.state_machine.state();
-    let (id, store) = own_store(state, name).ok_or_else(no_tenant)?;
+    let (id, store) = tenant_store(state, name).ok_or_else(no_tenant)?;
     let (_, _, head) = (restored.tenants.heads.iter())
         .find(|(other, ..)| *other == id)
         .ok_or_else(no_tenant)?;
@@ -80,7 +80,7 @@ pub fn last_state<D: Disk>(
     for position in (0..backup.1.copies.len()).rev() {
         let mut state = None;
         let mut visit_entry = |state_machine: &StateMachine| {
-            if let Some((_, store)) = own_store(state_machine.state(), name)
+            if let Some((_, store)) = tenant_store(state_machine.state(), name)
                 && let Some(tenant) = store.tenant().filter(|tenant| tenant.id == id)
             {
                 state = Some((tenant.clone(), store.revision(), store.mirror().is_some()));
@@ -114,7 +114,7 @@ pub fn last_state<D: Disk>(
 
 /// The store of a tenant, unless it is only the target of a migration from etcd. One that is frozen
 /// for a return to etcd is complete, and shows that return.
-fn own_store<'a>(state: &'a ReplicatedState, name: &str) -> Option<(StoreId, &'a Store)> {
+fn tenant_store<'a>(state: &'a ReplicatedState, name: &str) -> Option<(StoreId, &'a Store)> {
     let id = state.find_by_name(name)?;
     let store = state.get(id)?;
     store
@@ -143,7 +143,7 @@ fn find_entry<D: Disk>(
     for position in (0..backup.1.copies.len()).rev() {
         let (mut entries_by_id, mut period_id) = (BTreeMap::new(), None);
         let mut visit_entry = |state_machine: &StateMachine| {
-            let Some((_, store)) = own_store(state_machine.state(), name) else {
+            let Some((_, store)) = tenant_store(state_machine.state(), name) else {
                 return;
             };
             let entry = (position, state_machine.applied().0);
@@ -151,8 +151,8 @@ fn find_entry<D: Disk>(
             let (exact, first) = entries_by_id.entry(period_id).or_insert((None, None));
             match revision {
                 None => *exact = Some(entry),
-                Some(it) if it == store.revision() => *exact = exact.or(Some(entry)),
-                Some(it) if (store.oldest()..store.revision()).contains(&it) => {
+                Some(revision) if revision == store.revision() => *exact = exact.or(Some(entry)),
+                Some(revision) if (store.oldest()..store.revision()).contains(&revision) => {
                     *first = first.or(Some(entry));
                 }
                 Some(_) => {}

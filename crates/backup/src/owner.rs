@@ -51,9 +51,9 @@ impl Owner {
     /// Whether an owner in the repository has this cluster id, and one of these members.
     pub(crate) fn matches(&self, stored: &[u8]) -> bool {
         let (cluster, members) = self.0.split_at(HASH_BYTES);
-        let is_own = |hash| members.chunks(HASH_BYTES).any(|own| own == hash);
+        let is_local = |hash| members.chunks(HASH_BYTES).any(|member| member == hash);
         (stored.starts_with(cluster) || !stored.starts_with(CLUSTER_TAG))
-            && stored.chunks(HASH_BYTES).any(is_own)
+            && stored.chunks(HASH_BYTES).any(is_local)
     }
 
     /// A number for the name of its claim.
@@ -109,7 +109,7 @@ impl Probe {
 /// Claims a repository without an owner, or updates the members of its owner.
 pub(crate) struct Claim {
     state: ClaimState,
-    own: Owner,
+    local: Owner,
     /// `None`: unknown.
     is_conditional: Option<bool>,
     /// The numbers of the claims that are left to read, highest first.
@@ -138,12 +138,12 @@ enum ClaimState {
 }
 
 impl Claim {
-    pub(crate) fn new(own: Owner, writes: ConditionalWrites) -> Self {
+    pub(crate) fn new(local: Owner, writes: ConditionalWrites) -> Self {
         let is_conditional = writes == ConditionalWrites::Supported
             || (planted!(TrustsIgnoredConditions) && writes == ConditionalWrites::Ignored);
         Self {
             state: ClaimState::Start,
-            own,
+            local,
             is_conditional: (writes != ConditionalWrites::Unknown).then_some(is_conditional),
             unread_claims: Vec::new(),
             earlier_claims: Vec::new(),
@@ -156,7 +156,7 @@ impl Claim {
     /// [`BackupError::NoCopy`] if there is no owner, and the probe has failed.
     pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
         use ClaimState::*;
-        let (content, get_owner) = (self.own.0.clone(), Request::Get(NAME.into()));
+        let (content, get_owner) = (self.local.0.clone(), Request::Get(NAME.into()));
         let request;
         (self.state, request) = match (self.state, response) {
             (GetOwner, Err(BackupError::Corrupt(..))) => {
@@ -177,7 +177,7 @@ impl Claim {
             },
             (CreateOwner, _) => (GetWinner, get_owner),
             (GetOwner | GetWinner, Ok(response)) => match response.content(NAME)? {
-                owner if !self.own.matches(&owner) => return Err(BackupError::OtherCluster),
+                owner if !self.local.matches(&owner) => return Err(BackupError::OtherCluster),
                 owner if owner == content => return Ok(Step::Done(())),
                 // The members have changed.
                 _ => (UpdateOwner, Request::Put(NAME.into(), content)),
@@ -221,15 +221,15 @@ impl Claim {
     ) -> Result<(ClaimState, Request), BackupError> {
         // An unreadable claim counts as that of another cluster, and a deleted one does not count.
         let claim = if_readable(response)?.map(Response::object);
-        let is_own = matches!(&claim, Some(Some(owner)) if self.own.matches(owner));
-        if is_own || matches!(claim, Some(None)) {
-            if is_own && number != self.own.number() {
+        let is_local = matches!(&claim, Some(Some(owner)) if self.local.matches(owner));
+        if is_local || matches!(claim, Some(None)) {
+            if is_local && number != self.local.number() {
                 self.earlier_claims.push(claim_name(number));
             }
             return Ok(self.get_next_claim());
         }
         // The cluster with the lowest number keeps its claim, so a later attempt of it wins.
-        if number >= self.own.number() {
+        if number >= self.local.number() {
             return Err(BackupError::Contested(claim_name(number)));
         }
         let delete = Request::Delete(vec![self.claim_name()]);
@@ -237,7 +237,7 @@ impl Claim {
     }
 
     fn claim_name(&self) -> String {
-        claim_name(self.own.number())
+        claim_name(self.local.number())
     }
 }
 

@@ -125,19 +125,19 @@ impl Repository {
     /// [`BackupError::GenerationTaken`]: plan again. Those of the store.
     pub fn register(&self, founding: Founding, cluster_id: u64) -> Result<(), BackupError> {
         let generation = founding.generation;
-        let own = Registration {
+        let new_registration = Registration {
             cluster_id,
             founding,
         };
         // A store may ignore the condition, so do not rely on it alone.
         if self.registration(generation)?.is_none() {
             let name = Registration::name(generation);
-            let create = Request::PutIfAbsent(name.clone(), own.encode());
+            let create = Request::PutIfAbsent(name.clone(), new_registration.encode());
             if self.0.execute(create)? == Response::ConditionsDisabled {
-                self.put(&name, own.encode())?;
+                self.put(&name, new_registration.encode())?;
             }
         }
-        match self.registration(generation)? == Some(own) {
+        match self.registration(generation)? == Some(new_registration) {
             true => Ok(()),
             false => Err(BackupError::GenerationTaken(generation.0)),
         }
@@ -155,8 +155,11 @@ impl Repository {
         cluster_id: u64,
     ) -> Result<Generation, BackupError> {
         let (registrations, next) = self.registrations()?;
-        if let Some(own) = registrations.iter().rfind(|it| it.cluster_id == cluster_id) {
-            return Ok(own.founding.generation);
+        if let Some(registration) = registrations
+            .iter()
+            .rfind(|registration| registration.cluster_id == cluster_id)
+        {
+            return Ok(registration.founding.generation);
         }
         match self.is_last_cluster(&registrations, old_id)? {
             // It continues the revisions of a cluster that the location already knows.

@@ -469,7 +469,9 @@ impl<'a, D: Disk> Recovery<'a, D> {
             RecoveryTarget::Time(time) => Some(time),
             RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
                 let write = state.default_store().changes(revision).next();
-                write.filter(|it| it.revision == revision).map(|it| it.wall)
+                write
+                    .filter(|write| write.revision == revision)
+                    .map(|write| write.wall)
             }
         };
         let is_revision_of_copy =

@@ -138,9 +138,9 @@ impl Comparison {
             ComparisonState::Start if self.pending.is_empty() => self.start_new_log(),
             ComparisonState::Start => self.get_next_chunk(backlog),
             ComparisonState::GetChunk(chunk) => {
-                let is_own = is_own(&chunk, response, backlog)?;
-                self.distrusts_log |= is_own == Some(false);
-                match is_own.filter(|_| self.pending.is_empty()) {
+                let matches_log = matches_log(&chunk, response, backlog)?;
+                self.distrusts_log |= matches_log == Some(false);
+                match matches_log.filter(|_| self.pending.is_empty()) {
                     Some(false) => self.get_conflict(true),
                     Some(true) => self.continue_after(chunk.end),
                     None => self.get_next_chunk(backlog),
@@ -201,7 +201,7 @@ impl Comparison {
 
 /// Whether the entries of a chunk are the member's, as far as it has them. `None` if it is corrupt,
 /// or the member has none.
-fn is_own(
+fn matches_log(
     chunk: &LogChunk,
     response: StoreResult,
     backlog: &Backlog,
@@ -215,8 +215,8 @@ fn is_own(
     let compared = (chunk.first..)
         .zip(entries)
         .filter_map(|(index, (term, command))| {
-            let (own_term, at) = backlog.get(index)?;
-            Some(term == own_term && Value::verifies(&at, &command))
+            let (local_term, at) = backlog.get(index)?;
+            Some(term == local_term && Value::verifies(&at, &command))
         });
     Ok(compared.min())
 }

@@ -325,7 +325,7 @@ mod tests {
     }
 
     /// The first second at which a copy from second 0 is due, with an interval of 1,000 s.
-    fn due_at(is_own: bool, wall_s: impl Fn(u64) -> u64) -> Option<u64> {
+    fn due_at(is_local: bool, wall_s: impl Fn(u64) -> u64) -> Option<u64> {
         let mut schedule = Schedule::new(WriterConfig {
             copy_interval: Duration::from_secs(1_000),
             ..WriterConfig::default()
@@ -334,7 +334,7 @@ mod tests {
             time: UnixMs(5_000_000),
             ..Point::default()
         };
-        if is_own {
+        if is_local {
             let (_, job) = round(&mut schedule, 0).unwrap();
             schedule.copy_ended(&job, Ok(copy.index), Duration::ZERO);
         }
@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_jumps_neither_hastens_nor_delays_a_copy() {
-        for is_own in [true, false] {
+        for is_local in [true, false] {
             for wrong in [0, 99_999] {
                 let glitch = |second| {
                     if second % 50 == 7 {
@@ -355,9 +355,9 @@ mod tests {
                         5_000 + second
                     }
                 };
-                assert_eq!(due_at(is_own, glitch), Some(1_000));
+                assert_eq!(due_at(is_local, glitch), Some(1_000));
             }
-            assert_eq!(due_at(is_own, |second| 4_500 + second), Some(1_000));
+            assert_eq!(due_at(is_local, |second| 4_500 + second), Some(1_000));
         }
         assert_eq!(due_at(true, |second| 99_999 + second), Some(1_000));
     }

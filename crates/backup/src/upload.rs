@@ -102,13 +102,13 @@ impl Uploader {
 
     /// The generation that this cluster owns, if it [`Self::has_passed_check`].
     pub(crate) fn generation(&self) -> Generation {
-        self.placement.own
+        self.placement.current
     }
 
     /// The error to report if a restore would not take that generation.
     pub(crate) fn superseded(&self) -> Option<BackupError> {
-        let Placement { own, newer } = self.placement;
-        newer.map(|newer| BackupError::NewerGeneration(newer.0, own.0))
+        let Placement { current, newer } = self.placement;
+        newer.map(|newer| BackupError::NewerGeneration(newer.0, current.0))
     }
 
     /// Stops counting on the full copies up to a log index, so that a new one is taken.
@@ -150,7 +150,7 @@ impl Uploader {
         let generation = match self.phase {
             // The root of the location.
             Phase::Probing(_) | Phase::LookingUp(_) => Generation::FIRST,
-            _ => self.placement.own,
+            _ => self.placement.current,
         };
         let response = generation.strip_prefix(response);
         let send = |request| Ok(Step::Send(Effect::Store(generation.add_prefix(request))));
@@ -250,8 +250,8 @@ impl Uploader {
         placement: Placement,
         member: &MemberView<'_>,
     ) -> Result<Phase, BackupError> {
-        if mem::replace(&mut self.placement, placement).own != placement.own {
-            let generation = placement.own.0;
+        if mem::replace(&mut self.placement, placement).current != placement.current {
+            let generation = placement.current.0;
             tracing::info!(generation, "found this cluster's generation of the backup");
             self.position = None;
         }
@@ -317,7 +317,7 @@ impl Uploader {
         let chunk = LogChunk { first, end };
         position.end = end;
         let request = LogEntries::put(&chunk, content, is_last.then_some(upload.digest));
-        let request = self.placement.own.add_prefix(request);
+        let request = self.placement.current.add_prefix(request);
         Ok(Step::Send(Effect::Store(request)))
     }
 }

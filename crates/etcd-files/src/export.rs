@@ -98,7 +98,9 @@ pub fn export<D: Disk>(
         path: path.to_owned(),
         error,
     })?;
-    let tenants = state.stores(StoreId(1)).filter_map(|(_, it)| it.tenant());
+    let tenants = state
+        .stores(StoreId(1))
+        .filter_map(|(_, store)| store.tenant());
     let tenants = tenants.filter(|other| tenant.is_none() && other.is_listed());
     Ok(Exported {
         tenants: tenants.map(|tenant| tenant.name.clone()).collect(),

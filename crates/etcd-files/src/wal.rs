@@ -356,7 +356,7 @@ fn frame(file: &[u8], at: usize) -> Option<Frame> {
 /// rest of the record, at `start` in the file. A corrupt length looks the same, but contradicts the
 /// record's own fields.
 fn is_torn(written: &[u8], start: usize, frame: &Frame) -> bool {
-    if own_length(written).is_some_and(|bytes| bytes != frame.bytes as u64) {
+    if encoded_length(written).is_some_and(|bytes| bytes != frame.bytes as u64) {
         return false;
     }
     let (head, rest) = written.split_at((SECTOR_BYTES - start % SECTOR_BYTES).min(written.len()));
@@ -366,7 +366,7 @@ fn is_torn(written: &[u8], start: usize, frame: &Frame) -> bool {
 }
 
 /// A record's length according to its fields. `None` if they were not written.
-fn own_length(record: &[u8]) -> Option<u64> {
+fn encoded_length(record: &[u8]) -> Option<u64> {
     let mut rest = record;
     let mut last = 0;
     for field in [0x08, 0x10, 0x1a] {

@@ -99,9 +99,9 @@ impl Output {
     /// Returns the buffer if no bytes are waiting; the caller keeps the larger of the two.
     pub fn give_back(&mut self, buffer: &mut Vec<u8>) {
         if self.is_empty() {
-            let own = std::mem::take(&mut self.buffer);
-            if (buffer.capacity()..=MAX_REUSED_BYTES).contains(&own.capacity()) {
-                *buffer = own;
+            let released = std::mem::take(&mut self.buffer);
+            if (buffer.capacity()..=MAX_REUSED_BYTES).contains(&released.capacity()) {
+                *buffer = released;
             }
         }
     }

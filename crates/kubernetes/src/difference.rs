@@ -25,8 +25,8 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [before, after] = [&self.before, &self.after].map(|it| it.as_deref());
-        let [before, after] = [before, after].map(|it| it.unwrap_or("(none)"));
+        let [before, after] = [&self.before, &self.after].map(|value| value.as_deref());
+        let [before, after] = [before, after].map(|value| value.unwrap_or("(none)"));
         write!(f, "{} {before} → {after}", self.path)
     }
 }
@@ -103,7 +103,11 @@ fn entries(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
 /// Pairs the items of lists by a merge key, so that an insertion does not change all later items.
 /// Pairs them by position if they have none, or if their order has changed.
 fn items(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
-    let lists = pair.map(|value| value.and_then(Value::as_array).map_or(&[][..], |it| it));
+    let lists = pair.map(|value| {
+        value
+            .and_then(Value::as_array)
+            .map_or(&[][..], |items| items)
+    });
     MERGE_KEYS
         .into_iter()
         .find_map(|key| items_by_key(lists.map(Vec::from_iter), key))
@@ -143,10 +147,10 @@ fn items_by_key<'a>(lists: [Vec<&'a Value>; 2], key: &str) -> Option<Vec<(String
     );
     let mut items = Vec::new();
     loop {
-        let (name, pair) = if let Some(it) = old.next_if(|it| !new_set.contains(it.0)) {
-            (it.0, [Some(it.1), None])
-        } else if let Some(it) = new.next_if(|it| !old_set.contains(it.0)) {
-            (it.0, [None, Some(it.1)])
+        let (name, pair) = if let Some(entry) = old.next_if(|entry| !new_set.contains(entry.0)) {
+            (entry.0, [Some(entry.1), None])
+        } else if let Some(entry) = new.next_if(|entry| !old_set.contains(entry.0)) {
+            (entry.0, [None, Some(entry.1)])
         } else {
             match old.next().zip(new.next()) {
                 Some((old, new)) if old.0 == new.0 => (old.0, [Some(old.1), Some(new.1)]),

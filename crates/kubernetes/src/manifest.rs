@@ -93,8 +93,8 @@ impl Object {
     pub fn is_generated(&self) -> bool {
         let metadata = &self.fields["metadata"];
         let name = metadata["name"].as_str().unwrap_or_default();
-        let has_any = |fields: &[&str]| fields.iter().any(|it| !self.fields[it].is_null());
-        let has_details = ["labels", "annotations"].map(|it| !metadata[it].is_null());
+        let has_any = |fields: &[&str]| fields.iter().any(|field| !self.fields[field].is_null());
+        let has_details = ["labels", "annotations"].map(|field| !metadata[field].is_null());
         // A StatefulSet would create its claim again, but with an empty volume.
         let is_claim = self.built_in_kind() == "PersistentVolumeClaim";
         let creates_it =
@@ -139,7 +139,7 @@ impl Object {
             }
         }
         warnings.extend(self.owners().map(|owner| {
-            let [kind, name] = ["kind", "name"].map(|it| yaml::scalar(&owner[it]));
+            let [kind, name] = ["kind", "name"].map(|field| yaml::scalar(&owner[field]));
             format!("it no longer belongs to {kind} {name}, whose UID may have changed")
         }));
         let yaml = yaml::document(&object)?;
@@ -327,7 +327,9 @@ fn claim_warning(volume: &Value) -> String {
 /// Returns the path of a field that the decoder has named by its number.
 fn unknown_field(value: &Value) -> Option<String> {
     let is_number = |name: &str| {
-        let number = name.rsplit_once('#').map(|(_, it)| it.parse::<u64>());
+        let number = name
+            .rsplit_once('#')
+            .map(|(_, suffix)| suffix.parse::<u64>());
         name.starts_with(['#', '(']) && matches!(number, Some(Ok(_)))
     };
     match value {

@@ -69,7 +69,7 @@ pub fn is_object(value: &[u8]) -> bool {
 /// Whether a value that cannot be decoded is from Kubernetes.
 fn is_marked(value: &[u8]) -> bool {
     let head = &value[..value.len().min(MAX_HEADER_BYTES)];
-    let has = |name: &[u8]| head.windows(name.len()).any(|it| it == name);
+    let has = |name: &[u8]| head.windows(name.len()).any(|window| window == name);
     // Other programs' JSON begins with `kind`, too.
     let is_json = JSON.iter().any(|start| head.starts_with(start)) && has(br#""apiVersion":""#);
     is_json || head.starts_with(PROTOBUF) || head.starts_with(CBOR)
@@ -153,20 +153,24 @@ impl Object {
             let before = before.map(|before| &before.fields["metadata"]["annotations"]);
             let annotations = object
                 .get_mut("metadata")
-                .and_then(|it| it.get_mut("annotations"));
+                .and_then(|metadata| metadata.get_mut("annotations"));
             for (name, value) in annotations
                 .and_then(Value::as_object_mut)
                 .into_iter()
                 .flatten()
             {
-                if !PUBLIC_ANNOTATIONS.iter().any(|it| name.starts_with(it)) {
+                if !PUBLIC_ANNOTATIONS
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
+                {
                     hide(value, before.and_then(|before| before.get(name)));
                 }
             }
         }
-        if let (false, Some(Value::Object(it))) = (view.managed_fields, object.get_mut("metadata"))
+        if let (false, Some(Value::Object(metadata))) =
+            (view.managed_fields, object.get_mut("metadata"))
         {
-            it.remove("managedFields");
+            metadata.remove("managedFields");
         }
         Value::Object(object)
     }

@@ -90,7 +90,9 @@ mod tests {
                 let is_scalar = ["string", "bytes", "bool", "int", "double"];
                 let is_scalar = is_scalar.contains(&field.type_name);
                 assert!(is_scalar || MESSAGES.contains_key(field.type_name));
-                let repeats = fields[..at].iter().any(|it| it.number == field.number);
+                let repeats = fields[..at]
+                    .iter()
+                    .any(|earlier| earlier.number == field.number);
                 assert!(!repeats, "{message}.{}", field.name);
             }
         }

@@ -127,7 +127,7 @@ fn resembles_another_type(text: &str) -> bool {
     const WORDS: &str = "~ null y n yes no on off true false .inf .nan << =";
     let unsigned = text.trim_start_matches(['+', '-']).replace('_', "");
     let is_word = |word: &str| word.eq_ignore_ascii_case(&unsigned);
-    let has_radix = ["0x", "0o", "0b", "0X", "0O", "0B"].map(|it| unsigned.starts_with(it));
+    let has_radix = ["0x", "0o", "0b", "0X", "0O", "0B"].map(|prefix| unsigned.starts_with(prefix));
     let is_sexagesimal = unsigned.contains(':')
         && (unsigned.chars()).all(|c| c.is_ascii_digit() || c == ':' || c == '.');
     let is_date = (text.split_once('-')).is_some_and(|(year, rest)| {

@@ -208,7 +208,11 @@ fn the_data_of_a_secret_is_hidden_until_it_is_asked_for() {
         assert_eq!(text.matches("private").count(), 4 * usize::from(secrets));
         let changes = changes("Secret", old.clone(), new.clone(), view);
         assert_eq!(changes.len(), 3);
-        assert!(changes.iter().all(|it| it.contains("private") == secrets));
+        assert!(
+            changes
+                .iter()
+                .all(|change| change.contains("private") == secrets)
+        );
     }
 }
 
@@ -225,8 +229,10 @@ fn managed_fields_are_shown_on_request() {
 
 #[test]
 fn items_are_matched_by_name_unless_their_order_has_changed() {
-    let list =
-        |names: &[&str]| json!({"l": Vec::from_iter(names.iter().map(|it| json!({"name": it})))});
+    let list = |names: &[&str]| {
+        let items: Vec<_> = names.iter().map(|name| json!({"name": name})).collect();
+        json!({"l": items})
+    };
     let changes = |before, after| changes("W", list(before), list(after), View::default());
     let expected = ["l[a].name a → (none)", "l[c].name (none) → c"];
     assert_eq!(changes(&["a", "b"], &["c", "b"]), expected);

@@ -237,9 +237,10 @@ impl<D: Disk> CheckpointWriter<D> {
         let mut old = Vec::from_iter(old.map(|index| checkpoint_name(*index)));
         // Corrupt checkpoints are kept for inspection until there are enough valid ones.
         if finished.len() >= keep_count {
-            let own = marker_name(self.index);
+            let current_marker = marker_name(self.index);
             let is_old = |name: &String| {
-                name.ends_with(REJECTED) || name.ends_with(RECEIVED_MARKER) && *name != own
+                name.ends_with(REJECTED)
+                    || name.ends_with(RECEIVED_MARKER) && *name != current_marker
             };
             old.extend(self.disk.list()?.into_iter().filter(is_old));
         }

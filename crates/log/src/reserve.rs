@@ -365,6 +365,10 @@ mod tests {
         assert!(disk.len("2.spare").is_err(), "it was not recycled");
         let mut content = [1; 1024];
         disk.read_at(&segment_name(5), 0, &mut content).unwrap();
-        assert!(content[SEGMENT_HEAD as usize..].iter().all(|it| *it == 0));
+        assert!(
+            content[SEGMENT_HEAD as usize..]
+                .iter()
+                .all(|byte| *byte == 0)
+        );
     }
 }

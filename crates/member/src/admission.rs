@@ -93,7 +93,7 @@ impl SpaceCheck {
     #[inline]
     pub fn advance(
         &mut self,
-        own_id: u64,
+        local_id: u64,
         limits: &StateLimits,
         (state, store): (&ReplicatedState, &Store),
         is_disk_low: bool,
@@ -101,15 +101,15 @@ impl SpaceCheck {
         let limits = limits.of(store);
         let is_full = [self.is_over_quota(&limits, store), is_disk_low];
         let [is_over_quota, is_disk_low] =
-            is_full.map(|it| it && !state.membership().is_replica(own_id));
+            is_full.map(|is_full| is_full && !state.membership().is_replica(local_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied. That of
         // a tenant counts last: its root can raise it, and must not get past a full disk this way.
         let kinds = || [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();
         let of_cluster = || kinds().find(|kind| state.is_raised_for_cluster(*kind));
-        let own = || kinds().find(|kind| store.is_raised(*kind));
+        let of_store = || kinds().find(|kind| store.is_raised(*kind));
         let alarm = match planted!(TenantAlarmHidesFullDisk) {
-            true => own().or_else(of_cluster),
-            false => of_cluster().or_else(own),
+            true => of_store().or_else(of_cluster),
+            false => of_cluster().or_else(of_store),
         };
         let has_alarm = alarm == Some(AlarmKind::NoSpace);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.

@@ -110,15 +110,15 @@ impl Agreement {
     /// Whether this member answered with another digest at that index.
     pub(crate) fn differs(&self, index: u64, majority: u64) -> bool {
         self.last_response
-            .is_some_and(|(at, own)| at == index && own != majority)
+            .is_some_and(|(at, local_digest)| at == index && local_digest != majority)
     }
 
     /// Starts a comparison at the applied index; `None` if nothing was applied yet.
-    pub(crate) fn begin(&mut self, own: u64) -> Option<u64> {
+    pub(crate) fn begin(&mut self, local_id: u64) -> Option<u64> {
         self.has_caught_up = true;
         let index = self.applied;
         let digest = self.digest_at(index)?;
-        self.poll = Some((index, BTreeMap::from([(own, digest)])));
+        self.poll = Some((index, BTreeMap::from([(local_id, digest)])));
         Some(index)
     }
 
@@ -141,12 +141,12 @@ impl Agreement {
     /// Ends the comparison. `lagging` are members that cannot answer before they receive a state.
     pub(crate) fn end(
         &mut self,
-        own: u64,
+        local_id: u64,
         voters: &[u64],
         lagging: &[u64],
     ) -> Option<(u64, Comparison)> {
         let (index, responses) = self.poll.take()?;
-        let comparison = compare(&responses, own, voters, lagging);
+        let comparison = compare(&responses, local_id, voters, lagging);
         let is_absent = |id: &u64| comparison.majority.is_some() && !responses.contains_key(id);
         self.absent = voters.iter().copied().filter(is_absent).collect();
         Some((index, comparison))
@@ -155,7 +155,7 @@ impl Agreement {
 
 fn compare(
     responses: &BTreeMap<u64, u64>,
-    own: u64,
+    local_id: u64,
     voters: &[u64],
     lagging: &[u64],
 ) -> Comparison {
@@ -166,12 +166,16 @@ fn compare(
             groups.entry(*digest).or_default().push(*voter);
         }
     }
-    let own = responses.get(&own);
-    let own_group_len = own.and_then(|own| groups.get(own)).map_or(0, Vec::len);
+    let local_digest = responses.get(&local_id);
+    let local_group_len = local_digest
+        .and_then(|digest| groups.get(digest))
+        .map_or(0, Vec::len);
     // The rival is the largest group that disagrees with this member. A smaller one than this
     // member's own is no reason to doubt its state.
-    let others = groups.iter().filter(|(digest, _)| Some(*digest) != own);
-    let rivals = others.filter(|(_, members)| members.len() >= own_group_len);
+    let others = groups
+        .iter()
+        .filter(|(digest, _)| Some(*digest) != local_digest);
+    let rivals = others.filter(|(_, members)| members.len() >= local_group_len);
     let largest = rivals.max_by_key(|(_, members)| members.len());
     let rival_group = largest.map_or_else(Vec::new, |(_, members)| members.clone());
     let is_majority = |(_, members): &(&u64, &Vec<u64>)| members.len() >= quorum(voters.len());
@@ -180,14 +184,14 @@ fn compare(
     let differing = responses
         .iter()
         .filter(|(_, digest)| majority.is_some_and(|majority| majority != **digest));
-    let is_outnumbered = rival_group.len() > own_group_len;
+    let is_outnumbered = rival_group.len() > local_group_len;
     // While voters have not answered, it may still be decided whose state is wrong. Lagging members
     // do not help: they will agree with the member that sends them its state.
     let mut silent = voters.iter().filter(|voter| !responses.contains_key(voter));
     let is_decided = match silent.clone().next() {
         None => is_outnumbered,
         Some(_) => {
-            rival_group.len() != own_group_len || silent.any(|voter| !lagging.contains(voter))
+            rival_group.len() != local_group_len || silent.any(|voter| !lagging.contains(voter))
         }
     };
     Comparison {

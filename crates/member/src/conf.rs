@@ -14,7 +14,7 @@ use crate::progress::{PeerProgress, quorum};
 /// The current state of the cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterView<'a> {
-    pub(crate) own: u64,
+    pub(crate) local_id: u64,
     pub(crate) members: &'a [MemberInfo],
     /// Other members that were heard from recently.
     pub(crate) active: &'a [u64],
@@ -151,7 +151,7 @@ impl ClusterView<'_> {
     /// A member whose disk hangs is active, but acknowledges nothing.
     fn is_working(&self, id: u64) -> bool {
         let progress = self.progress.iter().find(|peer| peer.member == id);
-        let synced_index = if id == self.own {
+        let synced_index = if id == self.local_id {
             self.synced_index
         } else {
             progress.map_or(0, |peer| peer.matched)
@@ -160,7 +160,7 @@ impl ClusterView<'_> {
     }
 
     fn is_active(&self, id: u64) -> bool {
-        id == self.own || self.active.contains(&id)
+        id == self.local_id || self.active.contains(&id)
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
         let (three, four) = ([1, 2, 3].map(member), [1, 2, 3, 4].map(member));
         let remove = |members: &[MemberInfo], active: &[u64], id| {
             let view = ClusterView {
-                own: 1,
+                local_id: 1,
                 members,
                 active,
                 silent: &[],

@@ -273,7 +273,10 @@ impl Consensus {
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> + '_ {
-        let voters = self.members.iter().filter(|it| it.role == Role::Voter);
+        let voters = self
+            .members
+            .iter()
+            .filter(|member| member.role == Role::Voter);
         voters.map(|member| member.id)
     }
 
@@ -389,7 +392,7 @@ impl Consensus {
             store = (self.timers.0.keys().copied().find(has_lease)).unwrap_or(store);
         }
         let (time, timers) = (self.time(now), self.timers.0.get_mut(&store));
-        timers.map_or(Renewal::Unknown, |it| it.leases.renew(lease, time))
+        timers.map_or(Renewal::Unknown, |timers| timers.leases.renew(lease, time))
     }
 
     /// Remaining time and TTL of a lease. Valid only on the leader.
@@ -402,7 +405,7 @@ impl Consensus {
     /// acknowledged it to their clients already. Valid only on the leader.
     pub fn is_lease_outdated(&self, store: StoreId, lease: i64) -> bool {
         let leases = self.timers.leases(store);
-        leases.is_some_and(|it| it.is_changed_up_to(lease, self.raft.committed()))
+        leases.is_some_and(|leases| leases.is_changed_up_to(lease, self.raft.committed()))
     }
 
     /// All leases of a store, earliest expiration first.
@@ -440,7 +443,7 @@ impl Consensus {
             Input::Tick => self.tick(now, out)?,
             Input::Propose(proposals) => self.enqueue(proposals, out),
             // Read ids ascend, so the last one covers all reads that wait.
-            Input::Read(id) => self.reads.own = Some(id),
+            Input::Read(id) => self.reads.local = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
                 self.reset_stall(now);
                 // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
@@ -535,7 +538,7 @@ impl Consensus {
             // stops. Otherwise they might restart with the old configuration, and request votes
             // from the removed member.
             if self.raft.is_leader() && voters != before {
-                self.propose_own(now, &Operation::Tick);
+                self.propose_internal(now, &Operation::Tick);
             }
             self.set_members(members);
         }

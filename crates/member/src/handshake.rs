@@ -212,15 +212,15 @@ impl Handshake {
     /// The peers to connect to; all other connections must be closed. Call it when the members
     /// change, and regularly while [`Self::has_unknown_peers`].
     pub fn peers(&mut self, view: MemberView<'_>) -> PeerUrls {
-        let (own, membership) = (self.member, view.membership());
+        let (local_id, membership) = (self.member, view.membership());
         let members = membership.members();
         // A peer that was admitted while there was no leader is dropped if the next leader does not
         // know it either.
         self.unknown_peers.retain(|(id, _)| {
             let is_recorded = members.contains_key(id) || membership.removed().contains(id);
-            !is_recorded && view.may_be_new(own, *id)
+            !is_recorded && view.may_be_new(local_id, *id)
         });
-        let others = members.values().filter(|member| member.id != own);
+        let others = members.values().filter(|member| member.id != local_id);
         let mut peers: PeerUrls = others
             .map(|peer| (peer.id, peer.peer_urls.clone()))
             .collect();
@@ -265,8 +265,9 @@ impl Handshake {
         }
         // A directory that neither side records may be a restored one, which a cluster has refused
         // that the operator is about to stop.
-        let own = membership.members().get(&self.member);
-        let is_recorded = own.is_some_and(|own| own.storage.directory == self.storage.directory);
+        let local_member = membership.members().get(&self.member);
+        let is_recorded =
+            local_member.is_some_and(|member| member.storage.directory == self.storage.directory);
         (is_recorded || self.is_outdated) && !planted!(ForgetsRefusal)
     }
 
@@ -378,7 +379,8 @@ impl Handshake {
         if last_seen != process {
             self.check_duplicate(view.now.monotonic, peer, process)?;
             // A response of this process says nothing about those that called before it.
-            self.duplicates.retain(|id, it| *id != peer || it.is_copy);
+            self.duplicates
+                .retain(|id, duplicate| *id != peer || duplicate.is_copy);
         }
         self.last_seen.insert(peer, process);
         Ok(())
@@ -396,7 +398,7 @@ impl Handshake {
         let known = self
             .duplicates
             .get(&peer)
-            .filter(|it| it.process == process);
+            .filter(|duplicate| duplicate.process == process);
         if known.is_some_and(|known| known.is_copy) {
             return Err(PeerRefusal::RunningCopy);
         }
@@ -513,8 +515,8 @@ impl Handshake {
             return Ok(storage);
         }
         // A real member knows this one's directory from its state, once this one has started.
-        let own = membership.members().get(&self.member);
-        let needs_proof = own.is_some_and(|own| own.storage.directory != 0);
+        let local_member = membership.members().get(&self.member);
+        let needs_proof = local_member.is_some_and(|member| member.storage.directory != 0);
         if view.may_be_new(self.member, member) && (!needs_proof || is_proven(theirs.storage)) {
             return Ok(theirs.storage);
         }
@@ -527,10 +529,10 @@ impl MemberView<'_> {
         self.state_machine.membership()
     }
 
-    /// Whether the state has data, but no record of the first start of `own`, as after a restore.
-    fn is_newly_restored(&self, own: u64) -> bool {
-        let own = self.membership().members().get(&own);
-        own.is_some_and(|own| !own.has_started())
+    /// Whether the state has data but no record of `local_id` starting, as after a restore.
+    fn is_newly_restored(&self, local_id: u64) -> bool {
+        let local_member = self.membership().members().get(&local_id);
+        local_member.is_some_and(|member| !member.has_started())
             && self.state_machine.applied() != StateMachine::genesis([]).applied()
     }
 
@@ -543,11 +545,11 @@ impl MemberView<'_> {
 
     /// HANDSHAKE-4: whether a peer that the state does not contain may still be a member. Only the
     /// leader can update an old state, and the leader may be that peer.
-    fn may_be_new(&self, own: u64, peer: u64) -> bool {
+    fn may_be_new(&self, local_id: u64, peer: u64) -> bool {
         let is_behind =
             self.membership().members().is_empty() || self.consensus.quarantine().is_some();
         // A learner remembers its last leader until another leader contacts it.
-        let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
+        let is_active = |id: &u64| *id == local_id || self.consensus.heard_from(self.now, *id);
         let leader = self.consensus.status().leader.filter(is_active);
         is_behind || (leader.is_none_or(|leader| leader == peer) && !planted!(RefusesNewLeader))
     }

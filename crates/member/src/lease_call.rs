@@ -192,7 +192,8 @@ impl LeaseCall {
         let store = state_machine.state().get(self.store);
         let store = store.filter(|store| store.tenant().is_none() || store.is_time_running());
         let exists = |(position, is_known): &mut (usize, bool)| {
-            *is_known || store.is_some_and(|it| it.leases().contains_key(&self.leases[*position]))
+            *is_known
+                || store.is_some_and(|store| store.leases().contains_key(&self.leases[*position]))
         };
         let existing = self.pending.extract_if(.., exists);
         self.proposed = existing.map(|(position, _)| position).collect();

@@ -279,8 +279,9 @@ impl Member {
                 if notice.has_compacted {
                     (self.has_compacted, self.is_purged) = (true, false);
                 }
-                let own = self.settings.member;
-                let is_in = |members: &[MemberInfo]| members.iter().any(|member| member.id == own);
+                let local_id = self.settings.member;
+                let is_in =
+                    |members: &[MemberInfo]| members.iter().any(|member| member.id == local_id);
                 let members = notice.members.as_ref();
                 // The consensus layer has not seen this input yet, so it still has the previous
                 // members. A member that is joining, and was never among them, is not removed.

@@ -387,7 +387,7 @@ fn open_lost<D: Disk>(
     let identity = Identity::load(&disk)?;
     // If the others have no quorum without this member, no leader could send it a state.
     let voters = state_machine.membership().voters();
-    if !identity.is_some_and(|own| others_are_quorum(voters, own.member)) {
+    if !identity.is_some_and(|identity| others_are_quorum(voters, identity.member)) {
         return Ok(None);
     }
     let opened = Journal::open_corrupt(disk, directory, config, head)?;

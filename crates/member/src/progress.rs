@@ -19,8 +19,8 @@ pub(crate) fn quorum(members: usize) -> usize {
     members / 2 + 1
 }
 
-/// Whether the voters are a quorum without the member `own`, and so can send it their state.
-pub(crate) fn others_are_quorum(voters: impl Iterator<Item = u64>, own: u64) -> bool {
-    let (own, others): (Vec<u64>, Vec<u64>) = voters.partition(|id| *id == own);
-    others.len() >= quorum(own.len() + others.len())
+/// Whether the voters are a quorum without the member `local_id`, and so can send it their state.
+pub(crate) fn others_are_quorum(voters: impl Iterator<Item = u64>, local_id: u64) -> bool {
+    let (local, others): (Vec<u64>, Vec<u64>) = voters.partition(|id| *id == local_id);
+    others.len() >= quorum(local.len() + others.len())
 }

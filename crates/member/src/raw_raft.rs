@@ -269,7 +269,10 @@ impl RawRaft {
             // This member leads only because no other could win. It hands over as soon as a voter
             // has its whole log.
             let last = self.last_index();
-            let current = self.progress().into_iter().filter(|it| it.matched == last);
+            let current = self
+                .progress()
+                .into_iter()
+                .filter(|peer| peer.matched == last);
             let transfer_candidates = BTreeSet::from_iter(current.map(|peer| peer.member));
             let voters = self.node.raft.prs().conf().voters().ids();
             if transfer_candidates.iter().any(|id| voters.contains(*id)) {
@@ -593,8 +596,13 @@ impl RawRaft {
 
     /// Replication progress of the other members; valid only on the leader.
     pub(crate) fn progress(&self) -> Vec<PeerProgress> {
-        let own = self.node.raft.id;
-        let others = self.node.raft.prs().iter().filter(|(id, _)| **id != own);
+        let local_id = self.node.raft.id;
+        let others = self
+            .node
+            .raft
+            .prs()
+            .iter()
+            .filter(|(id, _)| **id != local_id);
         let others = others.map(|(id, progress)| PeerProgress {
             member: *id,
             matched: progress.matched,

@@ -75,7 +75,8 @@ impl Reclaim {
     ) -> Option<Self> {
         let size = u64::from(segment_bytes);
         let bytes = state.bytes_by_segment();
-        let live = value_segments.map(|it| (bytes.get(&it).copied().unwrap_or(0), it));
+        let live =
+            value_segments.map(|segment| (bytes.get(&segment).copied().unwrap_or(0), segment));
         // Copying half a segment or more would free less than it writes.
         let mut sparse: Vec<_> = live.filter(|(live, _)| *live < size / 2).collect();
         // The emptiest segments free the most space per copied byte.

@@ -481,7 +481,9 @@ impl StateMachine {
         }
         let store = self.state.get(started.store);
         changed.leases.extend(started.lease_events);
-        if let Some(store) = store.filter(|it| it.is_time_running() != started.was_time_running) {
+        if let Some(store) =
+            store.filter(|store| store.is_time_running() != started.was_time_running)
+        {
             LeaseEvent::of_start_or_stop(store, &mut changed.leases);
         }
         notice.has_compacted |= store.is_none_or(|store| store.oldest() > started.oldest);
@@ -539,7 +541,9 @@ impl StateMachine {
     /// Drops the values of these entries from memory: the log has them now.
     fn locate(&mut self, entries: &[Committed]) {
         if !entries.is_empty() {
-            let positions = entries.iter().map(|it| (it.index as u32, position_of(it)));
+            let positions = entries
+                .iter()
+                .map(|entry| (entry.index as u32, position_of(entry)));
             let positions = BTreeMap::from_iter(positions);
             self.state.locate(|entry| positions.get(&entry).copied());
         }

@@ -375,9 +375,9 @@ impl Receiving {
             }
         }
         let versions: Vec<&KeyVersion> = versions.iter().collect();
-        let mut own = Vec::with_capacity(row.len());
-        key_row(&key, &versions, &mut own);
-        self.loader.row(own.into())
+        let mut local_row = Vec::with_capacity(row.len());
+        key_row(&key, &versions, &mut local_row);
+        self.loader.row(local_row.into())
     }
 
     /// The state, once all of it was received.

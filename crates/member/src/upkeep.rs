@@ -193,17 +193,17 @@ impl Upkeep {
         &mut self,
         now: Now,
         state: &ReplicatedState,
-        own_member: &Member,
+        local_member: &Member,
         resources: Resources,
     ) -> Vec<EarlyCompaction> {
-        let (now, usage) = (now.monotonic, own_member.disk_use());
-        let (consensus, own_bytes) = (own_member.consensus(), resources.state_bytes);
+        let (now, usage) = (now.monotonic, local_member.disk_use());
+        let (consensus, local_bytes) = (local_member.consensus(), resources.state_bytes);
         let leads = consensus.leads();
         let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
-        let for_memory = own_bytes.map(|own_bytes| {
-            let min_bytes = peer_bytes.map_or(own_bytes, |bytes| bytes.min(own_bytes));
+        let for_memory = local_bytes.map(|local_bytes| {
+            let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
             self.memory
-                .decide(now, state, (own_bytes, min_bytes), leads)
+                .decide(now, state, (local_bytes, min_bytes), leads)
         });
         if !self.limits_cluster(state) {
             return Vec::new();
@@ -220,7 +220,7 @@ impl Upkeep {
     /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
     /// because a replica joins as one, and members that have not received a state yet.
     fn limits_cluster(&self, state: &ReplicatedState) -> bool {
-        (state.membership().voters()).any(|id| id == self.default.own.member)
+        (state.membership().voters()).any(|id| id == self.default.local_alarm.member)
     }
 
     /// The result of the last [`Self::check_resources`].
@@ -228,12 +228,12 @@ impl Upkeep {
         self.memory.usage
     }
 
-    /// The commands to propose now for the default store, which `own_member` has applied.
+    /// The commands to propose now for the default store, which `local_member` has applied.
     pub fn decide(
         &mut self,
         now: Now,
         state: &ReplicatedState,
-        own_member: &Member,
+        local_member: &Member,
         mut space: Space,
     ) -> Vec<Operation> {
         let store = state.default_store();
@@ -246,11 +246,11 @@ impl Upkeep {
         let since = self.low_since.unwrap_or(now.monotonic);
         self.low_since = space.is_low_on_space.then_some(since);
         let is_foreign =
-            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.default.own;
+            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.default.local_alarm;
         // UPKEEP-8. The member stops when its reserve is used up.
         if space.is_stuck
             && now.monotonic >= after(since, STUCK_ALARM_MS)
-            && own_member.consensus().is_dispensable()
+            && local_member.consensus().is_dispensable()
             && !store.alarms().keys().any(is_foreign)
         {
             space.is_low_on_space = false;
@@ -258,7 +258,8 @@ impl Upkeep {
         // UPKEEP-7: a full memory has the same effects as a full disk.
         space.is_low_on_space |= self.memory.usage.is_full;
         space.is_low_on_space &= self.limits_cluster(state);
-        self.default.decide(now, (state, store), own_member, space)
+        self.default
+            .decide(now, (state, store), local_member, space)
     }
 
     /// The same for the stores of the tenants. `refusals` has the size of the largest write that
@@ -267,7 +268,7 @@ impl Upkeep {
         &mut self,
         now: Now,
         state: &ReplicatedState,
-        own_member: &Member,
+        local_member: &Member,
         refusals: &BTreeMap<StoreId, u64>,
     ) -> Vec<(StoreId, Operation)> {
         let due = match now.monotonic >= self.next_tenants {
@@ -290,7 +291,10 @@ impl Upkeep {
                 .is_some_and(|tenant| tenant.phase == Phase::Serving)
         };
         for (id, store) in due.into_iter().filter(|(_, store)| is_serving(store)) {
-            let (member, limits) = (self.default.own.member, self.default.limits.of(store));
+            let (member, limits) = (
+                self.default.local_alarm.member,
+                self.default.limits.of(store),
+            );
             let upkeep = self.tenants.entry(id);
             let upkeep = upkeep.or_insert_with(|| StoreUpkeep::new(member, limits, now.monotonic));
             upkeep.limits = limits;
@@ -299,7 +303,7 @@ impl Upkeep {
                 refused_for_quota: refusals.get(&id).copied().unwrap_or(0),
                 ..Space::default()
             };
-            let decided = upkeep.decide(now, (state, store), own_member, space);
+            let decided = upkeep.decide(now, (state, store), local_member, space);
             commands.extend(decided.into_iter().map(|operation| (id, operation)));
         }
         commands
@@ -310,7 +314,7 @@ impl Upkeep {
 #[derive(Debug)]
 struct StoreUpkeep {
     limits: StateLimits,
-    own: Alarm,
+    local_alarm: Alarm,
     /// The author of an alarm for a full quota.
     quota_cause: AlarmBy,
     was_low_on_space: bool,
@@ -341,7 +345,7 @@ impl StoreUpkeep {
         };
         Self {
             limits,
-            own: Alarm {
+            local_alarm: Alarm {
                 member,
                 kind: AlarmKind::NoSpace,
             },
@@ -364,13 +368,13 @@ impl StoreUpkeep {
         &mut self,
         now: Now,
         (state, store): (&ReplicatedState, &Store),
-        own_member: &Member,
+        local_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
-        if state.membership().is_replica(self.own.member) {
+        if state.membership().is_replica(self.local_alarm.member) {
             return self.clear_alarm_of_replica(now.monotonic, store);
         }
-        let consensus = own_member.consensus();
+        let consensus = local_member.consensus();
         let leads = consensus.leads();
         let is_out_of_step = |member| consensus.is_out_of_step(now, member);
         let now = now.monotonic;
@@ -406,7 +410,7 @@ impl StoreUpkeep {
 
     /// UPKEEP-3. It may have raised one while it was still an ordinary learner.
     fn clear_alarm_of_replica(&mut self, now: Monotonic, store: &Store) -> Vec<Operation> {
-        let (alarm, raise, by) = (self.own, false, AlarmBy::Member);
+        let (alarm, raise, by) = (self.local_alarm, false, AlarmBy::Member);
         if !is_automatic(store.alarms().get(&alarm)) || now < self.next_alarm {
             return Vec::new();
         }
@@ -426,7 +430,7 @@ impl StoreUpkeep {
         let mut commands = Vec::new();
         for (&alarm, raised_by) in store.alarms() {
             let may_clear = alarm.kind == AlarmKind::NoSpace && is_automatic(Some(raised_by));
-            if !may_clear || alarm == self.own || !is_out_of_step(alarm.member) {
+            if !may_clear || alarm == self.local_alarm || !is_out_of_step(alarm.member) {
                 continue;
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
@@ -464,7 +468,7 @@ impl StoreUpkeep {
         // A full disk raises the alarm once, and again only after another refused write (UPKEEP-1).
         let is_low_on_space =
             space.is_low_on_space && (space.refused_for_disk || !was_low_on_space);
-        let raised = store.alarms().get(&self.own);
+        let raised = store.alarms().get(&self.local_alarm);
         if raised.is_none() && (is_over || is_overrun || is_low_on_space) {
             self.refused_bytes = refused;
             self.should_raise = Some(true);
@@ -480,7 +484,7 @@ impl StoreUpkeep {
         });
         // The decision is proposed again at intervals until the store shows it.
         let disk_cause = space.is_low_on_space.then_some(AlarmBy::Member);
-        let (alarm, by) = (self.own, disk_cause.unwrap_or(self.quota_cause));
+        let (alarm, by) = (self.local_alarm, disk_cause.unwrap_or(self.quota_cause));
         let has_other_cause = is_automatic(raised) && raised != Some(&by);
         let raise = self.should_raise.or(has_other_cause.then_some(true));
         let raise = raise.filter(|_| now >= self.next_alarm)?;

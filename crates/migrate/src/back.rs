@@ -177,7 +177,7 @@ async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
         if let Some(copied) = copied.filter(|copied| *copied != revision)
             && !planted!(BackSkipsStrayWrite)
         {
-            return Err(Stop::Fail(replay::own_write(revision.min(copied + 1))));
+            return Err(Stop::Fail(replay::diverged_at(revision.min(copied + 1))));
         }
         if copied.is_none() && alarm::is_raised(source).await? {
             leases::revive(source).await?;
@@ -221,7 +221,7 @@ async fn complete_return(
     leases::revive(source).await?;
     // A lease that has expired since the comparison was not renewed, and its keys are gone.
     if source.latest().await?.revision != latest && !planted!(ReturnsWithExpiredLease) {
-        return Err(Stop::Fail(replay::own_write(latest + 1)));
+        return Err(Stop::Fail(replay::diverged_at(latest + 1)));
     }
     target.begin_attempt(status, latest).await?;
     source
@@ -238,7 +238,7 @@ fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop
         "the new cluster has directories or TTLs of the v2 API, which cannot be copied back"
             .to_owned()
     } else if revision > latest {
-        replay::own_write(revision)
+        replay::diverged_at(revision)
     } else if revision < compacted {
         format!(
             "etcd is at revision {revision}, but the new cluster has compacted its history up to \
@@ -252,19 +252,20 @@ fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop
 /// Gives both clusters the same compaction, because their checksums depend on it.
 async fn compact(source: &Source, target: &Target, status: &StatusResponse) -> Result<(), Stop> {
     // etcd may compact automatically.
-    let (own, compacted) = (source.compacted(target.revision()).await?, status.compacted);
-    if own.max(1) == compacted.max(1) {
+    let (etcd_compacted, compacted) =
+        (source.compacted(target.revision()).await?, status.compacted);
+    if etcd_compacted.max(1) == compacted.max(1) {
         return Ok(());
     }
-    if own > compacted && status.is_frozen {
-        target.compacted.set(own);
+    if etcd_compacted > compacted && status.is_frozen {
+        target.compacted.set(etcd_compacted);
         return target.write(source, Vec::new(), target.revision()).await;
     }
     let request = CompactionRequest {
-        revision: own.max(compacted),
+        revision: etcd_compacted.max(compacted),
         physical: false,
     };
-    let behind = if own < compacted {
+    let behind = if etcd_compacted < compacted {
         &source.client
     } else {
         &target.client

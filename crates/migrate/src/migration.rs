@@ -254,7 +254,7 @@ async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<
         (Limit::MemoryBytes, memory_bytes),
     ] {
         let (flag, mut limits) = (limit.name(), tenant.limits.iter());
-        if limits.any(|it| it.name == flag && (1..=used).contains(&it.value)) {
+        if limits.any(|limit| limit.name == flag && (1..=used).contains(&limit.value)) {
             return Err(Stop::Fail(format!(
                 "the copy has reached the tenant's limit: run `quoratectl tenant set {name} \
                  --{flag}` with more than {used}, and repeat this command"

@@ -102,7 +102,9 @@ impl Source {
 
     /// Whether this key is to be copied.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
-        self.prefix.as_ref().is_none_or(|it| key.starts_with(it))
+        self.prefix
+            .as_ref()
+            .is_none_or(|prefix| key.starts_with(prefix))
     }
 
     /// A request for all keys with the prefix.
@@ -161,7 +163,9 @@ impl Source {
                 let prefix = prefix.clone();
                 Box::pin(read_all().map_ok(move |mut chunk| {
                     let has = |kv: &KeyValue| kv.key.starts_with(&prefix);
-                    chunk.writes.retain(|it| it.kv.as_ref().is_some_and(has));
+                    chunk
+                        .writes
+                        .retain(|write| write.kv.as_ref().is_some_and(has));
                     chunk
                 }))
             });

@@ -202,7 +202,10 @@ impl Target {
         while nodes.peek().is_some() {
             let (after, mut writes, mut bytes) = (self.revision(), Vec::new(), 0);
             while let Some(write) = nodes.next_if(|_| bytes < self.env.limits.batch_bytes) {
-                let sizes = write.node.iter().map(|it| it.path.len() + it.value.len());
+                let sizes = write
+                    .node
+                    .iter()
+                    .map(|node| node.path.len() + node.value.len());
                 bytes += 32 + sizes.sum::<usize>();
                 let revision = after + 1 + writes.len() as i64;
                 writes.push(V2Write { revision, ..write });

@@ -56,18 +56,20 @@ pub fn is_deleted(file: &File) -> io::Result<bool> {
 pub fn directory_path(directory: &File) -> Option<PathBuf> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
     let parent = File::from(openat(directory, "..", flags, Mode::empty()).ok()?);
-    let own = fstat(directory).ok()?;
-    let is_own = |name: &OsStr| {
+    let directory_stat = fstat(directory).ok()?;
+    let is_same_directory = |name: &OsStr| {
         let entry = statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW);
-        entry.is_ok_and(|entry| (entry.st_dev, entry.st_ino) == (own.st_dev, own.st_ino))
+        entry.is_ok_and(|entry| {
+            (entry.st_dev, entry.st_ino) == (directory_stat.st_dev, directory_stat.st_ino)
+        })
     };
     // Only the root is its own parent.
-    if is_own(OsStr::new(".")) {
+    if is_same_directory(OsStr::new(".")) {
         return Some("/".into());
     }
     let entries = Dir::read_from(&parent).ok()?.map_while(Result::ok);
     let mut names = entries.map(|entry| OsStr::from_bytes(entry.file_name().to_bytes()).to_owned());
-    let name = names.find(|name| is_own(name))?;
+    let name = names.find(|name| is_same_directory(name))?;
     Some(directory_path(&parent)?.join(name))
 }
 

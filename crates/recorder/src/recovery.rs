@@ -308,7 +308,9 @@ impl Recovery {
             return;
         }
         match (&write.before, &write.after) {
-            (None, _) => candidate.into_iter().for_each(|it| it.exists_again = true),
+            (None, _) => candidate
+                .into_iter()
+                .for_each(|candidate| candidate.exists_again = true),
             // Only a rollback of an uninstalled release makes a candidate live again.
             (Some(_), Some(after)) if !is_terminating(after) => {
                 candidate
@@ -320,7 +322,7 @@ impl Recovery {
                 self.keep(&write.key, before, Some(ended));
             }
             // It was terminating already when the scan began.
-            (Some(before), _) if candidate.is_none_or(|it| it.exists_again) => {
+            (Some(before), _) if candidate.is_none_or(|candidate| candidate.exists_again) => {
                 self.keep(&write.key, before, None);
             }
             (Some(_), _) => {}

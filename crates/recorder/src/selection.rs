@@ -122,7 +122,8 @@ impl Selection {
                 } else {
                     object.namespace
                 };
-                let before = &self.prefixes[..self.prefixes.partition_point(|it| it[..] <= *key)];
+                let before =
+                    &self.prefixes[..self.prefixes.partition_point(|prefix| prefix[..] <= *key)];
                 let has_prefix = before.last().is_some_and(|prefix| key.starts_with(prefix));
                 let is_selected = match self.namespace.as_deref() {
                     Some(name) => {
@@ -137,7 +138,7 @@ impl Selection {
     /// Whether other objects can depend on the one with this key.
     pub(crate) fn is_dependency(&self, key: &[u8]) -> bool {
         self.parse(key)
-            .is_some_and(|it| is_namespace(it) || is_definition(it))
+            .is_some_and(|object| is_namespace(object) || is_definition(object))
     }
 
     /// Whether the object with this key is deleted together with a selected one.
@@ -149,8 +150,8 @@ impl Selection {
     /// The keys of the namespace and of the definition that an object needs.
     pub(crate) fn dependencies(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let object = self.parse(key);
-        let namespace = object.and_then(|it| Some(self.namespace_key(it.namespace?)));
-        let definition = object.and_then(|it| self.definition_key(it));
+        let namespace = object.and_then(|object| Some(self.namespace_key(object.namespace?)));
+        let definition = object.and_then(|object| self.definition_key(object));
         namespace.into_iter().chain(definition)
     }
 

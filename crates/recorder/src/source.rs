@@ -94,7 +94,9 @@ impl<'a> Source<'a> {
         versions: &[(&Key, Option<&KeyVersion>)],
     ) -> Result<Vec<Option<Bytes>>, ValueError> {
         let read = |(key, version): &(&Key, Option<&KeyVersion>)| {
-            let value = version.map(|it| it.read(key, self.values)).transpose()?;
+            let value = version
+                .map(|version| version.read(key, self.values))
+                .transpose()?;
             Ok(value.map(|value| value.into_owned().into()))
         };
         let values: Result<_, _> = versions.iter().map(read).collect();

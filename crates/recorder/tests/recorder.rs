@@ -230,7 +230,13 @@ fn pages_far_beyond_the_limits_have_each_write_once() {
         ..period(revision(deletion), None)
     };
     assert_eq!(cluster.pages(request.clone()).len(), 3);
-    assert!(cluster.changes(request).iter().map(|it| &it.key).eq(&keys));
+    assert!(
+        cluster
+            .changes(request)
+            .iter()
+            .map(|change| &change.key)
+            .eq(&keys)
+    );
 
     let long = "b".repeat(100_000);
     let first = cluster.put(&long, "");
@@ -325,7 +331,14 @@ fn printed(response: &RecoverResponse) -> Vec<&str> {
 
 fn notes(response: &RecoverResponse) -> String {
     let notes = response.notes.iter();
-    let lines = notes.map(|it| format!("{} {} {}\n", it.is_error, it.key.escape_ascii(), it.text));
+    let lines = notes.map(|note| {
+        format!(
+            "{} {} {}\n",
+            note.is_error,
+            note.key.escape_ascii(),
+            note.text
+        )
+    });
     lines.collect()
 }
 
@@ -531,7 +544,10 @@ fn owned(kind: &str) -> Value {
 fn delete_with_cats(cluster: &mut Cluster, key: &str) -> i64 {
     let cat = |name: &str| format!("/registry/x.io/cats/shop/{name}");
     cluster.put(key, object("W", "live"));
-    for name in (100..400).map(|it| it.to_string()).chain(["early".into()]) {
+    for name in (100..400)
+        .map(|number| number.to_string())
+        .chain(["early".into()])
+    {
         cluster.put(&cat(&name), object("Cat", "live"));
     }
     cluster.put(&cat("owned"), owned("Cat"));

@@ -222,7 +222,9 @@ impl Store {
         range: &KeyRange,
     ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
         let horizon = self.horizon();
-        let found = range.bounds().map(|it| self.keys.range_at(it, horizon));
+        let found = range
+            .bounds()
+            .map(|bounds| self.keys.range_at(bounds, horizon));
         let chains = found.into_iter().flatten();
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(horizon)?)))
     }

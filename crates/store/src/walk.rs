@@ -116,7 +116,8 @@ impl ReplicatedState {
     /// Copies what has no versions in the stores of all tenants.
     pub fn tenant_heads(&self) -> TenantHeads {
         let stores = self.stores(StoreId::DEFAULT);
-        let heads = stores.filter_map(|(id, it)| Some((id, it.tenant.clone()?, it.head())));
+        let heads =
+            stores.filter_map(|(id, store)| Some((id, store.tenant.clone()?, store.head())));
         TenantHeads {
             last: self.tenants.last,
             jobs: self.jobs().cloned().collect(),

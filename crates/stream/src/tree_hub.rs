@@ -250,7 +250,7 @@ mod tests {
             hub.publish([&change, &change].into_iter(), usize::MAX);
             let first_change = watchers
                 .each_ref()
-                .map(|it| it.progress().take_first_change());
+                .map(|watcher| watcher.progress().take_first_change());
             let expected = woken.map(|woken| woken.then(|| Revision::new(7)));
             assert_eq!(first_change, expected, "TREEHUB-1");
         }

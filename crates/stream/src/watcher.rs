@@ -253,7 +253,7 @@ impl Watcher {
         let version = || store.version_written_at(&change.key, change.revision);
         match (self.puts, self.deletes) {
             (true, true) => true,
-            (_, deletes) if version().is_some_and(|it| it.count == 0) => deletes,
+            (_, deletes) if version().is_some_and(|version| version.count == 0) => deletes,
             (puts, _) => puts,
         }
     }

@@ -135,7 +135,7 @@ impl Side {
         try_wait_for("a complete backup", Duration::from_secs(3_600), || {
             // Rendering the metrics costs CPU time, too.
             std::thread::sleep(Duration::from_millis(200));
-            let has_all = |it: &Member| it.metric("quorate_backup_revision") >= revision;
+            let has_all = |member: &Member| member.metric("quorate_backup_revision") >= revision;
             let mut members = self.others.iter().chain([&self.member]);
             Ok(members.any(has_all).then_some(()))
         })

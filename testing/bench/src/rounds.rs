@@ -23,7 +23,7 @@ struct Sums {
     elapsed: Duration,
     server_cpu: Duration,
     main_cpu: Duration,
-    own_cpu: Duration,
+    generator_cpu: Duration,
     latencies: Histogram,
     /// Server CPU per operation in each round, in µs.
     cpus: Vec<f64>,
@@ -39,7 +39,7 @@ impl Sums {
         self.done += report.done;
         self.elapsed += report.elapsed;
         self.server_cpu += server_cpu;
-        self.own_cpu += report.own_cpu;
+        self.generator_cpu += report.generator_cpu;
         self.latencies.add(&report.latencies);
         self.cpus.push(micros(server_cpu) / report.done as f64);
         Ok(())
@@ -60,7 +60,7 @@ impl Sums {
                 self.cpus.iter().copied().fold(f64::MAX, f64::min),
             ),
             ("cpu_us_most", self.cpus.iter().copied().fold(0.0, f64::max)),
-            ("load_us", micros(self.own_cpu) / done),
+            ("load_us", micros(self.generator_cpu) / done),
         ];
         figures.into()
     }

@@ -150,7 +150,7 @@ fn neighbour(server: &Path, case: &str, divisor: u32) -> Result<()> {
         (noise.join().expect("it does not panic"), beside)
     });
     let (noise, (beside, busy_cores)) = (noise?, beside?);
-    let cores = (busy_cores - quiet_cores).max(0.0) + noise.own_cpu.div_duration_f64(ROUND);
+    let cores = (busy_cores - quiet_cores).max(0.0) + noise.generator_cpu.div_duration_f64(ROUND);
     side.await_idle()?;
     let (control, _) = burning(cores, || run(&sides, &mut crowd))?;
     let [alone, beside, control] = [alone, beside, control].map(|report| p99_ms(&report));
@@ -217,7 +217,8 @@ fn disturb(side: &Side, case: &str, divisor: u32) -> Result<Report> {
                 let one = Spread::single_clients(1);
                 let report = send(side, piece(number), one, 1, Until::Count(1))?;
                 ensure!(report.failed == 0, "{case}: {:?}", report.failure);
-                (total.done, total.own_cpu) = (total.done + 1, total.own_cpu + report.own_cpu);
+                (total.done, total.generator_cpu) =
+                    (total.done + 1, total.generator_cpu + report.generator_cpu);
             }
             Ok(total)
         }
@@ -264,7 +265,9 @@ fn host(name: &str) -> String {
 }
 
 fn change(side: &Side, action: &str, name: &str, limits: &[(&str, u64)]) {
-    let limits = limits.iter().map(|it| json!({"name": it.0, "value": it.1}));
+    let limits = limits
+        .iter()
+        .map(|limit| json!({"name": limit.0, "value": limit.1}));
     let limits = Vec::from_iter(limits);
     let request = json!({"action": action, "name": name, "openness": "OPEN", "limits": limits});
     side.member.call("inspect/tenant/change", request);
@@ -321,7 +324,8 @@ fn call(method: &str, message: &[u8]) -> Template {
 
 /// Anonymous memory of all members, in MB.
 fn memory(side: &Side) -> Result<f64> {
-    let each = (side.members()).map(|it| Ok(os::anonymous_kib(it.pid())? as f64 * 1_024.0 / 1e6));
+    let each =
+        (side.members()).map(|member| Ok(os::anonymous_kib(member.pid())? as f64 * 1_024.0 / 1e6));
     each.sum()
 }
 

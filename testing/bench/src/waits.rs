@@ -233,7 +233,12 @@ pub(super) fn many_watches(side: &mut Side, watches: u32) -> Result<Rows> {
         let requests = tokio_stream::iter(requests).chain(tokio_stream::pending());
         let mut responses = client.watch(requests).await?.into_inner();
         for _ in 0..count {
-            ensure!(responses.message().await?.is_some_and(|it| it.created));
+            ensure!(
+                responses
+                    .message()
+                    .await?
+                    .is_some_and(|response| response.created)
+            );
         }
         Ok(responses)
     };

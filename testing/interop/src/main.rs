@@ -16,8 +16,8 @@ fn main() -> Result<()> {
     for System { name, init, .. } in &systems {
         println!("{name}: nsenter --all --target {init} env --chdir /root bash --login");
     }
-    let own = std::process::id();
-    println!("A browser that reaches them: nsenter --net --target {own} chromium --no-sandbox");
+    let pid = std::process::id();
+    println!("A browser that reaches them: nsenter --net --target {pid} chromium --no-sandbox");
     println!("Press Enter to stop them.");
     std::io::stdin().read_line(&mut String::new())?;
     Ok(())

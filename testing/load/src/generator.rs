@@ -75,7 +75,7 @@ pub struct Report {
     /// Latencies from a put's due time to its watch event.
     pub event_latencies: Histogram,
     /// CPU time of the load generator.
-    pub own_cpu: Duration,
+    pub generator_cpu: Duration,
     pub(crate) created: u64,
 }
 
@@ -198,7 +198,7 @@ impl Generator {
             }
         }
         report.elapsed = Duration::from_nanos(self.now() - start);
-        report.own_cpu = cpu::of_this_thread()? - cpu;
+        report.generator_cpu = cpu::of_this_thread()? - cpu;
         assert_eq!(report.done + report.failed, schedule.issued(), "LOAD-1");
         Ok(report)
     }

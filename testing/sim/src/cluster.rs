@@ -348,7 +348,11 @@ impl Cluster {
                 self.stats.quarantined += u64::from(member.is_quarantined());
                 // They were committed, but waited behind a paused command on all members.
                 let unseen = self.ledger.last_index() + 1..=found.applied;
-                for entry in found.entries.iter().filter(|it| unseen.contains(&it.index)) {
+                for entry in found
+                    .entries
+                    .iter()
+                    .filter(|entry| unseen.contains(&entry.index))
+                {
                     self.check_applied(id, entry, None);
                 }
                 self.check_divergence(id);

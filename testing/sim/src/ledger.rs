@@ -150,14 +150,14 @@ impl Ledger {
         let command = (!entry.data.is_empty()).then(|| Command::decode(&entry.data));
         let command = command.map(|command| command.expect("a committed entry is a command"));
         let sent = command.as_ref().map_or(0, sent_ms);
-        let is_own = (command.as_ref()).is_none_or(|command| command.id.counter == 0);
+        let is_internal = (command.as_ref()).is_none_or(|command| command.id.counter == 0);
         let known = |outcome, state: &ReplicatedState| {
             Arc::new(Entry {
                 entry: entry.clone(),
                 outcome,
                 digest: state.digest(),
                 revision: state.default_store().revision().get(),
-                sent_ms: if is_own { 0 } else { sent },
+                sent_ms: if is_internal { 0 } else { sent },
             })
         };
         self.entries.push(known(None, self.reference.state()));
@@ -223,7 +223,7 @@ impl Ledger {
         if is_paused(state) && !member.has_diverged {
             let digest = self.digest_at(applied);
             assert!(
-                digest.is_none_or(|it| it == state.digest()),
+                digest.is_none_or(|digest| digest == state.digest()),
                 "SLICE-1: the digest"
             );
         }

@@ -94,8 +94,12 @@ impl World {
         self.run_tasks(plan.task_steps);
         if !self.state.is_quarantined {
             let state = &self.state;
-            self.keys.iter_mut().for_each(|it| it.check_if_idle(state));
-            self.trees.iter_mut().for_each(|it| it.check_if_idle(state));
+            self.keys
+                .iter_mut()
+                .for_each(|checker| checker.check_if_idle(state));
+            self.trees
+                .iter_mut()
+                .for_each(|checker| checker.check_if_idle(state));
         }
     }
 
@@ -143,8 +147,12 @@ impl World {
     /// Lets all streams catch up, and checks that they report progress.
     fn settle(&mut self) {
         let state = &mut self.state;
-        self.keys.iter_mut().for_each(|it| it.settle(state));
-        self.trees.iter_mut().for_each(|it| it.settle(state));
+        self.keys
+            .iter_mut()
+            .for_each(|checker| checker.settle(state));
+        self.trees
+            .iter_mut()
+            .for_each(|checker| checker.settle(state));
         self.trees.retain(TreeClient::is_open);
     }
 
@@ -201,7 +209,8 @@ impl Applier for Applying<'_> {
         let batch = std::mem::take(&mut self.batch);
         // The model is at the end of the batch, so the checks know no earlier permissions.
         let changes_rights = batch.iter().any(|entry| {
-            Command::decode(&entry.data).is_ok_and(|it| matches!(it.operation, Operation::Auth(_)))
+            Command::decode(&entry.data)
+                .is_ok_and(|command| matches!(command.operation, Operation::Auth(_)))
         });
         let max_keys = match changes_rights {
             true => usize::MAX,
@@ -217,7 +226,11 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let has_gap = applied.notice.stores.values().any(|it| it.has_history_gap);
+        let has_gap = applied
+            .notice
+            .stores
+            .values()
+            .any(|notice| notice.has_history_gap);
         let state = &self.world.state;
         state.hubs.publish(state.store(), self.before, has_gap);
         self.world.run_tasks(1);

@@ -29,7 +29,7 @@ use crate::workload;
 const LATE_MS: u64 = 1000;
 
 /// The alarm that the member itself raises.
-const OWN_ALARM: Alarm = Alarm {
+const LOCAL_ALARM: Alarm = Alarm {
     member: 7,
     kind: AlarmKind::NoSpace,
 };
@@ -380,7 +380,7 @@ impl World {
             .member
             .as_ref()
             .is_some_and(SimMember::is_low_on_space);
-        is_low_on_space || alarms.get(&OWN_ALARM) == Some(&AlarmBy::Member)
+        is_low_on_space || alarms.get(&LOCAL_ALARM) == Some(&AlarmBy::Member)
     }
 
     /// Whether any of the disk reserve is left, including a partly written checkpoint.

@@ -66,10 +66,10 @@ impl Authority {
         }
         params.distinguished_name = called(common_name);
         params.serial_number = Some(SerialNumber::from(serial));
-        let own = KeyPair::generate()?;
+        let key_pair = KeyPair::generate()?;
         let [cert, key] = ["crt", "key"].map(|end| self.dir.join(format!("{file}.{end}")));
-        fs::write(&cert, params.signed_by(&own, &self.issuer)?.pem())?;
-        fs::write(&key, own.serialize_pem())?;
+        fs::write(&cert, params.signed_by(&key_pair, &self.issuer)?.pem())?;
+        fs::write(&key, key_pair.serialize_pem())?;
         Ok(Identity { cert, key, serial })
     }
 

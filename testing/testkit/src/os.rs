@@ -294,8 +294,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let [from, to] = [client.local_addr(), client.peer_addr()].map(|end| end.unwrap().port());
-        let own = std::process::id();
-        assert_eq!(owner_of_connection(&[1, own], from, to).unwrap(), Some(own));
+        let pid = std::process::id();
+        assert_eq!(owner_of_connection(&[1, pid], from, to).unwrap(), Some(pid));
         assert_eq!(owner_of_connection(&[1], from, to).unwrap(), None);
     }
 }

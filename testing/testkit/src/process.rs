@@ -20,8 +20,8 @@ pub fn program_path(name: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("QUORATE_PROGRAMS") {
         return quorate_tools::workspace::root().join(directory).join(name);
     }
-    let own = std::env::var_os(format!("CARGO_BIN_EXE_{name}"));
-    own.map_or_else(|| BUILT.join(name), PathBuf::from)
+    let from_cargo = std::env::var_os(format!("CARGO_BIN_EXE_{name}"));
+    from_cargo.map_or_else(|| BUILT.join(name), PathBuf::from)
 }
 
 /// Returns a command for [`program_path`].

@@ -63,8 +63,8 @@ impl Report {
     /// Whether a scenario of this report has a violation.
     fn has_violations(&self, deviations: &str) -> bool {
         let is_of = |line: &str, name: &str| line.split(['#', ':']).next() == Some(name);
-        let is_own = |line: &String| self.scenarios.iter().any(|name| is_of(line, name));
-        self.violations(deviations).iter().any(is_own)
+        let is_of_scenario = |line: &String| self.scenarios.iter().any(|name| is_of(line, name));
+        self.violations(deviations).iter().any(is_of_scenario)
     }
 }
 

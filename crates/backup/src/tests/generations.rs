@@ -8,8 +8,8 @@ use crate::lookup::{Lookup, Placement};
 fn look_up(source: &Source, cluster_id: u64) -> Option<(u64, Option<u64>)> {
     let mut lookup = Lookup::new(cluster_id, Owner::new(cluster_id, &[1]).unwrap());
     let location = Repository(source.store.clone());
-    let Placement { own, newer } = location.run(|response| lookup.step(response)).ok()?;
-    Some((own.0, newer.map(|newer| newer.0)))
+    let Placement { current, newer } = location.run(|response| lookup.step(response)).ok()?;
+    Some((current.0, newer.map(|newer| newer.0)))
 }
 
 /// Lets a cluster claim a generation, and take a full copy there.
@@ -96,8 +96,8 @@ fn founders_restore_the_surveyed_index_despite_gaps_and_later_uploads() {
 fn a_recovery_finds_a_command_of_tenants_in_any_chunk_after_its_own_log() {
     let mut source = Source::filled();
     let (before, revision) = (source.now().index, source.now().revision);
-    let may_have_changed = |source: &Source, own| {
-        let end = source.repository.end_of_cluster(7, own);
+    let may_have_changed = |source: &Source, local_end| {
+        let end = source.repository.end_of_cluster(7, local_end);
         end.map(|end| end.expect("it has a copy").1)
     };
     let tick = |source: &mut Source| {
@@ -165,7 +165,7 @@ fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
         let backup = (&source.repository, &source.catalog());
         let last = last_state(backup, ("a", 1), &|| Ok(journal()));
         last.unwrap()
-            .map(|it| (it.tenant.phase, it.may_be_outdated))
+            .map(|state| (state.tenant.phase, state.may_be_outdated))
     };
     assert_eq!(last(&source), Some((Phase::Moved(JOB), false)));
     let chunk = source.catalog().log.last().unwrap().name();

@@ -72,9 +72,13 @@ impl Attempts {
         self.trim(counter);
     }
 
-    /// Takes the next committed entries. `own` is this member's id and incarnation. Returns the
-    /// effect for the attempts that are lost (RETRY-1).
-    pub(super) fn committed(&mut self, entries: &[Committed], own: (u64, u64)) -> Option<Effect> {
+    /// Takes the next committed entries. `local_process` is this member's id and incarnation.
+    /// Returns the effect for the attempts that are lost (RETRY-1).
+    pub(super) fn committed(
+        &mut self,
+        entries: &[Committed],
+        local_process: (u64, u64),
+    ) -> Option<Effect> {
         for entry in entries {
             if self.sent.is_empty() || self.is_lost {
                 break;
@@ -82,7 +86,7 @@ impl Attempts {
                 return Some(self.declare_lost());
             }
             let id = Command::id_of(&entry.data);
-            if let Some(id) = id.filter(|id| (id.member, id.incarnation) == own) {
+            if let Some(id) = id.filter(|id| (id.member, id.incarnation) == local_process) {
                 self.end(id.counter);
             }
         }

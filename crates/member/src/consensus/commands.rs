@@ -7,7 +7,7 @@ use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, StoreId};
 
 use super::membership::Decision;
-use super::time::own_proposal;
+use super::time::internal_proposal;
 use super::{Consensus, Effect, NotDone};
 use crate::Halt;
 use crate::clocks::Now;
@@ -119,7 +119,7 @@ impl Consensus {
                 if !batch.is_empty() && bytes > BATCH_BYTES {
                     break;
                 }
-                let (changes, is_own) = (proposal.member_change(), proposal.id().counter == 0);
+                let (changes, is_internal) = (proposal.member_change(), proposal.id().counter == 0);
                 let waits = !planted!(ConcurrentChanges);
                 if changes.is_some() && self.conf_index > self.applied && waits {
                     // One change of the configuration at a time.
@@ -132,10 +132,10 @@ impl Consensus {
                     Some(false) if self.is_suspending() => break,
                     Some(false) | None => {}
                 }
-                match changes.map(|change| self.decide_change(now, &change, index, is_own)) {
+                match changes.map(|change| self.decide_change(now, &change, index, is_internal)) {
                     Some(Decision::Wait) => break,
                     Some(Decision::Probe) => {
-                        let probe = own_proposal(self.member, now, StoreId::DEFAULT, &Tick);
+                        let probe = internal_proposal(self.member, now, StoreId::DEFAULT, &Tick);
                         self.pending.push_front(probe);
                     }
                     Some(Decision::Refuse(reason)) => {
@@ -162,7 +162,7 @@ impl Consensus {
     /// Refuses the command at the front of the queue.
     fn refuse_first(&mut self, reason: NotDone, out: &mut Vec<Effect>) {
         let proposal = self.pending.pop_front().expect("a command is queued");
-        if !self.is_own(&proposal) {
+        if !self.is_local(&proposal) {
             self.foreign_bytes = self.foreign_bytes.saturating_sub(proposal.len());
         }
         self.refuse(proposal.id(), reason, out);
@@ -187,7 +187,7 @@ impl Consensus {
                     .iter()
                     .map(|id| (proposal.store(), *id, index)),
             );
-            if !self.is_own(proposal) {
+            if !self.is_local(proposal) {
                 foreign += proposal.len();
             }
         }
@@ -227,7 +227,7 @@ impl Consensus {
         Ok(true)
     }
 
-    fn is_own(&self, proposal: &Proposal) -> bool {
+    fn is_local(&self, proposal: &Proposal) -> bool {
         proposal.id().member == self.member
     }
 
@@ -249,7 +249,7 @@ impl Consensus {
                 let proposal = self.attempts.unsent.pop_front().expect("just seen");
                 let counter = proposal.id().counter;
                 assert!(
-                    counter > 0 && self.is_own(&proposal),
+                    counter > 0 && self.is_local(&proposal),
                     "FORWARD-2: only commands of this member's clients are forwarded"
                 );
                 let command = proposal.into_bytes();

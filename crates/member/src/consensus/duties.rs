@@ -3,7 +3,7 @@
 use quorate_store::command::Operation;
 use quorate_store::{MemberChange, MemberInfo, Role, StoreId};
 
-use super::time::own_proposal;
+use super::time::internal_proposal;
 use super::{Consensus, Effect};
 use crate::Halt;
 use crate::clocks::Now;
@@ -65,12 +65,12 @@ impl Consensus {
         });
         if let Some(peer) = ready {
             let (id, change) = (peer.member, MemberChange::Promote);
-            self.propose_own(now, &Operation::Member { id, change });
+            self.propose_internal(now, &Operation::Member { id, change });
         }
     }
 
-    pub(super) fn propose_own(&mut self, now: Now, operation: &Operation) {
-        let proposal = own_proposal(self.member, now, StoreId::DEFAULT, operation);
+    pub(super) fn propose_internal(&mut self, now: Now, operation: &Operation) {
+        let proposal = internal_proposal(self.member, now, StoreId::DEFAULT, operation);
         self.pending.push_back(proposal);
     }
 }

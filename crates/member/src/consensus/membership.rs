@@ -35,18 +35,18 @@ pub(super) enum Decision {
 }
 
 impl Consensus {
-    /// Decides about a membership change that would become entry `index`. `is_own` means that the
-    /// leader has proposed it: no operator watches that, so the check is always strict.
+    /// Decides about a membership change that would become entry `index`. `is_internal` means
+    /// that the leader has proposed it: no operator watches that, so the check is always strict.
     pub(super) fn decide_change(
         &mut self,
         now: Now,
         (id, change): &(u64, MemberChange),
         index: u64,
-        is_own: bool,
+        is_internal: bool,
     ) -> Decision {
         let (result, needs_probe) = self.with_view(now, |view| {
             let mut view = *view;
-            if is_own {
+            if is_internal {
                 view.is_strict = !planted!(ShrinksBelowQuorum);
             }
             // Would the change be refused if no disk worked?
@@ -86,7 +86,7 @@ impl Consensus {
         let others = others.filter(|id| *id != self.member);
         let is_active = |id: &u64| self.heard_from(now, *id) && !self.down.contains(id);
         check(&ClusterView {
-            own: self.member,
+            local_id: self.member,
             members: &self.members,
             active: &Vec::from_iter(others.clone().filter(is_active)),
             silent: &Vec::from_iter(others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS))),
@@ -139,13 +139,16 @@ impl Consensus {
 
     /// Removes a replica that has been silent for long, if the members have `--join`.
     pub(super) fn remove_gone_replica(&mut self, now: Now) {
-        let mut replicas = self.members.iter().filter(|it| it.role == Role::Replica);
+        let mut replicas = self
+            .members
+            .iter()
+            .filter(|member| member.role == Role::Replica);
         if let Some(gone) = replicas.find(|replica| self.is_silent(replica.id, GONE_ELECTIONS))
             && self.size.is_some()
             && self.may_change_members()
         {
             let (id, change) = (gone.id, MemberChange::Remove);
-            self.propose_own(now, &Operation::Member { id, change });
+            self.propose_internal(now, &Operation::Member { id, change });
         }
     }
 
@@ -173,7 +176,7 @@ impl Consensus {
         }
         if id != self.member {
             let change = MemberChange::Remove;
-            return self.propose_own(now, &Operation::Member { id, change });
+            return self.propose_internal(now, &Operation::Member { id, change });
         }
         // The successor removes this member, so clients do not wait for an election.
         let (mut successors, progress) = (self.successors(now), self.raft.progress());
@@ -187,7 +190,7 @@ impl Consensus {
             // If its disk hangs, writes must resume before the next attempt. This entry then shows
             // that it lags.
             self.next_shrink = Monotonic(now.monotonic.0 + 2 * self.election_ms);
-            self.propose_own(now, &Operation::Tick);
+            self.propose_internal(now, &Operation::Tick);
         }
     }
 }

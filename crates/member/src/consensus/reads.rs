@@ -29,7 +29,7 @@ const MAX_ROUNDS: usize = 32;
 #[derive(Default)]
 pub(super) struct Reads {
     /// The last waiting read of this member's clients; it covers all earlier ones.
-    pub(super) own: Option<ReadId>,
+    pub(super) local: Option<ReadId>,
     /// Members that ask for a read index, and their newest round numbers.
     foreign: BTreeMap<u64, u64>,
     /// The rounds in flight, oldest first: through Raft if `leader` is this member.
@@ -49,7 +49,7 @@ pub(super) struct Reads {
 struct Round {
     number: u64,
     began: Monotonic,
-    own: Option<ReadId>,
+    local: Option<ReadId>,
     foreign: BTreeMap<u64, u64>,
 }
 
@@ -63,13 +63,13 @@ impl Reads {
     }
 
     /// The last read of this member's clients that is not answered yet.
-    pub(super) fn last_own(&self) -> Option<ReadId> {
+    pub(super) fn last_local(&self) -> Option<ReadId> {
         let confirmed = self.confirmed.back().map(|(_, last)| *last);
-        self.own.or(self.last_in_flight()).or(confirmed)
+        self.local.or(self.last_in_flight()).or(confirmed)
     }
 
     fn last_in_flight(&self) -> Option<ReadId> {
-        self.rounds.iter().rev().find_map(|round| round.own)
+        self.rounds.iter().rev().find_map(|round| round.local)
     }
 
     /// The index that the newest confirmed read waits for.
@@ -80,7 +80,7 @@ impl Reads {
     /// Abandons the rounds if the leader has changed (READS-1); 0 for none.
     pub(super) fn note_leader(&mut self, leader: u64) {
         if std::mem::replace(&mut self.leader, leader) != leader {
-            self.own = self.own.or(self.last_in_flight());
+            self.local = self.local.or(self.last_in_flight());
             self.rounds.clear();
             // The followers repeat their requests to the next leader.
             self.foreign.clear();
@@ -106,10 +106,10 @@ impl Reads {
             self.round_ms = Some(took_ms.min(max_ms));
             let before = self.confirmed.back().map(|(_, last)| *last);
             assert!(
-                round.own.is_none() || round.own > before,
+                round.local.is_none() || round.local > before,
                 "the answer to a read covers all earlier ones"
             );
-            self.confirmed.extend(round.own.map(|last| (index, last)));
+            self.confirmed.extend(round.local.map(|last| (index, last)));
             for (member, number) in round.foreign {
                 out.push(Frame::ReadIndexResponse(number, index).send_to(member));
             }
@@ -167,7 +167,7 @@ impl Consensus {
         // may be older than a write that the client has seen (CONSENSUS-3).
         let is_idle = reads.rounds.is_empty();
         let has_reads =
-            reads.own.is_some() || !reads.foreign.is_empty() || reads.is_probe_due && is_idle;
+            reads.local.is_some() || !reads.foreign.is_empty() || reads.is_probe_due && is_idle;
         let must_confirm = self.unconfirmed.is_some() && is_idle;
         if !has_reads && !must_confirm || !reads.has_room(now.monotonic) {
             return;
@@ -193,7 +193,7 @@ impl Consensus {
         reads.rounds.push_back(Round {
             number,
             began: now.monotonic,
-            own: reads.own.take(),
+            local: reads.local.take(),
             foreign: std::mem::take(&mut reads.foreign),
         });
         if skips_confirmation {

@@ -73,7 +73,7 @@ impl Consensus {
         // Late answers to earlier rounds must not match (CONSENSUS-3).
         restarted.reads.last = self.reads.last;
         // Waiting reads start again with a new round.
-        restarted.reads.own = self.reads.last_own();
+        restarted.reads.local = self.reads.last_local();
         // The owner reports only changes of connections, so the new instance must inherit them.
         restarted.last_contact = std::mem::take(&mut self.last_contact);
         restarted.down = std::mem::take(&mut self.down);
@@ -129,7 +129,7 @@ impl Consensus {
         match input {
             Input::Tick => self.request_state(now, out),
             // The read round starts once another state is installed.
-            Input::Read(id) => self.reads.own = Some(*id),
+            Input::Read(id) => self.reads.local = Some(*id),
             // A peer sends this only once.
             Input::Peer { from, frame } => {
                 if let Ok(Frame::Memory(bytes)) = Frame::decode(frame.clone()) {

@@ -70,7 +70,7 @@ impl Consensus {
     /// Makes an idle leader append an entry, if its log ends before `index`.
     fn log_up_to(&mut self, now: Now, index: u64) {
         if self.raft.is_leader() && self.raft.last_index() < index && self.pending.is_empty() {
-            self.propose_own(now, &Operation::Tick);
+            self.propose_internal(now, &Operation::Tick);
         }
     }
 

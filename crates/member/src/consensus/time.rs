@@ -63,7 +63,7 @@ struct Expirations<'a> {
 
 impl Expirations<'_> {
     fn proposal(&self, operation: &Operation) -> Proposal {
-        own_proposal(self.member, self.now, self.store, operation)
+        internal_proposal(self.member, self.now, self.store, operation)
     }
 
     fn log_lease_ends(&mut self, is_loggable: bool) {
@@ -101,7 +101,7 @@ impl Expirations<'_> {
 }
 
 /// A command that the leader creates itself.
-pub(super) fn own_proposal(
+pub(super) fn internal_proposal(
     member: u64,
     now: Now,
     store: StoreId,
@@ -124,7 +124,7 @@ impl Consensus {
         for (&store, timers) in &mut self.timers.0 {
             let deadline = timers.next_deadline;
             is_timed |= deadline.is_some() || !timers.leases.is_empty();
-            next_deadline = deadline.map_or(next_deadline, |it| it.min(next_deadline));
+            next_deadline = deadline.map_or(next_deadline, |deadline| deadline.min(next_deadline));
             let pending = &mut self.pending;
             let mut due = Expirations {
                 member,
@@ -148,7 +148,7 @@ impl Consensus {
         let half_ms = next_deadline.0.saturating_sub(self.last_stamp.0) / 2;
         let apart_ms = half_ms.clamp(STAMP_APART_MS, STAMP_EVERY_MS);
         if is_timed && time.0 >= self.last_stamp.0.saturating_add(apart_ms) {
-            self.propose_own(now, &Operation::Tick);
+            self.propose_internal(now, &Operation::Tick);
         }
     }
 
@@ -159,7 +159,7 @@ impl Consensus {
         }
         for id in self.job_timers.take_expired(self.time(now)) {
             let action = Action::Expire;
-            self.propose_own(now, &Operation::Tenant(Change::Job { id, action }));
+            self.propose_internal(now, &Operation::Tenant(Change::Job { id, action }));
         }
     }
 

@@ -158,10 +158,10 @@ pub(super) fn storage_id(identity: &Identity) -> StorageId {
     }
 }
 
-/// Proves to the member with the directory of `verifier` that the sender has that of `own`. Only
+/// Proves to the member with the directory of `verifier` that the sender has that of `prover`. Only
 /// members of the cluster know both secrets, so others cannot create, check or reuse the proof.
-pub(super) fn proof(own: StorageId, verifier: StorageId) -> u128 {
-    let hash = Sha256::new_with_prefix(own.directory.to_be_bytes());
+pub(super) fn proof(prover: StorageId, verifier: StorageId) -> u128 {
+    let hash = Sha256::new_with_prefix(prover.directory.to_be_bytes());
     let digest = hash
         .chain_update(verifier.directory.to_be_bytes())
         .finalize();

@@ -355,9 +355,10 @@ impl Joiner {
     /// JOIN-2.
     fn may_join(&self, cluster: u64) -> bool {
         match &self.directory {
-            Directory::Retired { cluster: own, .. } => {
-                *own == cluster || planted!(MovesForeignData)
-            }
+            Directory::Retired {
+                cluster: retired_from,
+                ..
+            } => *retired_from == cluster || planted!(MovesForeignData),
             Directory::Empty | Directory::Agreed(_) => true,
         }
     }
@@ -417,10 +418,10 @@ impl Joiner {
 
     /// The statuses of all founders, if they are empty, and this server is one of them.
     fn founders(&self, probes: &[Probe]) -> Result<Vec<ServerStatus>, WaitReason> {
-        let (size, own) = (self.settings.size, self.status());
+        let (size, local_status) = (self.settings.size, self.status());
         let (mut founders, mut missing) = (Vec::<ServerStatus>::new(), Vec::new());
         for seat in 0..size as usize {
-            match self.founder(seat, probes, &own) {
+            match self.founder(seat, probes, &local_status) {
                 Ok(status) => founders.push(status.clone()),
                 Err(label) => missing.push(label),
             }
@@ -460,7 +461,7 @@ impl Joiner {
         &self,
         seat: usize,
         probes: &'a [Probe],
-        own: &'a ServerStatus,
+        local_status: &'a ServerStatus,
     ) -> Result<&'a ServerStatus, String> {
         let settings = &self.settings;
         let (prefix, ordinal) = split_ordinal(&settings.name);
@@ -472,7 +473,7 @@ impl Joiner {
             && (ordinal.is_some() || settings.size > 1 || !is_alone)
         {
             let label = format!("{prefix}{seat}");
-            let statuses = [own]
+            let statuses = [local_status]
                 .into_iter()
                 .chain(probes.iter().map(|probe| &probe.status));
             let mut namesakes = Vec::from_iter(statuses.filter(|status| status.name == label));
@@ -484,14 +485,14 @@ impl Joiner {
         let address = settings.addresses.get(seat).map_or("", String::as_str);
         let response = probes.iter().find(|probe| probe.entry == Some(seat));
         // Not every network lets a server reach itself under its address.
-        let is_own = host(address).split('.').next() == Some(&settings.name)
+        let is_local = host(address).split('.').next() == Some(&settings.name)
             || settings
                 .peer_urls
                 .iter()
                 .any(|url| url.rsplit("//").next() == Some(address));
         let status = response
             .map(|probe| &probe.status)
-            .or(is_own.then_some(own));
+            .or(is_local.then_some(local_status));
         status.ok_or_else(|| address.to_owned())
     }
 

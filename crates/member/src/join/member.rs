@@ -52,7 +52,7 @@ pub fn note_status(
     let mut urls = theirs.peer_urls.clone();
     // Its own URLs may have a name that DNS does not know yet.
     urls.extend(
-        url.filter(|url| !urls.iter().any(|own| own == url))
+        url.filter(|url| !urls.iter().any(|known_url| known_url == url))
             .map(str::to_owned),
     );
     handshake.locate(peer, urls);
@@ -153,11 +153,11 @@ pub fn consider(
 }
 
 /// The id of a server, if it runs as a member of this cluster.
-fn member_id(own_cluster: u64, status: &ServerStatus) -> Option<u64> {
+fn member_id(local_cluster: u64, status: &ServerStatus) -> Option<u64> {
     match status.standing {
         Standing::Member {
             cluster, member, ..
-        } => (cluster == own_cluster).then_some(member),
+        } => (cluster == local_cluster).then_some(member),
         Standing::Empty { .. } | Standing::Retired => None,
     }
 }

@@ -69,13 +69,13 @@ pub enum RecoveryRefusal {
 /// # Errors
 /// [`RecoveryRefusal::NewerBackup`], [`RecoveryRefusal::LongerBackup`].
 pub fn check_backup(
-    (own_index, own): (u64, u64),
+    (local_index, local_revision): (u64, u64),
     (backup_index, backup): (u64, u64),
     may_change_tenants: bool,
 ) -> Result<(), RecoveryRefusal> {
     // The member's log may have entries that it has not applied yet.
-    match backup_index > own_index {
-        true if backup > own => Err(RecoveryRefusal::NewerBackup(backup)),
+    match backup_index > local_index {
+        true if backup > local_revision => Err(RecoveryRefusal::NewerBackup(backup)),
         true if may_change_tenants => Err(RecoveryRefusal::LongerBackup),
         _ => Ok(()),
     }
@@ -88,24 +88,24 @@ pub fn check_backup(
 /// [`RecoveryRefusal`].
 ///
 /// # Panics
-/// If `own` is not the status of a member.
+/// If `local_status` is not the status of a member.
 pub fn check_recovery(
-    own: &ServerStatus,
+    local_status: &ServerStatus,
     others: &[ServerStatus],
     other_secret: Option<&str>,
 ) -> Result<(), RecoveryRefusal> {
     let Standing::Member {
-        cluster: own_cluster,
-        log_end: own_end,
-        member: own_id,
+        cluster: local_cluster,
+        log_end: local_end,
+        member: local_id,
         ..
-    } = own.standing
+    } = local_status.standing
     else {
         panic!("only a member is recovered");
     };
-    let mut newest = ((own_end, own_id), None);
+    let mut newest = ((local_end, local_id), None);
     let mut other_history = None;
-    for ServerStatus { name, standing, .. } in [own].into_iter().chain(others) {
+    for ServerStatus { name, standing, .. } in [local_status].into_iter().chain(others) {
         let Standing::Member {
             cluster,
             has_leader,
@@ -116,7 +116,7 @@ pub fn check_recovery(
         else {
             continue;
         };
-        match (cluster == own_cluster, has_leader) {
+        match (cluster == local_cluster, has_leader) {
             (true, true) => return Err(RecoveryRefusal::HasLeader(name.clone())),
             (false, true) => return Err(RecoveryRefusal::OtherCluster(name.clone())),
             // As in an election: the newer log has every committed entry of the older one. The id

@@ -61,7 +61,7 @@ fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
     let mut upkeep = upkeep(MINUTE, 0);
     let mut state = ReplicatedState::default();
     let (alarm, low_on_space) = (
-        upkeep.own,
+        upkeep.local_alarm,
         Space {
             is_low_on_space: true,
             ..Space::default()

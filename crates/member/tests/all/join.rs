@@ -104,15 +104,15 @@ fn only_the_first_ordinals_form_a_cluster() {
 
 #[test]
 fn a_server_probes_a_bounded_number_of_learned_addresses_and_forgets_them() {
-    let (mut own, mut other) = (server("q-0", 1), server("q-1", 2).status());
+    let (mut local, mut other) = (server("q-0", 1), server("q-1", 2).status());
     for seed in 10..5_000 {
-        own.note_caller(Monotonic(0), &server("q-7", seed).status());
+        local.note_caller(Monotonic(0), &server("q-7", seed).status());
         other.known_urls.push(format!("https://other-{seed}:2380"));
     }
-    round(&mut own, 1, &[&other]);
-    assert_eq!(own.learned_urls().len(), 128);
-    round(&mut own, 60_000, &[]);
-    assert_eq!(own.learned_urls(), [""; 0]);
+    round(&mut local, 1, &[&other]);
+    assert_eq!(local.learned_urls().len(), 128);
+    round(&mut local, 60_000, &[]);
+    assert_eq!(local.learned_urls(), [""; 0]);
 }
 
 /// JOIN-1.
@@ -135,13 +135,13 @@ fn a_founder_listens_for_members_before_it_agrees() {
 fn one_of_several_servers_without_ordinals_does_not_form_a_cluster_of_one() {
     let [mut alpha, beta] =
         [("alpha", 1), ("beta", 2)].map(|(name, seed)| server_with(name, seed, 1, 0));
-    let own = alpha.status();
+    let alpha_status = alpha.status();
     assert!(matches!(
-        round(&mut alpha, 0, &[&own, &beta.status()]),
+        round(&mut alpha, 0, &[&alpha_status, &beta.status()]),
         Step::Wait(_)
     ));
     assert!(matches!(
-        round(&mut alpha, 1, &[&own]),
+        round(&mut alpha, 1, &[&alpha_status]),
         Step::Record(Some(_))
     ));
 }

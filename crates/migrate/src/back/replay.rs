@@ -61,7 +61,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-pub(super) fn own_write(revision: i64) -> String {
+pub(super) fn diverged_at(revision: i64) -> String {
     format!(
         "etcd has a write of its own at or before revision {revision}: a client still uses it, or \
          a lease has expired"
@@ -105,7 +105,7 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
     let reached = response.header.unwrap_or_default().revision;
     match response.succeeded {
         true if reached == revision => Ok(()),
-        true => Err(Stop::Fail(own_write(reached))),
+        true => Err(Stop::Fail(diverged_at(reached))),
         false if reached < revision => Err(not_repeatable(revision)),
         // Probably by an earlier attempt. The next one compares the checksums.
         false => Err(Stop::Retry(format!("etcd already has revision {revision}"))),

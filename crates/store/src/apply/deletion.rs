@@ -46,7 +46,11 @@ impl Store {
     ) -> Result<Option<Reply>, ValueError> {
         // Collect first: the map cannot change while it is scanned.
         let (mut keys, mut rest) = (Vec::new(), None);
-        let chains = deletion.rest.range.bounds().map(|it| self.keys.range(it));
+        let chains = deletion
+            .rest
+            .range
+            .bounds()
+            .map(|bounds| self.keys.range(bounds));
         for (key, chain) in chains.into_iter().flatten() {
             if *budget == 0 || (deletion.rest.prev_kv && must_wait_for(chain.live(), values)) {
                 let range = rest.insert(deletion.rest.range.starting_at(key));

@@ -128,9 +128,9 @@ impl Store {
         };
         let deadlines = core::mem::take(&mut self.deadlines).into_iter();
         // A node that was written after the copy has been renewed here, so its TTL runs.
-        let (mut copied, own): (BTreeSet<_>, _) =
+        let (mut copied, local): (BTreeSet<_>, _) =
             deadlines.partition(|(_, key, kind)| written_at(key, *kind) <= Some(mirror.copied_to));
-        self.deadlines = own;
+        self.deadlines = local;
         self.paused_deadlines.append(&mut copied);
     }
 

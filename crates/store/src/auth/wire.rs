@@ -143,12 +143,12 @@ impl Change {
             },
             GRANT_PERMISSION => Self::GrantPermission {
                 role: read.string()?,
-                range: own_range(read)?,
+                range: owned_range(read)?,
                 access: Access::decode(read)?,
             },
             REVOKE_PERMISSION => Self::RevokePermission {
                 role: read.string()?,
-                range: own_range(read)?,
+                range: owned_range(read)?,
             },
             // The remaining tags are v2's. Its decoder refuses unknown ones.
             tag => Self::Tree(tree::Write::decode(tag, read)?),
@@ -322,7 +322,7 @@ impl Auth {
         if kind == ROLE {
             let mut role = Role::new();
             for _ in 0..read.count()? {
-                role.insert(own_range(read)?, Access::decode(read)?);
+                role.insert(owned_range(read)?, Access::decode(read)?);
             }
             // This also rebuilds the digest, the size and the rights, none of which is stored.
             self.set_role(&name, Some(role));
@@ -357,9 +357,9 @@ pub(super) fn user_row(name: &str, user: &User) -> Vec<u8> {
 }
 
 /// Copies a range, so that it does not keep the whole entry in memory.
-fn own_range(read: &mut Read) -> Result<KeyRange, DecodeError> {
-    let mut own = || read.bytes().map(|bytes| Bytes::copy_from_slice(&bytes));
-    Ok(KeyRange::from_parts(own()?, own()?))
+fn owned_range(read: &mut Read) -> Result<KeyRange, DecodeError> {
+    let mut owned_bytes = || read.bytes().map(|bytes| Bytes::copy_from_slice(&bytes));
+    Ok(KeyRange::from_parts(owned_bytes()?, owned_bytes()?))
 }
 
 /// Encodes a tag and strings.

@@ -207,7 +207,7 @@ impl Command {
         let field = entry.get(STORE_AT..).filter(|_| has_store);
         StoreId(
             field
-                .and_then(|mut it| it.try_get_u64_le().ok())
+                .and_then(|mut bytes| bytes.try_get_u64_le().ok())
                 .unwrap_or(0),
         )
     }

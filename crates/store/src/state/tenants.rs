@@ -209,7 +209,10 @@ impl Tenants {
 /// The digest of a tenant's identity and settings.
 fn settings(store: &Store) -> u64 {
     let mut row = Vec::with_capacity(192);
-    store.tenant.iter().for_each(|it| it.encode(&mut row));
+    store
+        .tenant
+        .iter()
+        .for_each(|tenant| tenant.encode(&mut row));
     xxhash_rust::xxh3::xxh3_64(&row)
 }
 

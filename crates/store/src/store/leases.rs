@@ -61,7 +61,7 @@ impl Store {
     pub(crate) fn restart_leases(&mut self) {
         let logged = self
             .lease_times()
-            .filter(|it| it.ends.is_some() && !it.is_paused());
+            .filter(|lease| lease.ends.is_some() && !lease.is_paused());
         for lease in Vec::from_iter(logged) {
             self.set_lease_end(lease.id, None);
         }

@@ -52,7 +52,9 @@ impl Event {
         match &self.node.deadline {
             // Deadlines are compared by cluster time, because the wall clocks of members may
             // differ.
-            Some(own) => between(own.expiration.0, self.wall.0) + between(deadline.at.0, own.at.0),
+            Some(current) => {
+                between(current.expiration.0, self.wall.0) + between(deadline.at.0, current.at.0)
+            }
             None => between(deadline.expiration.0, self.wall.0),
         }
     }

@@ -128,7 +128,7 @@ impl<'a> View<'a> {
             }
             // The key that an earlier search has found saves passing the same deleted ones again.
             let rest = found.and_then(|key| key.strip_prefix(ancestor));
-            if !rest.is_some_and(|it| it.starts_with(b"/")) && self.entry(ancestor).is_none() {
+            if !rest.is_some_and(|rest| rest.starts_with(b"/")) && self.entry(ancestor).is_none() {
                 let first = self.keys_below(ancestor).next();
                 found = Some(
                     first

@@ -135,12 +135,12 @@ fn each_store_behaves_as_if_it_were_alone() {
             }
             let (position, entry) = cluster.append(id, &operation);
             let command = Command::decode(&entry).unwrap();
-            let own = Command {
+            let tenant_command = Command {
                 store: StoreId::DEFAULT,
                 ..command.clone()
             };
             let expected = alone[id as usize]
-                .apply(own, position, &cluster.log)
+                .apply(tenant_command, position, &cluster.log)
                 .unwrap();
             let mut sliced = cluster
                 .state
@@ -160,9 +160,9 @@ fn each_store_behaves_as_if_it_were_alone() {
             }
         }
         for (id, alone) in (0..).zip(&alone) {
-            let [own, expected] = [cluster.store(id), alone]
+            let [actual, expected] = [cluster.store(id), alone]
                 .map(|store| contents(store, cluster.state.membership(), &cluster.log));
-            assert_eq!(own, expected, "seed {seed}, store {id}");
+            assert_eq!(actual, expected, "seed {seed}, store {id}");
         }
     }
 }
@@ -177,11 +177,11 @@ fn the_digest_differs_by_the_store_of_a_write_and_by_settings() {
     let mut digests = vec![
         Store::default().digest(),
         digest(&|_| ()),
-        digest(&|it| drop(it.apply(0, &put("a")))),
-        digest(&|it| drop(it.apply(1, &put("a")))),
-        digest(&|it| drop(it.apply(2, &put("a")))),
-        digest(&|it| drop(it.set(1, None, &[(Limit::Keys, 1)]))),
-        digest(&|it| drop(it.change(Change::Delete { id: 2 }))),
+        digest(&|cluster| drop(cluster.apply(0, &put("a")))),
+        digest(&|cluster| drop(cluster.apply(1, &put("a")))),
+        digest(&|cluster| drop(cluster.apply(2, &put("a")))),
+        digest(&|cluster| drop(cluster.set(1, None, &[(Limit::Keys, 1)]))),
+        digest(&|cluster| drop(cluster.change(Change::Delete { id: 2 }))),
         Cluster::with_tenants(1).state.digest(),
     ];
     digests.sort_unstable();
@@ -648,7 +648,7 @@ fn only_ranges_with_a_common_key_overlap() {
     ] {
         let ops = ranges
             .iter()
-            .map(|it| Op::Range(Range::all(between(it.0, it.1))));
+            .map(|bounds| Op::Range(Range::all(between(bounds.0, bounds.1))));
         let txn = Txn {
             failure: ops.collect(),
             ..Txn::default()

@@ -83,9 +83,12 @@ fn an_expired_authority_is_refused_and_reported() {
     authority.not_after = rcgen::date_time_ymd(2001, 1, 1);
     let expired = authority.self_signed(&authority_key).unwrap().pem();
     let issuer = rcgen::Issuer::new(authority, authority_key);
-    let own = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let server_params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let [cert, key, valid, expired] = [
-        ("cert", own.signed_by(&key, &issuer).unwrap().pem()),
+        (
+            "cert",
+            server_params.signed_by(&key, &issuer).unwrap().pem(),
+        ),
         ("key", key.serialize_pem()),
         ("valid", valid),
         ("expired", expired),

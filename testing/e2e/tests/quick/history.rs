@@ -351,7 +351,10 @@ fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
 #[test]
 fn a_member_that_lags_never_misses_a_deletion_silently() {
     let members: [Member; 3] = cluster(&[]);
-    let follower = members.iter().position(|it| !it.is_leader()).unwrap();
+    let follower = members
+        .iter()
+        .position(|member| !member.is_leader())
+        .unwrap();
     let (follower, other) = (&members[follower], &members[(follower + 1) % 3]);
     let padding = "x".repeat(1_000_000);
     for arguments in [["recover", KEY], ["changes", "--prefix=/registry/"]] {

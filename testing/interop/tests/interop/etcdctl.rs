@@ -60,13 +60,16 @@ fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> 
     let mut differences = 0;
     for kind in ["v2", "v3"] {
         let paths = workspace::files(&directory(kind), "txt")?;
-        for path in paths.iter().filter(|it| !name_of(it).starts_with("member")) {
+        for path in paths
+            .iter()
+            .filter(|path| !name_of(path).starts_with("member"))
+        {
             let mut script = Script::parse(&fs::read_to_string(path)?)?;
             let steps = script.steps.iter_mut();
             // An address does not select the tenant.
             let is_left_out = |step: &Step| {
                 let words = ["etcdctl member add", "[127.0.0.1]"];
-                Release::V3_4.skips(step) || words.iter().any(|it| step.command.contains(it))
+                Release::V3_4.skips(step) || words.iter().any(|word| step.command.contains(word))
             };
             let steps = Vec::from_iter(steps.filter(|step| !is_left_out(step)));
             let members = [single(&server(), &[tenant::DOMAIN])];
@@ -168,8 +171,9 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
     let mut differences = 0;
     for (step, output) in steps.iter_mut().zip(outputs) {
         // Steps that both releases run are recorded from 3.4.
-        let is_own = release == Release::V3_4 || kind == "v3.7" || Release::V3_4.skips(step);
-        if is_recording && is_own {
+        let owns_recording =
+            release == Release::V3_4 || kind == "v3.7" || Release::V3_4.skips(step);
+        if is_recording && owns_recording {
             step.expected = output;
         } else if step.expected != output {
             differences += 1;

@@ -23,7 +23,7 @@ pub(crate) fn run_inside<T: Send>(members: &[Member], test: impl FnOnce() -> T +
     }
     let names = members
         .iter()
-        .map(|it| format!(" tested.{}.etcd.test", it.name));
+        .map(|member| format!(" tested.{}.etcd.test", member.name));
     let hosts = format!("127.0.0.1 localhost {HOST}{}\n", String::from_iter(names));
     let file = first.path("hosts");
     std::fs::write(&file, hosts).expect("a scratch directory");

@@ -238,12 +238,12 @@ impl Model {
     /// If a lease or TTL expires too early (P5).
     pub fn apply(&mut self, command: &Command, times: Times) -> Outcome {
         match command.store {
-            StoreId::DEFAULT => self.apply_own(command, times),
+            StoreId::DEFAULT => self.apply_to_store(command, times),
             _ => self.apply_to_tenant(command, times),
         }
     }
 
-    pub(super) fn apply_own(&mut self, command: &Command, times: Times) -> Outcome {
+    pub(super) fn apply_to_store(&mut self, command: &Command, times: Times) -> Outcome {
         let written = self.file_log.len() + self.dir_log.len();
         let mut apply = Apply {
             revision: self.revision + 1,
@@ -272,11 +272,15 @@ impl Model {
 
     /// Under an alarm, only commands that free space, expire something or clear the alarm are
     /// allowed. If members have diverged, not even deletes are allowed.
-    /// `is_own`: the command is for this store, and not for one of its tenants.
-    pub(super) fn check_alarms(&self, operation: &Operation, is_own: bool) -> Result<(), Refusal> {
+    /// `is_same_store`: the command is for this store, and not for one of its tenants.
+    pub(super) fn check_alarms(
+        &self,
+        operation: &Operation,
+        is_same_store: bool,
+    ) -> Result<(), Refusal> {
         let raised = |kind| {
             let mut alarms = self.alarms.iter();
-            alarms.any(|(alarm, by)| alarm.kind == kind && (is_own || *by != AlarmBy::Quota))
+            alarms.any(|(alarm, by)| alarm.kind == kind && (is_same_store || *by != AlarmBy::Quota))
         };
         let only_frees = match operation {
             Operation::LeaseRevoke { .. }

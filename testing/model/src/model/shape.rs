@@ -32,7 +32,7 @@ pub fn check_shape(operation: &Operation, limits: Limits) -> Result<(), Refusal>
 
 /// The maximum number of operations on a path from a transaction to a nested one.
 fn length(txn: &Txn) -> usize {
-    let own = txn
+    let top_level = txn
         .compare
         .len()
         .max(txn.success.len())
@@ -45,7 +45,7 @@ fn length(txn: &Txn) -> usize {
             Op::Txn(inner) => Some(length(inner)),
             _ => None,
         });
-    own + nested.max().unwrap_or(0)
+    top_level + nested.max().unwrap_or(0)
 }
 
 /// A write, with the enclosing transactions (by address) and their branches.

@@ -52,7 +52,7 @@ impl Model {
     pub(super) fn apply_to_tenant(&mut self, command: &Command, times: Times) -> Outcome {
         let alarm = self.check_alarms(&command.operation, false);
         let (revision, refusal) = match (self.tenants.get_mut(&command.store), alarm) {
-            (Some(model), Ok(())) => return model.apply_own(command, times),
+            (Some(model), Ok(())) => return model.apply_to_store(command, times),
             (Some(model), Err(refusal)) => (model.revision, refusal),
             (None, _) => (0, Refusal::Closed.into()),
         };

@@ -228,9 +228,9 @@ impl Site {
         last_index: u64,
     ) {
         let (history, process) = (self.hosts[index].history, self.hosts[index].process_mut());
-        let own = (process.identity.member, process.identity.incarnation);
+        let local_process = (process.identity.member, process.identity.incarnation);
         for (id, outcome) in outcomes {
-            if (id.member, id.incarnation) == own
+            if (id.member, id.incarnation) == local_process
                 && let Some(admitted) = process.proposals.remove(&id.counter)
             {
                 self.stats.tally.operations += 1;

@@ -340,9 +340,13 @@ impl Site {
         let mut running = self.shuffled_servers();
         running.retain(|index| self.hosts[*index].process.is_some());
         let statuses = Vec::from_iter(running.iter().map(|index| self.status(*index, None)));
-        let mut accepting = running.into_iter().zip(&statuses).filter(|(index, own)| {
-            self.hosts[*index].history == history && check_recovery(own, &statuses, None).is_ok()
-        });
+        let mut accepting = running
+            .into_iter()
+            .zip(&statuses)
+            .filter(|(index, status)| {
+                self.hosts[*index].history == history
+                    && check_recovery(status, &statuses, None).is_ok()
+            });
         let (first, _) = accepting
             .next()
             .expect("JOIN-8: all survivors refuse a recovery");
@@ -675,7 +679,7 @@ impl Site {
                 replicas[0] = self.wipe_server(replicas[0]);
             }
             self.wait("replicas join", |site| {
-                replicas.iter().all(|it| site.hosts[*it].is_ready())
+                replicas.iter().all(|index| site.hosts[*index].is_ready())
             });
             let (id, change) = (self.hosts[replicas[0]].member().id, MemberChange::Promote);
             self.execute(cluster, &Operation::Member { id, change });

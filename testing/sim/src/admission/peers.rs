@@ -145,7 +145,7 @@ impl Site {
     }
 
     /// Gives a host an empty directory, and the flags to join the cluster of `history` as `id`.
-    fn install_joining(&mut self, index: usize, id: u64, history: u64, own_history: u64) {
+    fn install_joining(&mut self, index: usize, id: u64, history: u64, local_history: u64) {
         let mut hosts = self
             .members(history)
             .into_iter()
@@ -158,7 +158,7 @@ impl Site {
             peer.member().state_machine.members(),
         );
         let disk = self.create_directory(cluster, id);
-        self.install(index, disk, own_history);
+        self.install(index, disk, local_history);
         self.hosts[index].initial_peers = peers_of(id, &members);
     }
 

@@ -62,8 +62,8 @@ impl Site {
         match std::mem::take(&mut self.server(index).exchange) {
             Exchange::None if is_due => self.begin_round(index),
             Exchange::None => {}
-            Exchange::Round(own, requests, probes) => {
-                self.advance_round(index, own, requests, probes)
+            Exchange::Round(local_status, requests, probes) => {
+                self.advance_round(index, local_status, requests, probes)
             }
             // The response is lost, but the member may still be added.
             Exchange::Reading(..) | Exchange::Proposing(..) if is_due => {}
@@ -123,9 +123,9 @@ impl Site {
         if let Some(joiner) = &self.server(index).joiner {
             return joiner.status();
         }
-        let own = (self.server(index).name.clone(), vec![url(index)]);
+        let name_and_urls = (self.server(index).name.clone(), vec![url(index)]);
         let (handshake, view) = self.hosts[index].handshake(self.now_ms);
-        join::member_status(handshake, view, own, caller)
+        join::member_status(handshake, view, name_and_urls, caller)
     }
 
     /// The entries of `--join`, each with a host to which it resolves.
@@ -177,15 +177,16 @@ impl Site {
             (entry, host, self.now_ms + self.rng.below(delay_ms))
         });
         let requests = requests.collect();
-        let (own, due_ms) = (self.status(index, None), self.now_ms + ROUND_MS);
+        let (local_status, due_ms) = (self.status(index, None), self.now_ms + ROUND_MS);
         let server = self.server(index);
-        (server.exchange, server.due_ms) = (Exchange::Round(own, requests, Vec::new()), due_ms);
+        (server.exchange, server.due_ms) =
+            (Exchange::Round(local_status, requests, Vec::new()), due_ms);
     }
 
     fn advance_round(
         &mut self,
         index: usize,
-        own: ServerStatus,
+        local_status: ServerStatus,
         mut requests: Vec<StatusRequest>,
         mut probes: Vec<Probe>,
     ) {
@@ -196,8 +197,8 @@ impl Site {
         };
         for (entry, to, _) in Vec::from_iter(requests.extract_if(.., has_arrived)) {
             if self.has_process(to) {
-                self.hear(to, &own, None);
-                let (url, status) = (url(to), self.status(to, Some(&own)));
+                self.hear(to, &local_status, None);
+                let (url, status) = (url(to), self.status(to, Some(&local_status)));
                 probes.push(Probe { entry, url, status });
             }
         }
@@ -209,7 +210,7 @@ impl Site {
                 .any(|probe| joiner.is_conclusive(&probe.status))
         });
         if !requests.is_empty() && now_ms < server.due_ms && !is_conclusive {
-            return server.exchange = Exchange::Round(own, requests, probes);
+            return server.exchange = Exchange::Round(local_status, requests, probes);
         }
         self.server(index).due_ms = now_ms + 100 + self.rng.below(300);
         if let Some(joiner) = &mut self.server(index).joiner {

@@ -467,9 +467,9 @@ impl Site {
     }
 }
 
-/// The ids and URLs of the `members` other than `own`.
-pub(super) fn peers_of(own: u64, members: &[MemberInfo]) -> PeerUrls {
-    let others = members.iter().filter(|member| member.id != own);
+/// The ids and URLs of the `members` other than `local_id`.
+pub(super) fn peers_of(local_id: u64, members: &[MemberInfo]) -> PeerUrls {
+    let others = members.iter().filter(|member| member.id != local_id);
     others
         .map(|peer| (peer.id, peer.peer_urls.clone()))
         .collect()

@@ -209,7 +209,8 @@ impl BackupWorld {
         let restored = self.restore(catalog, RecoveryTarget::Time(UnixMs(EPOCH_MS + time_ms)));
         let history = self.history();
         let index = history.index_at(time_ms);
-        let command = |index| Some(history.entry(index)).filter(|it| !it.committed.data.is_empty());
+        let command =
+            |index| Some(history.entry(index)).filter(|entry| !entry.committed.data.is_empty());
         let previous = (first..=index).rev().find_map(command);
         let next = (index + 1..=last).find_map(command);
         let has_wrong_clock = history.entries.iter().any(|entry| entry.has_wrong_clock);

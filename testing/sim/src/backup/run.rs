@@ -175,7 +175,8 @@ impl BackupWorld {
             if round >= 3 && self.has_caught_up() {
                 break;
             }
-            let statuses = || Vec::from_iter(self.members.iter().map(|it| it.status(self.now)));
+            let statuses =
+                || Vec::from_iter(self.members.iter().map(|member| member.status(self.now)));
             assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {:?}", statuses());
         }
         self.is_damage_recent = false;

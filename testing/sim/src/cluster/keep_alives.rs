@@ -138,7 +138,10 @@ impl World {
         for (batch, result) in self.calls.run(&mut self.cluster) {
             let Some(batch) = batch else { continue };
             let is_refused = batch.is_refused || result.is_none();
-            let ttls = result.into_iter().flatten().map(|it| it.map(|it| it.ttl_s));
+            let ttls = result
+                .into_iter()
+                .flatten()
+                .map(|renewal| renewal.map(|renewal| renewal.ttl_s));
             let ttls = batch.leases.into_iter().zip(ttls).collect();
             let client = &mut self.clients[batch.client].1;
             client.finish(batch.number, ttls, is_refused, &mut self.stats);
@@ -159,7 +162,7 @@ impl World {
             let id = 1 + cluster.rng.below(cluster.plan.members);
             self.clients[index] = (id, Client::new(self.limits, false));
             let is_gone =
-                |batch: &Option<Batch>| batch.as_ref().is_some_and(|it| it.client == index);
+                |batch: &Option<Batch>| batch.as_ref().is_some_and(|batch| batch.client == index);
             self.calls.cancel(is_gone);
         }
     }

@@ -177,7 +177,8 @@ impl Call {
                 let now = cluster.nodes[&id].now(cluster.now_ms);
                 self.machine.ask(cluster.running(id).consensus_mut(), now)
             }
-            Wait::Response(number) => match responses.iter().find(|it| it.0 == *number) {
+            Wait::Response(number) => match responses.iter().find(|response| response.0 == *number)
+            {
                 Some((_, response)) => self.machine.receive(response.clone()),
                 None => self.machine.receive(is_due.then(Bytes::new)?),
             },
@@ -304,8 +305,12 @@ impl Links {
     /// Lets members respond to the requests that have arrived, and returns the responses that have.
     fn deliver(&mut self, cluster: &mut Cluster) -> Vec<(u64, Bytes)> {
         let (now_ms, mut responses) = (cluster.now_ms, Vec::new());
-        let has_arrived =
-            |it: &mut Message| it.arrives_ms.max(cluster.nodes[&it.to.0].paused_ms) <= now_ms;
+        let has_arrived = |message: &mut Message| {
+            message
+                .arrives_ms
+                .max(cluster.nodes[&message.to.0].paused_ms)
+                <= now_ms
+        };
         for message in Vec::from_iter(self.messages.extract_if(.., has_arrived)) {
             let (from, id, number) = (message.from, message.to.0, message.number);
             if !cluster.is_running(message.to) || !cluster.network.is_connected((from, id)) {

@@ -96,8 +96,13 @@ impl Cluster {
         if term < self.newest_lead || !has_all {
             return;
         }
-        let stores = self.ledger.model.stores().filter(|(_, it)| it.is_active());
-        let leases = stores.flat_map(|(store, it)| it.leases.iter().map(move |it| (store, it)));
+        let stores = self
+            .ledger
+            .model
+            .stores()
+            .filter(|(_, model)| model.is_active());
+        let leases =
+            stores.flat_map(|(store, model)| model.leases.iter().map(move |lease| (store, lease)));
         for (store, (id, lease)) in leases {
             let left = (member.consensus()).lease_left(node.now(self.now_ms), store, *id);
             // A state that has diverged may have other leases than the model.

@@ -37,7 +37,12 @@ impl Cluster {
         }
         self.compare_members();
         // P5: there was a leader for longer than any lease or TTL lasts.
-        for (store, model) in self.ledger.model.stores().filter(|(_, it)| it.is_active()) {
+        for (store, model) in self
+            .ledger
+            .model
+            .stores()
+            .filter(|(_, model)| model.is_active())
+        {
             let mut leases = model.leases.clone();
             leases.retain(|_, lease| lease.ends < EXTREME_MS);
             assert!(leases.is_empty(), "P5: late in {store:?}: {leases:?}");

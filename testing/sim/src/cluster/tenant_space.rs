@@ -29,7 +29,8 @@ pub fn full_tenant(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     while cluster.put_in(full) {}
     let alarms = |cluster: &Cluster| {
         let stores = cluster.ledger.model.stores();
-        let alarms = stores.flat_map(|(id, it)| it.alarms.keys().map(move |it| (id, it.member)));
+        let alarms =
+            stores.flat_map(|(id, model)| model.alarms.keys().map(move |alarm| (id, alarm.member)));
         Vec::from_iter(alarms)
     };
     let &(_, raiser) = (alarms(&cluster).first()).expect("ADMISSION-4: refused without an alarm");
@@ -71,7 +72,9 @@ pub fn full_default_store(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterSta
         let mut causes = cluster.ledger.model.alarms.values();
         causes.any(|by| *by != AlarmBy::Quota)
     };
-    cluster.wait("UPKEEP-4: an alarm of the quota", |it| !is_stopped(it));
+    cluster.wait("UPKEEP-4: an alarm of the quota", |cluster| {
+        !is_stopped(cluster)
+    });
     assert!(cluster.put_in(tenant), "UPKEEP-4: the tenant is stopped");
 
     let (alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
@@ -85,7 +88,9 @@ pub fn full_default_store(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterSta
         cluster.crash(id);
         cluster.node(id).starts_ms = u64::MAX;
     }
-    cluster.wait("UPKEEP-4: no alarm of a disk", |it| !is_stopped(it));
+    cluster.wait("UPKEEP-4: no alarm of a disk", |cluster| {
+        !is_stopped(cluster)
+    });
     assert!(cluster.execute(&put).result.is_err(), "the quota is full");
     cluster.free_space(StoreId::DEFAULT);
     cluster.settle_and_end()
@@ -207,7 +212,7 @@ impl Cluster {
 
     /// Sends a put to any member until it is written or refused. Returns whether it was written.
     fn put_in(&mut self, store: StoreId) -> bool {
-        let revision = |cluster: &Self| cluster.ledger.model.get(store).map(|it| it.revision);
+        let revision = |cluster: &Self| cluster.ledger.model.get(store).map(|model| model.revision);
         let refusals = |cluster: &Self| cluster.stats.tenants.over_quota;
         let before = (revision(self), refusals(self));
         while (revision(self), refusals(self)) == before {

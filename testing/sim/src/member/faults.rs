@@ -111,7 +111,7 @@ impl SimMember {
         let is_new = !self.member.is_paused()
             && batch
                 .first()
-                .is_some_and(|it| it.index > self.state_machine.applied().0);
+                .is_some_and(|entry| entry.index > self.state_machine.applied().0);
         if self.misses_put
             && is_new
             && let Some(missed) = batch.iter_mut().find(is_put)

@@ -173,7 +173,7 @@ impl SimMember {
             true => opened.boot_alone(settings),
             false => opened.boot(settings),
         };
-        let own_member = Member::new(boot, sizes, schedule)?;
+        let local_member = Member::new(boot, sizes, schedule)?;
         // The history is compacted only by requests of clients.
         let limits = StateLimits {
             quota_bytes: plan.quota_bytes,
@@ -190,7 +190,7 @@ impl SimMember {
             state_machine: opened.state_machine,
             values,
             backlog,
-            member: own_member,
+            member: local_member,
             driver: Some(Box::new(driver)),
             now,
             limits,

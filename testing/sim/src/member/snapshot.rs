@@ -50,7 +50,7 @@ impl SimMember {
             let found = contents(store, revision, &self.values);
             assert_eq!(found, snapshot.expected, "the snapshot of {id:?}");
         }
-        let is_outdated = state.get(id).is_none_or(|it| it.oldest() > revision);
+        let is_outdated = state.get(id).is_none_or(|store| store.oldest() > revision);
         is_checked && is_outdated
     }
 }

@@ -251,8 +251,10 @@ impl Network {
         let awaited = self
             .in_flight
             .iter()
-            .filter(|it| Rc::strong_count(&it.slot) > 1);
-        let queued: usize = awaited.filter_map(|it| it.call.batch_bytes()).sum();
+            .filter(|request| Rc::strong_count(&request.slot) > 1);
+        let queued: usize = awaited
+            .filter_map(|request| request.call.batch_bytes())
+            .sum();
         let (max_bytes, world) = (self.world.plan.limits.in_flight_bytes, &mut self.world);
         if world.command.has_shrunk_window && queued > 0 {
             let window = max_bytes / 2 + world.command.sent_bytes / 8;

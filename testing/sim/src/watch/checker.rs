@@ -267,7 +267,7 @@ impl<'a> Connection<'a> {
         let count = revisions.chunk_by(u64::eq).count();
         assert!(count <= limits.response_revisions, "{count} revisions");
         // Only the last revision of a response may exceed the chunk.
-        let before_last = revisions.partition_point(|it| Some(it) < revisions.last());
+        let before_last = revisions.partition_point(|revision| Some(revision) < revisions.last());
         let buffered = self.checker.buffered_bytes + bytes(&events[..before_last]);
         let is_bounded = buffered < limits.chunk_bytes || self.checker.fragment.is_some();
         assert!(is_bounded, "P8: events are added to {buffered} bytes");
@@ -284,7 +284,8 @@ impl<'a> Connection<'a> {
             watcher.notifications += 1;
         }
         let watchers = self.checker.watchers.iter_mut();
-        for (id, watcher) in watchers.filter(|(it, _)| [**it, NO_WATCHER].contains(&id)) {
+        for (id, watcher) in watchers.filter(|(watch_id, _)| [**watch_id, NO_WATCHER].contains(&id))
+        {
             assert!(watcher.has_started(self.state), "progress before the start");
             let missed = watcher.first_missed(&self.state.model, header);
             assert_eq!(
@@ -346,7 +347,7 @@ impl Output for Connection<'_> {
         let (id, header) = (response.watch_id, response.revision.get());
         let fragment = self.checker.fragment;
         assert!(
-            fragment.is_none_or(|it| it == (id, header)),
+            fragment.is_none_or(|fragment| fragment == (id, header)),
             "fragments are interrupted"
         );
         if !matches!(
@@ -366,7 +367,7 @@ impl Output for Connection<'_> {
             Content::Canceled => {
                 self.remove(id);
                 let request = self.checker.request.take();
-                assert!(matches!(request, Some(Request::Cancel(it)) if it == id));
+                assert!(matches!(request, Some(Request::Cancel(canceled_id)) if canceled_id == id));
             }
             Content::Denied => {
                 assert!(
@@ -394,7 +395,10 @@ fn expect(options: Create, state: &State) -> Expectation {
     Expectation {
         options,
         first,
-        cursor: state.model.file_log.partition_point(|it| it.0 < first),
+        cursor: state
+            .model
+            .file_log
+            .partition_point(|change| change.0 < first),
         complete_to: first - 1,
         is_live: first > state.revision(),
         notifications: 0,

@@ -171,7 +171,11 @@ fn retained_writes(source: &Model, mirror: &Store, last: u64) -> Vec<mirror::Wri
         let (revision, key, file) = &log[index];
         // Of the compacted changes, only the last of each key is left. A key that was created and
         // deleted in between leaves no trace.
-        let is_overwritten = || log[index + 1..compacted].iter().any(|it| it.1 == *key);
+        let is_overwritten = || {
+            log[index + 1..compacted]
+                .iter()
+                .any(|change| change.1 == *key)
+        };
         let is_untraceable = file.is_none() && mirror.version_at(key, after).is_none();
         if *revision < source.oldest() && (is_overwritten() || is_untraceable) {
             continue;

@@ -57,8 +57,8 @@ impl Cluster {
                 continue;
             };
             let status = status.into_inner();
-            let own = status.header.map_or(0, |header| header.member_id);
-            if own != 0 && status.leader == own {
+            let member_id = status.header.map_or(0, |header| header.member_id);
+            if member_id != 0 && status.leader == member_id {
                 newest = newest.max(Some((status.raft_term, member)));
             }
         }

@@ -63,11 +63,11 @@ impl Namespaces {
                 -n {name} route add default via 10.{net}.{member}.1"
             ))?;
         }
-        let own = format!("q{}-{net}", std::process::id());
+        let interface = format!("q{}-{net}", std::process::id());
         ip(&format!(
-            "link add {own} type veth peer name root netns {router}
-            addr add 10.{net}.{ROOT}.2/30 dev {own}
-            link set {own} up
+            "link add {interface} type veth peer name root netns {router}
+            addr add 10.{net}.{ROOT}.2/30 dev {interface}
+            link set {interface} up
             -n {router} addr add 10.{net}.{ROOT}.1/30 dev root
             -n {router} link set root up
             route add 10.{net}.0.0/16 via 10.{net}.{ROOT}.1"

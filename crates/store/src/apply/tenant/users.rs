@@ -29,7 +29,10 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
         // Only here may a client send a hash, of any cost and length.
         Change::SetPassword { name, password } => {
             check_hash(name, password)?;
-            let old = auth.users().get(name).and_then(|it| it.password.as_ref());
+            let old = auth
+                .users()
+                .get(name)
+                .and_then(|user| user.password.as_ref());
             password.len().saturating_sub(length(old))
         }
         Change::AddRole { name } => ITEM_BYTES + name.len(),

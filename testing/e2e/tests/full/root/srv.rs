@@ -46,9 +46,9 @@ fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
     }
     const SRV: [&str; 2] = ["--discovery-srv=srv.test", "--discovery-srv-name=q"];
     member.start(&SRV);
-    let own = format!("\"peerURLs\":[\"http://one.srv.test:{peer}\"],\"name\":\"one\"");
+    let expected_member = format!("\"peerURLs\":[\"http://one.srv.test:{peer}\"],\"name\":\"one\"");
     member.wait_until("its own entry", || {
-        http::read(peer, "/members").is_ok_and(|members| members.contains(&own))
+        http::read(peer, "/members").is_ok_and(|members| members.contains(&expected_member))
     });
     let members = run(program("quoratectl").args(SRV).args(["member", "list"])).success();
     ensure!(members.contains("http://one.srv.test"), "{members}");

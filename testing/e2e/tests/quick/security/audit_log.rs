@@ -22,7 +22,9 @@ fn lines(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap_or_default();
     let has_secret = text.contains("secret") || text.contains(&base64("secret"));
     assert!(!has_secret, "AUDITLOG-1: {text}");
-    let complete = text.split_inclusive('\n').filter(|it| it.ends_with('\n'));
+    let complete = text
+        .split_inclusive('\n')
+        .filter(|line| line.ends_with('\n'));
     Vec::from_iter(complete.map(|line| serde_json::from_str(line).expect(line)))
 }
 

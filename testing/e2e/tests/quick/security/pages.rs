@@ -62,11 +62,11 @@ fn each_listener_checks_hosts_and_no_foreign_page_changes_anything() {
         status(&public, "POST /ui/v3/maintenance/snapshot", &rebound),
         403
     );
-    let own = [
+    let same_origin = [
         ("Host", "10.0.0.1:2379"),
         ("Origin", "http://10.0.0.1:2379"),
     ];
-    assert_eq!(status(&public, "POST /v3/kv/put", &own), 200);
+    assert_eq!(status(&public, "POST /v3/kv/put", &same_origin), 200);
     assert_eq!(
         status(&public, "GET /new", &[("User-Agent", "curl/8")]),
         200

@@ -85,14 +85,14 @@ fn in_a_gap_of_the_log_each_tenant_is_rolled_back_or_the_restore_fails() {
     walk(&backup.join("log"))
         .unwrap()
         .iter()
-        .for_each(|it| fs::remove_file(it).unwrap());
+        .for_each(|path| fs::remove_file(path).unwrap());
     let mut copies = walk(&backup.join("full")).unwrap();
     copies.sort();
     copies
         .iter()
         .rev()
         .skip(1)
-        .for_each(|it| fs::remove_file(it).unwrap());
+        .for_each(|path| fs::remove_file(path).unwrap());
 
     let restored = restore(
         &member,
@@ -195,8 +195,8 @@ fn a_server_with_tenants_is_not_taken_for_unused() {
     let mut member = start(&["a"], &[]);
     Client(&member, "a").put("k", "v");
     member.kill();
-    let own = format!("m0={}", member.peer.url());
-    let three = format!("--initial-cluster={own},b=http://127.0.0.1:2,c=http://127.0.0.1:3");
+    let first_peer = format!("m0={}", member.peer.url());
+    let three = format!("--initial-cluster={first_peer},b=http://127.0.0.1:2,c=http://127.0.0.1:3");
     member.start(&[DOMAIN, &three]);
     member.wait_ready();
     assert_eq!(Client(&member, "a").get("k").as_deref(), Some("v"));
@@ -235,7 +235,7 @@ fn lost_and_damaged_chunks_with_only_writes_of_tenants_are_handled() {
     let error = try_restore(&member, "").1.failure();
     let advice = error
         .split(' ')
-        .rfind(|it| it.starts_with("--at="))
+        .rfind(|argument| argument.starts_with("--at="))
         .unwrap();
     assert!(Client(&restore(&member, advice), "a").get("k").is_some());
 }

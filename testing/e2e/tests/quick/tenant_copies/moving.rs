@@ -86,7 +86,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
         .filter_map(|line| serde_json::from_str(line).ok());
     let mut seen = Vec::from_iter(messages.flat_map(|message| revisions(&message)));
     let (mut watch, last) = (
-        target.watch(seen.last().map_or(first, |it| it + 1)),
+        target.watch(seen.last().map_or(first, |revision| revision + 1)),
         target.revision(),
     );
     while seen.last() < Some(&last) {

@@ -126,7 +126,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     restore(&format!("--at={first}")).success();
     assert!(a.revision() > last);
     let text = ctl(&member, "tenant show a").success();
-    assert!(text.split_whitespace().any(|it| it == "78"), "{text}");
+    assert!(text.split_whitespace().any(|word| word == "78"), "{text}");
     assert!(
         a.try_put("k", "full")
             .unwrap_err()
@@ -150,7 +150,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     restore(&format!("--at={first}")).success();
     assert_eq!(a.get("k").as_deref(), Some("of the later tenant"));
     let text = ctl(&member, "tenant show old").success();
-    assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
+    assert!(text.split_whitespace().any(|word| word == "77"), "{text}");
     assert!(Client(&member, "old").try_put("k", "anonymous").is_err());
     ctl(&member, "tenant set old --open").success();
     assert_eq!(Client(&member, "old").get("k").as_deref(), Some("second"));
@@ -216,7 +216,7 @@ fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
     assert_fails(ctl(&new, &restore), "of another cluster");
     ctl(&new, &format!("{restore} --force")).success();
     let text = ctl(&new, "tenant show a").success();
-    assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
+    assert!(text.split_whitespace().any(|word| word == "77"), "{text}");
     assert!(Client(&new, "a").try_put("k", "anonymous").is_err());
     assert!(ctl(&new, "--tenant=a get k").success().contains("secret"));
 }
@@ -286,7 +286,7 @@ fn of_two_restores_at_once_one_wins_completely() {
     };
     let outputs = files
         .map(|file| restore(&file))
-        .map(|mut it| it.wait().text);
+        .map(|mut process| process.wait().text);
     let winners = ["x", "y"].into_iter().zip(&outputs);
     let mut winners = winners.filter(|(_, text)| text.contains("Tenant a restored"));
     let keys = Client(&member, "a").keys();

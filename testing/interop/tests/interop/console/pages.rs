@@ -37,7 +37,7 @@ fn page_with(port: u16, page: &str, text: &str) -> String {
 /// login.
 fn logged_in(member: &Member, token: String) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let (own, port) = (listener.local_addr().expect("bound"), member.client.number);
+    let (proxy_address, port) = (listener.local_addr().expect("bound"), member.client.number);
     let forward = move |mut stream: TcpStream| {
         let (mut reader, mut head) = (BufReader::new(&stream), String::new());
         while reader.read_line(&mut head).ok()? > 2 {}
@@ -65,7 +65,7 @@ fn logged_in(member: &Member, token: String) -> u16 {
             std::thread::spawn(move || forward(stream));
         }
     });
-    own.port()
+    proxy_address.port()
 }
 
 #[test]

@@ -106,8 +106,8 @@ pub(super) fn client_certificates(bench: &Bench<'_>, ours: &Authority) -> Result
     // The client port does not check the client's address.
     let friend = ours.sign("friend", "friend", &["10.9.8.7", "elsewhere.example"])?;
     let untrusted = other.sign("untrusted", "untrusted", HOST)?;
-    let own = ours.server()?;
-    let mut flags = trusting(server_flags(&own), ours);
+    let server_identity = ours.server()?;
+    let mut flags = trusting(server_flags(&server_identity), ours);
     flags.push("--client-cert-auth".to_owned());
     let server = bench.start(&flags);
     let ca = &ours.file;
@@ -123,8 +123,8 @@ pub(super) fn client_certificates(bench: &Bench<'_>, ours: &Authority) -> Result
 }
 
 pub(super) fn allowed_names(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
-    let own = ours.server()?;
-    let mut flags = trusting(server_flags(&own), ours);
+    let server_identity = ours.server()?;
+    let mut flags = trusting(server_flags(&server_identity), ours);
     flags.push("--client-cert-allowed-hostname=db.corp.example".to_owned());
     flags.push(format!("--peer-trusted-ca-file={}", ours.file.display()));
     flags.push("--peer-cert-allowed-cn=server".to_owned());
@@ -142,11 +142,11 @@ pub(super) fn allowed_names(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     let url = format!("https://127.0.0.1:{}/version", server.member.peer.number);
     let check_access = |identity: &Identity, is_served: bool| {
         let (cert, key) = (text(&identity.cert)?, text(&identity.key)?);
-        let own = ["--cert", cert, "--key", key];
-        let all = [&["--http1.1", "--cacert", ca, &url], &own[..]].concat();
+        let client_flags = ["--cert", cert, "--key", key];
+        let all = [&["--http1.1", "--cacert", ca, &url], &client_flags[..]].concat();
         try_curl(&all, is_served)
     };
-    check_access(&own, true)?;
+    check_access(&server_identity, true)?;
     check_access(&ours.sign("unnamed", "server", &[])?, true)?;
     check_access(&ours.sign("false", "web", HOST)?, false)?;
     check_access(&ours.sign("away", "server", &["10.9.8.7"])?, false)?;
@@ -180,8 +180,8 @@ pub(super) fn files_change(bench: &Bench<'_>, old: &Authority) -> Result<()> {
     let new = Authority::new(bench.dir, "new")?;
     let both = bench.dir.join("both.pem");
     fs::copy(&old.file, &both)?;
-    let own = old.sign("server", "first", HOST)?;
-    let mut flags = server_flags(&own);
+    let server_identity = old.sign("server", "first", HOST)?;
+    let mut flags = server_flags(&server_identity);
     flags.push(format!("--trusted-ca-file={}", both.display()));
     let server = bench.start(&flags);
     let friend = old.sign("friend", "friend", HOST)?;
@@ -205,7 +205,7 @@ pub(super) fn files_change(bench: &Bench<'_>, old: &Authority) -> Result<()> {
     server.etcdctl(&old.file, Some(identity)).is_refused()?;
 
     // Invalid files are logged, and change nothing.
-    fs::write(&own.cert, "nonsense")?;
+    fs::write(&server_identity.cert, "nonsense")?;
     fs::write(&both, "nonsense")?;
     server
         .etcdctl(trusted, Some(identity))
@@ -213,17 +213,17 @@ pub(super) fn files_change(bench: &Bench<'_>, old: &Authority) -> Result<()> {
     watch.wait_for_log("PUT\na\nb\nPUT\na\nc\n");
     ensure!(watch.log().starts_with("PUT\na\nb\n"), "{}", watch.log());
     let log = server.member.log_tail();
-    for file in [&own.cert, &both] {
+    for file in [&server_identity.cert, &both] {
         ensure!(log.contains(text(file)?), "{file:?} is not in {log}");
     }
     Ok(())
 }
 
 pub(super) fn revoked(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
-    let own = ours.server()?;
+    let server_identity = ours.server()?;
     let [good, bad] = ["good", "bad"].map(|name| ours.sign(name, name, HOST));
     let identities = [good?, bad?];
-    let mut flags = trusting(server_flags(&own), ours);
+    let mut flags = trusting(server_flags(&server_identity), ours);
     let list = ours.revoke(&identities[1])?;
     flags.push(format!("--client-crl-file={}", list.display()));
     let server = bench.start(&flags);
@@ -238,10 +238,10 @@ pub(super) fn revoked(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
 }
 
 pub(super) fn versions(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
-    let own = ours.server()?;
+    let server_identity = ours.server()?;
     // Required by Go for HTTP/2.
     let suite = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
-    let mut flags = server_flags(&own);
+    let mut flags = server_flags(&server_identity);
     flags.push(format!("--cipher-suites={suite}"));
     let mut server = bench.start(&flags);
     let response = openssl(
@@ -259,7 +259,7 @@ pub(super) fn versions(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
         ("min-version=TLS1.3", false, true),
         ("max-version=TLS1.2", true, false),
     ] {
-        let mut flags = server_flags(&own);
+        let mut flags = server_flags(&server_identity);
         flags.push(format!("--tls-{flag}"));
         let server = bench.start(&flags);
         let url = server.url("/version");
@@ -291,8 +291,12 @@ pub(super) fn members(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     drop(members);
 
     // Members with self-signed certificates.
-    let own = ours.server()?;
-    let flags = [own.flags(""), vec!["--peer-auto-tls".to_owned()]].concat();
+    let server_identity = ours.server()?;
+    let flags = [
+        server_identity.flags(""),
+        vec!["--peer-auto-tls".to_owned()],
+    ]
+    .concat();
     let members = bench.start_cluster(&[&flags, &flags]);
     members[0].etcdctl(&ours.file, None).writes()?;
     members[1].etcdctl(&ours.file, None).reads()
