@@ -67,6 +67,8 @@ pub(crate) struct AuditEntry {
 impl AuditEntry {
     /// Starts an event of an unknown user on this task's connection.
     pub(crate) fn new(source: Source, call: &'static str) -> Self {
+        // Capture the connection's details now: the entry may be finished on another thread, as a
+        // snapshot's is.
         let connection = CONNECTION.try_with(Arc::clone).ok();
         let address = connection.as_ref().map(|connection| connection.address);
         Self {
@@ -74,6 +76,7 @@ impl AuditEntry {
             call,
             user: "unknown".to_owned(),
             is_authenticated: false,
+            // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
             address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
             tenant: connection.as_ref().and_then(|it| it.tenant.get().cloned()),
             is_operator: false,
@@ -114,6 +117,7 @@ impl AuditEntry {
     pub(crate) fn set_requester(&mut self, requester: &Requester, is_authenticated: bool) {
         match requester {
             Requester::User { name, .. } => self.set_claimed_user(name),
+            // Keep the name that `note_operator` has set.
             Requester::Member | Requester::Job(_) if self.is_operator => {}
             Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_) => {
                 self.set_claimed_user("anonymous");
@@ -158,12 +162,15 @@ impl AuditEntry {
 
     fn log(&mut self, outcome: Outcome<'_>) {
         self.is_finished = true;
+        // This comes before the rate limit, which applies only to the server's log.
         self.add_to_audit_log(outcome);
         if !self.is_security_event {
             return;
         }
         let is_refused = match outcome {
             Outcome::Done | Outcome::ComparisonFailed => false,
+            // An unauthenticated request cannot have taken effect. Treating it as rejected also
+            // rate-limits clients that disconnect on purpose to flood the log.
             Outcome::Unknown(_) => !self.is_authenticated,
             Outcome::Refused(_) => true,
         };
@@ -232,6 +239,7 @@ impl AuditEntry {
             None if is_refused => limiter().admit(key, Instant::now()),
             None => Decision::Log,
         };
+        // The first omitted event schedules one summary line for all that follow it.
         if decision == Decision::OmitFirst
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -247,6 +255,7 @@ impl AuditEntry {
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
+        // AUDIT-1: a client that disconnects drops the request's future, and this entry with it.
         if !self.is_finished {
             self.log(Outcome::Unknown("the request was cancelled"));
         }
@@ -264,6 +273,7 @@ fn excerpt(text: fmt::Arguments<'_>, max_bytes: usize) -> String {
         fn write_str(&mut self, part: &str) -> fmt::Result {
             let end = part.floor_char_boundary(self.1 - self.0.len());
             self.0 += &part[..end];
+            // The error aborts formatting, so a huge key is never formatted in full.
             (end == part.len()).then_some(()).ok_or(fmt::Error)
         }
     }

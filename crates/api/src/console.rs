@@ -62,6 +62,7 @@ pub(crate) async fn respond(
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
     let refusal = refusal(console, client_ip(), request);
+    // Rejected API calls are security events. Rejected requests for static files are not.
     let mut response = match (refusal, path.strip_prefix("/ui")) {
         (Some((status, reason)), Some(call)) if call.starts_with("/v3/") => {
             refuse_call(gateway, call, status, reason)
@@ -109,6 +110,8 @@ fn refusal(
     request: &Request<Body>,
 ) -> Option<(StatusCode, &'static str)> {
     let is_call = request.uri().path().starts_with("/ui/v3/");
+    // Other sites may link to the console's pages, so `Sec-Fetch-Site` is checked only for API
+    // calls (CONSOLE-1).
     let is_foreign =
         origin::is_foreign(request) || is_call && origin::is_cross_origin(request.headers());
     match console {
@@ -165,6 +168,7 @@ async fn call(
     path: &str,
     request: &mut Request<Body>,
 ) -> Response<Body> {
+    // CONSOLE-2. An unknown path counts as a write.
     let is_read = gateway::only_reads(path);
     if !is_read && console != Console::Write {
         let reason =

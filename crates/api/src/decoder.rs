@@ -54,6 +54,7 @@ impl Decoder {
         Self {
             calls: Arc::new(Semaphore::new(MAX_CALLS / 4)),
             recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES / 2)),
+            // The lock is shared, so all stores together decode one call at a time (DECODER-1).
             running: self.running.clone(),
         }
     }
@@ -130,6 +131,7 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
         ..DecodeResponse::default()
     };
     let describe = |object: Object| -> Result<(), Error> {
+        // If the previous value cannot be decoded, show the whole object instead of a diff.
         if let Some(Ok(previous)) = previous {
             let changes = object.changes_since(&previous, view)?;
             (response.differences, response.is_cut) = differences(changes);
@@ -140,6 +142,7 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
         }
         Ok(())
     };
+    // A value that cannot be decoded is reported in the response. The call still succeeds.
     if let Some(Err(error)) = object.map(|object| object.and_then(describe)) {
         response.error = error.to_string();
     }

@@ -31,6 +31,8 @@ impl TenantDomain {
     pub(crate) fn tenant(&self, host: &str) -> Result<Option<String>, Malformed> {
         let name = host_name(host);
         let Some(labels) = name.strip_suffix(&*self.0) else {
+            // DOMAIN-1: the domain may still occur in the middle, for example before an invalid
+            // port. That is harmless only if it is the start of a longer label.
             let host = host.to_ascii_lowercase();
             let continues = |rest: &str| rest.starts_with(is_label_char);
             let mut found = host.match_indices(&*self.0);
@@ -39,6 +41,7 @@ impl TenantDomain {
                 false => Err(Malformed),
             };
         };
+        // Without a member label, the tenant label is simply validated twice.
         let (tenant, member) = labels.split_once('.').unwrap_or((labels, labels));
         match is_label(tenant) && is_label(member) {
             true => Ok(Some(tenant.to_owned())),

@@ -122,6 +122,7 @@ async fn open_listeners(node: &Node) -> Vec<(String, Option<Vec<Listener>>)> {
     // One that has never started has no listeners yet.
     let has_started =
         |member: &MemberInfo| !member.name.is_empty() || member.id == node.member_id();
+    // Ask the members concurrently, so that their timeouts do not add up.
     let reports = members
         .into_iter()
         .filter(has_started)

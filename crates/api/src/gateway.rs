@@ -167,6 +167,7 @@ impl Gateway {
         };
         let response = match route.method {
             Method::Unary(_) => call.unary().await,
+            // CONSOLE-3: the console's changes are audited only on the unary path.
             Method::Stream(_) if is_change => {
                 Err(Status::unimplemented("streams cannot be logged"))
             }
@@ -202,6 +203,7 @@ impl Call<'_> {
     /// Sends no response header before the first reply, which determines the HTTP status.
     async fn stream(&mut self) -> Result<Response<Body>, Status> {
         let deadline = deadline(self.request.headers())?;
+        // Watches and keep-alives keep reading requests while they send responses.
         let body = if self.route.method.kind() == Kind::BidiStream {
             Body::from_stream(self.requests().into_stream())
         } else {
@@ -209,6 +211,7 @@ impl Call<'_> {
         };
         let opened = self.open(body, deadline).await;
         let mut replies: Pin<Box<dyn Stream<Item = _> + Send>> = match opened {
+            // A failure to open is sent as a stream's error line, like any later error.
             Err(status) => Box::pin(stream::iter([Err(status)])),
             Ok(replies) => {
                 let replies = stream::unfold(Some(replies), |replies| async {
@@ -257,6 +260,7 @@ impl Call<'_> {
     async fn single(&mut self) -> Result<Bytes, Status> {
         let mut requests = self.requests();
         let message = requests.single().await;
+        // Hand a rejected body back to the router, which drains it or closes the connection.
         *self.request.body_mut() = requests.into_unwanted_body();
         message
     }
@@ -274,11 +278,13 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         }
     }
     let store = SnapshotRequest::STORE_HEADER;
+    // These headers are also accepted without the `Grpc-Metadata-` prefix.
     for name in ["authorization", "traceparent", "tracestate", store] {
         if let Some(value) = headers.get(name) {
             metadata.insert(name, value.clone());
         }
     }
+    // Keep duplicates, so that a call that selects two stores is rejected.
     for name in crate::tenant::HEADERS {
         for value in headers.get_all(name) {
             metadata.append(name, value.clone());

@@ -171,6 +171,7 @@ impl StoreApi {
         let (closed, scope) = (self.node.closed(), self.node.scope().clone());
         async move {
             closed.await;
+            // The same future resolves for both causes. An active store means the member stopped.
             status::unavailable(match scope.is_active() {
                 true => Unavailable::Stopped,
                 false => Unavailable::TenantClosed,
@@ -210,6 +211,7 @@ impl StoreApi {
     ) -> Result<(ResponseHeader, Reply), Status> {
         let (api, proposer) = (self.source.name(), self.node.proposer());
         if let Err(refusal) = limits::check_request(request_bytes, self.node.config()) {
+            // The proposer normally writes the audit line, but it never sees this request.
             if let Some(log) = self.node.process().audit_log() {
                 let client = proposer.audit_client(api, requester);
                 log.refuse(client, operation, &refusal.to_string());
@@ -217,6 +219,7 @@ impl StoreApi {
             return Err(status::refused(refusal));
         }
         let proposed = proposer.propose_for_client(api, requester, operation).await;
+        // There are two kinds of failure: no outcome from the cluster, or a rejection by the store.
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let reply = result.map_err(status::refused)?;
         Ok((self.header(revision), reply))

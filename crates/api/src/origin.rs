@@ -57,6 +57,8 @@ pub(crate) fn check(
         let text = "web pages of other origins may not use this server: add the origin to --cors\n";
         return Err((StatusCode::FORBIDDEN, text));
     }
+    // After DNS rebinding, the attacker's page looks same-origin. Only the host name gives it away
+    // (ORIGIN-1).
     let is_from_page = PAGE_HEADERS.iter().any(|name| headers.contains_key(*name));
     if is_from_page && !is_secured && !only_reads() && !is_own_host(config, host) {
         let text = "web pages may change nothing under a host name that this member does not \
@@ -71,6 +73,7 @@ pub(crate) const PAGE_HEADERS: [&str; 3] = ["origin", "referer", "sec-fetch-site
 
 fn is_foreign_without_origin(headers: &HeaderMap, host: &str) -> bool {
     let is_own = |referer: &HeaderValue| {
+        // The third part of `scheme://host/path`.
         let site = referer.to_str().unwrap_or_default().split('/').nth(2);
         site.is_some_and(|site| site.eq_ignore_ascii_case(host))
     };
@@ -80,6 +83,7 @@ fn is_foreign_without_origin(headers: &HeaderMap, host: &str) -> bool {
 /// Whether a page may have caused a GET request, for example with an image. Browsers report the
 /// cause only to `https` and loopback URLs, so any other request of a browser counts.
 pub(crate) fn may_be_link(headers: &HeaderMap) -> bool {
+    // `none` means that the user typed the URL or opened a bookmark.
     if let Some(site) = headers.get("sec-fetch-site") {
         return site != "none";
     }
@@ -127,6 +131,8 @@ pub(crate) fn is_host_allowed(config: &Config, host: &str) -> bool {
     let name = without_port(host);
     // Requests within this process have no connection.
     let is_local = CONNECTION.try_with(|connection| connection.has_loopback_listener);
+    // A loopback listener knows its possible names. A public one accepts any name unless
+    // `--host-whitelist` is set.
     is_configured(config, name)
         || match is_local.unwrap_or(true) {
             true => name.is_empty() || is_loopback(name),
@@ -152,6 +158,7 @@ fn is_configured(config: &Config, name: &str) -> bool {
 /// Removes the port from a host, if it has one.
 pub(crate) fn without_port(host: &str) -> &str {
     let parts = host.rsplit_once(':');
+    // In `[::1]`, the last colon belongs to the address.
     let parts = parts.filter(|(_, port)| !port.ends_with(']'));
     parts.map_or(host, |(name, _)| name)
 }
@@ -166,6 +173,7 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 pub(crate) fn is_foreign(request: &Request<Body>) -> bool {
     let origin = request.headers().get(header::ORIGIN);
     let is_own = |origin: &HeaderValue| {
+        // Sandboxed pages send the origin `null`, which has no scheme and so counts as foreign.
         let site = origin.to_str().unwrap_or_default().split_once("://");
         site.is_some_and(|(_, site)| site.eq_ignore_ascii_case(host(request)))
     };

@@ -59,6 +59,7 @@ impl Router {
     /// The router of a port with this role, from which those of its connections are made. It
     /// serves requests like that of a local connection without TLS.
     pub fn new(role: Role, mut config: Config, mut grpc: grpc::Api) -> Self {
+        // Only client ports serve tenants.
         if role != Role::Client {
             config.tenant_domain = None;
         }
@@ -86,6 +87,8 @@ impl Router {
     async fn respond_http(&self, target: &Target, request: Request<Body>) -> Response<Body> {
         // Only for the other ports, which serve no tenants.
         let node = self.selector.node();
+        // A web page can send neither a peer upgrade nor proof of the join secret, so these
+        // requests skip the origin check.
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {
             return peers::respond(node, request).await;
         }
@@ -120,6 +123,7 @@ impl Router {
     }
 
     async fn respond_client(&self, target: &Target, mut request: Request<Body>) -> Response<Body> {
+        // v2 and the admin endpoints do not get the API, and read this from the request.
         if target.grpc.is_untrusted {
             request.extensions_mut().insert(Untrusted);
         }
@@ -131,6 +135,7 @@ impl Router {
         } else {
             return web::bad_request();
         };
+        // On HTTP/1.1, an unread body would block the connection's next request.
         web::discard_unneeded(&mut request, &mut response).await;
         response
     }
@@ -181,6 +186,8 @@ async fn refuse_without_policy(
                     use the tenant's host name or certificate\n";
         return Some(web::text_response(StatusCode::BAD_REQUEST, text));
     }
+    // The rest enforces EXPOSURE-1, which concerns only the default store. Probes stay open, since
+    // load balancers and the kubelet do not log in.
     if api.cluster.is_none() || !api.needs_login() || admin::is_probe(path) {
         return None;
     }
@@ -218,6 +225,7 @@ impl Handler for Router {
             config: self.config.clone(),
             selector: self.selector.for_connection(match self.role {
                 Role::Client => client,
+                // Ignore the certificate and server name, so that they cannot select a tenant.
                 Role::Peer | Role::Metrics => ClientInfo::default(),
             }),
         })
@@ -228,6 +236,7 @@ impl Handler for Router {
     }
 
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
+        // Usually the connection's store is already known, and no lock is needed.
         let target = match self.selector.selected(|| Hosts::of(&request).single()) {
             Some(target) => target,
             None => {
@@ -244,6 +253,7 @@ impl Handler for Router {
                 }
             }
         };
+        // Only tenants are metered.
         if let Some(scope) = target.metered_scope() {
             let format = Format::of(&request, is_grpc(&request));
             let respond = |request| async move {
@@ -274,6 +284,7 @@ impl Handler for Router {
     fn takes_call(&self, request: &quorate_http2::Request) -> bool {
         let host = || request.get(b"host").is_none().then(|| request.authority());
         let lacks = |name: &str| request.get(name.as_bytes()).is_none();
+        // `call` cannot wait for a store lookup, so any request that needs one goes to `respond`.
         self.selector.selected(host).is_some() && tenant::HEADERS.into_iter().all(lacks)
     }
 
@@ -284,6 +295,7 @@ impl Handler for Router {
         client: Option<&ClientCertificate>,
         message: Bytes,
     ) -> impl Future<Output = CallResponse> + Send + use<> {
+        // The future cannot borrow the request, so everything that reads headers runs before it.
         let header = |name: &str| request.get(name.as_bytes());
         let api = &self.target().grpc;
         let scope = self.target().metered_scope();

@@ -59,6 +59,7 @@ impl Selection {
         for member in &mut members {
             let urls = member.client_urls.iter();
             let mut urls = Vec::from_iter(urls.filter_map(|url| self.url(&member.name, url)));
+            // Replacing the host can make several URLs identical.
             urls.sort();
             urls.dedup();
             (member.client_urls, member.peer_urls) = (urls, Vec::new());
@@ -69,6 +70,7 @@ impl Selection {
     fn url(&self, member_name: &str, advertised: &str) -> Option<String> {
         let mut url = Url::parse(advertised).ok()?;
         let has_certificate = match self {
+            // A Unix socket has no host name that could select the tenant.
             Self::Host { .. } if url.scheme.is_unix() => return None,
             Self::Host {
                 host,

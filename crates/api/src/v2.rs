@@ -114,6 +114,7 @@ async fn dispatch(
     if let Some(key) = below(path, b"/v2/keys") {
         return keys::handle(node, key, request).await;
     }
+    // A discovery URL is an alias for the token's directory.
     if let Some(key) = discovery::key(path) {
         return keys::handle(node, &key, request).await;
     }

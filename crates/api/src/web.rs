@@ -64,6 +64,7 @@ pub(crate) fn redirect(clean: &[u8], request: &Request<Body>) -> Response<Body> 
     let target = path::escape(clean) + &query;
     let mut body = Body::empty();
     if request.method() == Method::GET {
+        // The query comes from the client. Escape `&` first, since the other escapes contain it.
         let html = target
             .replace('&', "&amp;")
             .replace('<', "&lt;")

@@ -27,6 +27,7 @@ pub(super) async fn vars(node: &Node, request: &mut Request<Body>) -> Response<B
         return method_not_allowed("GET");
     }
     let root = login::root(node, Credentials::of(request)).await;
+    // Other clients get an empty command line rather than an error.
     let arguments = root.into_iter().flat_map(|_| std::env::args_os());
     let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
     let arguments = json::encode(quorate_net::redact_arguments(arguments));

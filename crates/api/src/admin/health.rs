@@ -64,6 +64,7 @@ fn alarm(alarms: &BTreeSet<Alarm>, form: &Form) -> Option<&'static str> {
 
 /// Checks that a read works: a local one if `is_local`, else a linearizable one.
 async fn health_error(node: &StoreHandle, is_local: bool) -> Result<(), String> {
+    // Without a leader, fail right away instead of waiting for the read to time out.
     let read = if is_local {
         local_read(node).await
     } else if node.cluster().status().leader.is_none() {
@@ -116,6 +117,7 @@ pub(super) async fn probe(
         return method_not_allowed("GET");
     }
     let form = form(query);
+    // A check that the path selects cannot be excluded.
     let excludes = |check: &str| only.is_none() && form.has("exclude", check);
     let reader = node.reader();
     let (mut report, mut is_well) = (String::new(), true);
@@ -138,6 +140,7 @@ pub(super) async fn probe(
             Err(reason) => format!("[-]{check} failed: {reason}\n"),
         };
     }
+    // A failure lists every check, even without `?verbose`.
     let status = if is_well {
         if form.get("verbose").is_none() {
             report.clear();

@@ -112,6 +112,7 @@ fn background(out: &mut Text, node: &Node) {
             .iter()
             .filter(|job| **job == work)
             .count();
+        // Purging is not among the running jobs, so it is derived from the state.
         let is_purging = work == Work::Purge && !node.state().is_purged();
         out.sample(&[("work", work.name())], jobs + usize::from(is_purging));
     }
@@ -273,6 +274,7 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
     out.gauge("quorate_cluster_voters", membership.voters().count());
     let (config, metrics) = (node.config(), node.metrics());
     let live = EMPTY_BYTES + store.live_bytes();
+    // etcd's size metrics describe the whole database, so they include the tenants.
     let (all_bytes, all_keys) = (live + tenants.bytes, store.key_count() + tenants.keys);
     out.gauge("etcd_mvcc_db_total_size_in_bytes", all_bytes);
     out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", all_bytes);
@@ -297,6 +299,8 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
     let applied = &metrics.applied;
     out.counter("etcd_mvcc_put_total", applied.puts.get());
     out.counter("etcd_mvcc_delete_total", applied.deletes.get());
+    // Reads bypass the log unless they are part of a transaction that writes, so the two are
+    // counted in different places.
     let ranges = applied.ranges.get() + metrics.ranges.get();
     out.counter("etcd_mvcc_range_total", ranges);
     out.counter("etcd_mvcc_txn_total", applied.txns.get());

@@ -79,6 +79,7 @@ impl Limiter {
 
     pub(super) fn admit(&mut self, key: Key, now: Instant) -> Decision {
         self.advance(now);
+        // Checking the total first also bounds the map, however many addresses an attacker has.
         if self.total_lines < MAX_LINES {
             let lines = self.lines.entry(key).or_default();
             if *lines < MAX_LINES_PER_KEY {

@@ -79,12 +79,14 @@ pub(super) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Response
         let page = String::from_utf8(bytes).expect("our own text");
         bytes = page.replace(ACCESS, access).into_bytes();
     }
+    // Hash after the substitution, so that changing `--console` invalidates the cached page.
     let mut hasher = DefaultHasher::new();
     bytes.hash(&mut hasher);
     let tag = format!("\"{:x}\"", hasher.finish());
     let is_cached = headers.get(header::IF_NONE_MATCH);
     let is_cached = is_cached.is_some_and(|known| known.as_bytes() == tag.as_bytes());
     let caching = [
+        // File names have no version, so browsers must revalidate to notice an upgrade.
         (header::CACHE_CONTROL, "no-cache".to_owned()),
         (header::ETAG, tag),
     ];

@@ -31,6 +31,7 @@ impl Replies {
         deadline: Option<Instant>,
     ) -> Result<Self, Status> {
         let response = within(deadline, api.serve(method, request)).await?;
+        // A call that fails before its first reply has its status in the headers, not in trailers.
         succeeded(response.headers())?;
         Ok(Self {
             body: response.into_body(),
@@ -86,6 +87,7 @@ impl Replies {
 
     /// A complete message, if one was received.
     fn take(&mut self) -> Option<Bytes> {
+        // Skip the compression flag: our own replies are never compressed.
         let mut prefix = self.received.get(1..PREFIX_BYTES)?;
         let len = prefix.get_u32() as usize;
         if self.received.len() - PREFIX_BYTES < len {

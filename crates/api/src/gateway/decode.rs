@@ -33,6 +33,7 @@ pub(super) fn message(
         let position = position(&valid, valid.len());
         invalid(&format!("syntax error {position}: invalid UTF-8 in string"))
     })?;
+    // Validate the syntax up front, so that the tokenizer can assume well-formed JSON.
     let syntax = serde_json::from_str::<IgnoredAny>(text);
     syntax.map_err(|error| invalid(&format!("syntax error: {error}")))?;
     let mut decoder = Decoder {
@@ -114,6 +115,7 @@ impl<'a> Decoder<'a> {
         let mut seen: Vec<u32> = Vec::new();
         loop {
             let name = self.token();
+            // In valid JSON, anything but a name here is the closing brace.
             if !name.raw.starts_with('"') {
                 return Ok(());
             }
@@ -130,6 +132,7 @@ impl<'a> Decoder<'a> {
                 self.skip();
                 continue;
             };
+            // Compare field numbers, since the same field can appear under both of its names.
             if seen.contains(&field.number()) {
                 return Err(self.wrong(name, &format!("duplicate field {}", name.raw)));
             }
@@ -189,6 +192,8 @@ impl<'a> Decoder<'a> {
     /// Reads one value; `None` for an unknown name of an enum value.
     fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Result<Option<Value>, Status> {
         let too_many = || invalid("the request has too many fields and items: split it");
+        // A short token such as `{}` decodes to a much larger value, so the size of the text alone
+        // is a poor bound on memory.
         self.values_left = self.values_left.checked_sub(1).ok_or_else(too_many)?;
         let kind = field.kind();
         if let Kind::Message(descriptor) = &kind {
@@ -201,6 +206,8 @@ impl<'a> Decoder<'a> {
             && let Some(name) = scalar::text(token.raw)
         {
             let value = descriptor.get_value_by_name(&name);
+            // In a write, an unknown name falls through to the error below. Ignoring it would
+            // select the enum's default, and so change the meaning of a comparison.
             if value.is_some() || !is_write(field.parent_message()) {
                 return Ok(value.map(|value| Value::EnumNumber(value.number())));
             }

@@ -31,6 +31,7 @@ pub(super) fn body(parts: [Bytes; 2], replies: Replies, of: MessageDescriptor) -
             };
             let part = match parts.pop_front() {
                 Some(part) => Some(part),
+                // The HTTP status has already been sent, so an error can only abort the body.
                 None => replies.part().await?,
             };
             Ok::<_, Status>(Some(match part {
@@ -64,6 +65,7 @@ impl ObjectJoiner {
         let before: &[u8] = match (self.begun, self.is_open) {
             (false, _) => b"{",
             (true, false) => b",",
+            // Continue the open array instead of starting a second `kvs` field.
             (true, true) if fields.starts_with(ARRAY) => {
                 fields = &fields[ARRAY.len()..];
                 b","
@@ -73,6 +75,7 @@ impl ObjectJoiner {
         out.extend_from_slice(before);
         out.extend_from_slice(fields);
         self.begun = true;
+        // Hold back the closing bracket, because the next part may have more keys.
         self.is_open = out.pop_if(|last| *last == b']').is_some();
         out
     }

@@ -62,6 +62,7 @@ impl Requests {
     /// Returns the only message, framed for gRPC. As in etcd, text after the first value is
     /// ignored, but a request that did not arrive completely is not executed.
     pub(super) async fn single(&mut self) -> Result<Bytes, Status> {
+        // With a Content-Length, an unauthorized sender is rejected before any of the body is read.
         let announced = self.body.size_hint().lower();
         self.admit(usize::try_from(announced).unwrap_or(usize::MAX))
             .await?;
@@ -75,6 +76,7 @@ impl Requests {
             let frame = next_frame(&mut self.body).await;
             self.push(frame).await?;
         };
+        // Read to the end, to find out whether the body was cut off.
         while let Some(frame) = next_frame(&mut self.body).await {
             frame.map_err(broken)?;
         }
@@ -95,6 +97,7 @@ impl Requests {
         stream::try_unfold(self, |mut requests| async move {
             loop {
                 let next = requests.next().await?;
+                // Release the budget of the text that was just consumed.
                 requests.arriving.shrink(requests.reader.len());
                 match next {
                     Next::Value(message) => return Ok(Some((message, requests))),
@@ -151,6 +154,7 @@ impl Requests {
         let counted = self.arriving.set(len);
         counted.map_err(|OverBudget| broken(BodyError::OverBudget))?;
         self.reader.push(&piece);
+        // A chunked body announces no length, so the check is repeated as it grows.
         self.admit(len).await
     }
 

@@ -55,6 +55,7 @@ fn number(raw: &str) -> Option<i128> {
 /// A whole number, also as `1.0` or `1e2` if it is exact.
 fn integer(raw: &str) -> Option<i128> {
     let number: Number = serde_json::from_str(raw).ok()?;
+    // serde_json skips surrounding whitespace, but a string such as `" 1"` is not a number.
     let is_bare = !raw.contains(char::is_whitespace);
     let exact = || {
         let number = number.as_f64()?;

@@ -44,6 +44,7 @@ impl Reader {
     pub(super) fn next(&mut self, ended: bool) -> Result<Next, &'static str> {
         while let Some(&byte) = self.received.get(self.examined) {
             let is_outside = self.depth == 0 && !self.in_string;
+            // Top-level whitespace ends a bare number or literal, and is skipped otherwise.
             if is_outside && byte.is_ascii_whitespace() {
                 if self.examined > 0 {
                     return Ok(self.value());

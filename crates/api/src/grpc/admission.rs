@@ -40,6 +40,7 @@ impl Api {
         certificate: Option<&ClientCertificate>,
     ) -> Result<Admitted, Status> {
         let (node, policy) = (&self.node, Policy::of(method));
+        // Trusted clients of the default store need none of the tenant checks.
         if self.is_untrusted || !matches!(self.selection, Selection::Default) {
             self.admit_beside_tenants(method)?;
         }
@@ -56,10 +57,12 @@ impl Api {
             let reason = "etcdserver: invalid client api version";
             return Err(Status::invalid_argument(reason));
         }
+        // etcd's Go client sends this header for a context made by `WithRequireLeader`.
         let needs_leader = header("hasleader") == Some(b"true");
         if policy.needs_apply
             && let Err(error) = node.cluster().check_not_stalled()
         {
+            // Nothing has been proposed yet, so the client can safely retry on another member.
             return Err(match method {
                 Method::Stream(_) => status::unavailable(error),
                 Method::Unary(_) => status::write_elsewhere(),
@@ -128,6 +131,7 @@ impl Api {
         };
         let requester = self.requester(caller).await;
         let requester = requester.map_err(|status| error_of(method, status))?;
+        // Key permissions depend on the request, so they are checked when the keys are accessed.
         if permission != Permission::Keys && self.node.logins().identities().is_enabled() {
             // Boxed to keep the future of the frequent calls small.
             Box::pin(self.permit(&requester, |_, rights| !needs_root || rights.is_root())).await?;
@@ -157,6 +161,7 @@ impl Api {
             }
         };
         let admitted = admitted.await.map_err(|status| error_of(method, status));
+        // A rejected call never reaches `execute_audited`, so it is logged here.
         if let Err(status) = &admitted {
             self.audit_unread(method, caller, status).await;
         }

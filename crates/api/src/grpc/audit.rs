@@ -68,6 +68,7 @@ impl Api {
     ) -> Result<UnaryResponse, Status> {
         let name = Method::Unary(method).name();
         if method == UnaryMethod::Auth(AuthMethod::Authenticate) {
+            // Only the name is needed here. `dispatch` reports a malformed message.
             let request = AuthenticateRequest::decode(message.clone()).unwrap_or_default();
             let mut entry = AuditEntry::new(self.source, name).with_audit_log(&self.node);
             entry.set_claimed_user(&request.name);
@@ -87,6 +88,7 @@ impl Api {
         } else if self.source == Source::ConsoleChange {
             entry
         } else {
+            // An undo preview changes nothing. Merely dropping the entry would log it.
             entry.discard();
             return self.dispatch(method, caller, message).await;
         };
@@ -170,6 +172,7 @@ impl StoreApi {
 /// The outcome of a call that has failed.
 pub(super) fn outcome(status: &Status) -> Outcome<'_> {
     match status.code() {
+        // A proposal that timed out may still be committed.
         Code::Unavailable => Outcome::Unknown(status.message()),
         _ => Outcome::Refused(status.message()),
     }
@@ -215,6 +218,7 @@ fn describe(entry: &mut AuditEntry, path: &str, message: &DynamicMessage) {
                 // What a transaction compares is not changed by it.
                 Value::Message(_) if field.name() == "compare" => {}
                 Value::Message(inner) => describe(entry, &format!("{path}."), inner),
+                // An allowlist, so that a field added later cannot leak a secret into the log.
                 _ if !LOGGED.contains(&field.name()) => {}
                 Value::Bytes(bytes) => {
                     entry.describe(format_args!("{path}={}", bytes.escape_ascii()))

@@ -37,6 +37,7 @@ impl Api {
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
+        // Not unwrapped yet: tenants have no cluster API, but may list the members.
         let cluster = self.cluster_api();
         let (id, change) = match method {
             ClusterMethod::MemberList => {
@@ -138,6 +139,7 @@ impl ClusterApi<'_> {
         if node.cluster().status().leader != Some(own) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
+        // As in etcd, transferring leadership to the current leader succeeds.
         if target == own {
             return Ok(());
         }

@@ -70,6 +70,8 @@ impl EventCache {
             .wrapping_mul(2)
             .wrapping_add(usize::from(has_prev))
             & (self.slots.len() - 1);
+        // The slot stays locked during encoding, so other watchers of this change wait for the
+        // result instead of encoding it again.
         let mut cached = self.lock(slot);
         if let Some((found, event)) = &*cached
             && *found == event_key
@@ -83,6 +85,7 @@ impl EventCache {
         let event = encode(&change.key, version, prev.flatten(), source.values)?;
         let previous = cached.replace((event_key, event.clone()));
         self.bytes.fetch_add(event.bytes.len(), Relaxed);
+        // Unlock first: clearing the cache below locks every slot, including this one.
         drop(cached);
         self.removed(previous);
         if self.bytes.load(Relaxed) > self.max_bytes {
@@ -117,6 +120,7 @@ fn encode(
     };
     let row = Row { key, version };
     let revision = version.revision.get();
+    // As in etcd, a delete event has only the key and the revision of the deletion.
     let kv_len = if is_delete {
         bytes_len(KEY, key.len()) + number_len(MOD, revision)
     } else {
@@ -124,6 +128,7 @@ fn encode(
     };
     let prev = prev.map(|version| Row { key, version });
     let prev_len = prev.as_ref().map(|prev| rows::row_len(prev, false));
+    // Protobuf puts a length before each nested message, so all sizes are computed first.
     let len = number_len(TYPE, kind as u64)
         + nested_len(KV, kv_len)
         + prev_len.map_or(0, |len| nested_len(PREV_KV, len));

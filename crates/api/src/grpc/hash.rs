@@ -80,8 +80,10 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(Digest, KeysHash
         digest.update(TABLE);
         scan.for_each(&mut versions, STEP, |(revision, _, key), store, values| {
             let version = store.version_written_at(key, *revision);
+            // A compaction between two steps may have removed a version that was listed.
             let version = version.ok_or_else(|| store.refuse_compacted(revision.to_wire()))?;
             let value = key_value(key, version, values)?;
+            // Hash the same bytes that etcd stores in its bucket: the revision key, then the value.
             digest.update(&revision_key(*revision, version.sub, version.count == 0));
             digest.update(&value);
             Ok(version.value.len())
@@ -130,6 +132,7 @@ fn in_order(
     if !is_any_alive {
         versions.append(&mut replaced);
     }
+    // The scan yields versions by key, but etcd's bucket is ordered by revision.
     versions.sort_unstable_by_key(|(revision, sub, _)| (*revision, *sub));
     Ok(versions)
 }

@@ -31,6 +31,7 @@ impl StoreApi {
                 Ok(framed(&HealthListResponse { statuses }))
             }
             HealthMethod::Check => {
+                // The empty service name stands for the whole server.
                 let HealthCheckRequest { service } = decode(message)?;
                 let response = service.is_empty().then(|| framed(&health));
                 response.ok_or_else(|| Status::not_found("unknown service"))
@@ -42,6 +43,7 @@ impl StoreApi {
 /// Sends the status, and then each change of it.
 pub(super) fn watch(node: StoreHandle, request: HealthCheckRequest) -> Responses {
     if !request.service.is_empty() {
+        // The health protocol keeps the stream open for an unknown service.
         let unknown = once(async { Ok(response(ServingStatus::ServiceUnknown)) });
         return messages::framed(unknown.chain(pending()));
     }

@@ -51,6 +51,7 @@ impl Api {
         message: Bytes,
     ) -> Result<Bytes, Status> {
         use InspectMethod::{Changes, Deletions, History, Names, Recover, Undo, Usage, Writes};
+        // These calls build their responses in memory, so their concurrency is limited.
         let _permit = match method {
             Names | Usage | Writes | History | Undo => {
                 // A refusal waits for the leader, and would keep the permit meanwhile.
@@ -63,6 +64,7 @@ impl Api {
             History | Changes | Deletions | Recover => self.backup_access(requester).await,
             _ => None,
         };
+        // In a tenant, `cluster` is an error, which only the cluster-wide methods return.
         let (store, cluster) = (InspectApi { api: self, backup }, self.cluster_api());
         Ok(match method {
             InspectMethod::Names => store.names(requester, decode(message)?).await?,
@@ -114,6 +116,8 @@ impl ClusterApi<'_> {
             0 => own,
             member => member,
         };
+        // Closing the caller's connection would lose the response. Connection IDs are unique only
+        // within a member.
         if member == own && CONNECTION.try_with(|open| open.id == id).unwrap_or(false) {
             let reason =
                 format!("client {id} is the connection of this request: disconnect instead");

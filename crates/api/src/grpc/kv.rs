@@ -27,6 +27,7 @@ impl StoreApi {
         requester: Requester,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
+        // The size limit applies to the encoded request, so measure it before decoding.
         let bytes = message.len();
         let mut awaits_purge = false;
         let operation = match method {
@@ -47,6 +48,8 @@ impl StoreApi {
             Reply::Put { prev } => framed(&encode::put(header, prev)),
             Reply::Deleted { count, prev } => framed(&encode::deleted(header, count, prev)),
             Reply::Compacted => {
+                // As in etcd, a physical compaction responds only after the old versions are
+                // removed.
                 if awaits_purge {
                     self.node.reader().purged().await;
                 }
@@ -76,12 +79,15 @@ impl StoreApi {
         let serializable = request.serializable;
         let range = convert::range(request).map_err(status::refused)?;
         if !serializable {
+            // Admission cannot check this, because `serializable` is in the message.
             if self.node.is_learner() {
                 return Err(status::not_for_learner());
             }
             self.linearize().await?;
         }
+        // The timer starts after the read index, so the metric covers only the local read.
         let began = Instant::now();
+        // The encoder fills in the revision that was current during the read.
         let header = self.header(Revision::ZERO);
         let (encoder, reader) = (rows::Encoder::new(header, &range), self.node.reader());
         let read = reader.range(&requester, &range, self.range_limits, encoder);
@@ -125,6 +131,7 @@ impl StoreApi {
 
 /// Whether a read-only txn may be answered from this member's state without a linearizable read.
 fn is_serializable(txn: &TxnRequest) -> bool {
+    // Both branches count, because the comparison has not been evaluated yet.
     let mut ops = txn.success.iter().chain(&txn.failure);
     ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
 }

@@ -56,10 +56,12 @@ impl StoreApi {
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Status> {
         let bytes = request.encoded_len();
+        // The ID is chosen before proposing, so that all members apply the same one.
         let id = match request.id {
             0 => self.resources.lease_ids.next(),
             id => id,
         };
+        // As in etcd, a TTL below the minimum is raised, not rejected.
         let ttl_s = request.ttl.max(self.minimum_ttl_s());
         let operation = Operation::LeaseGrant { id, ttl_s };
         let checked = operation.check(limits::commands(self.node.config()));
@@ -115,6 +117,7 @@ impl StoreApi {
             })
         };
         permit().await?;
+        // As in etcd, an unknown or expired lease is not an error, but has a TTL of -1.
         let mut response = LeaseTimeToLiveResponse {
             header: self.latest_header(),
             id,
@@ -177,6 +180,7 @@ impl StoreApi {
         let mut stream = KeepAliveStream::new(KEEP_ALIVE_LIMITS);
         let mut in_flight = FuturesUnordered::new();
         messages::framed(stream::poll_fn(move |context| {
+            // Send finished responses before reading more, so that a slow reader is throttled.
             if let Poll::Ready(response) = stream.next_response() {
                 return Poll::Ready(response);
             }
@@ -185,6 +189,7 @@ impl StoreApi {
                 let call = call.clone();
                 in_flight.push(async move { (number, call.0.renew(&call.1, leases).await) });
             }
+            // Batches can finish in any order. The stream puts the responses back in request order.
             while let Poll::Ready(Some((number, responses))) = in_flight.poll_next_unpin(context) {
                 let responses = responses.unwrap_or_else(|status| [Err(status)].into());
                 stream.finish(number, responses);
@@ -200,6 +205,7 @@ impl StoreApi {
         mut ids: Vec<i64>,
     ) -> Result<VecDeque<Result<LeaseKeepAliveResponse, Status>>, Status> {
         let mut refusal = None;
+        // Batching must not be visible: the requests before a denied one still succeed.
         if let Err((position, status)) = self.permit_renewals(caller, &ids).await {
             if position == 0 {
                 return Err(status);
@@ -211,6 +217,7 @@ impl StoreApi {
         let renewed = self.node.leases().renew(&ids).await;
         let renewed = renewed.map_err(status::unavailable)?;
         let responses = ids.into_iter().zip(renewed).map(|(id, lease)| {
+            // A TTL of 0 tells the client that the lease no longer exists.
             let ttl = lease.map_or(0, |lease| lease.ttl_s);
             Ok(LeaseKeepAliveResponse { header, id, ttl })
         });
@@ -252,6 +259,7 @@ impl StoreApi {
 
     /// Minimum TTL in seconds, so that a change of leader does not end a lease early.
     fn minimum_ttl_s(&self) -> i64 {
+        // One and a half election timeouts, rounded up, as in etcd.
         let ms = self.node.config().election_timeout.as_millis() * 3 / 2;
         i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
     }

@@ -48,6 +48,7 @@ fn request_bytes(config: &Config) -> usize {
 /// Of all known messages, only txns nest deeply enough to reach the decoder's recursion limit, at
 /// about 50 levels with at least one operation each. Groups can nest too, but no message uses them.
 pub(super) fn undecodable(error: &DecodeError) -> Status {
+    // prost exposes the cause of an error only in its text.
     let text = error.to_string();
     if text.contains("TxnRequest.") && text.ends_with("recursion limit reached") {
         return status::refused(Refusal::TooManyOps);

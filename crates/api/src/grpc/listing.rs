@@ -47,6 +47,7 @@ impl Listing {
         pages: Pages<rows::Encoder>,
     ) -> Result<Self, Status> {
         let frame = rows::Frame::of(header, pages.summary());
+        // gRPC sends a message's length first, which is why the rows were measured in advance.
         let len = frame.message_len(pages.summary().bytes);
         if len > MAX_SENT_BYTES {
             return Err(too_long(len));
@@ -97,6 +98,7 @@ impl Listing {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
         }
+        // An error is held back until the padding has filled the message.
         if self.unwritten == 0 {
             return self.error.take().map_or(Ok(None), Err);
         }

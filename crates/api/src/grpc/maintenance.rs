@@ -102,6 +102,7 @@ impl MaintenanceApi<'_> {
         let incomplete = incomplete.map(|reason| reason.to_string());
         let errors = [no_leader, self.api.node.quarantine(), incomplete];
         let errors = errors.into_iter().flatten();
+        // Raft indexes would reveal the activity of other stores to a tenant (VIEW-1).
         let index = |index| self.api.node.log_index(index, store.revision());
         let quota_bytes = match store.tenant() {
             Some(tenant) => tenant.limits.get(Limit::QuotaBytes),
@@ -116,6 +117,7 @@ impl MaintenanceApi<'_> {
             raft_term: raft.term,
             raft_applied_index: index(raft.applied),
             errors: errors.chain(alarms.iter().map(alarm_text)).collect(),
+            // There is never anything to defragment, so both sizes are the same.
             db_size_in_use: size,
             is_learner,
             storage_version: version::CLUSTER_VERSION.to_owned(),
@@ -150,6 +152,7 @@ impl MaintenanceApi<'_> {
             }
             // As in etcd, a request without a valid alarm or action does nothing.
             _ => {
+                // Nothing is proposed, so the store does not check the permission.
                 self.api.permit_root(requester).await?;
                 Vec::new()
             }

@@ -50,6 +50,7 @@ pub(super) async fn await_first(
         first = responses.next() => first.transpose()?,
     };
     Ok(match first {
+        // Put the first response back. A stream that has already ended must not be polled again.
         Some(first) => Box::pin(stream::iter([Ok(first)]).chain(responses)),
         None => Box::pin(stream::empty()),
     })
@@ -64,6 +65,7 @@ pub(super) fn respond(
     let state = Some((call, Box::pin(over), responses));
     let frames = stream::unfold(state, |state| async {
         let (call, mut over, mut responses) = state?;
+        // Poll `over` first, or a stream that always has a response ready would never end.
         let next = tokio::select! {
             biased;
             status = &mut over => Some(Err(status)),
@@ -132,12 +134,14 @@ impl<Q: Message + Default> Messages<Q> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Q, Status>>> {
         loop {
+            // One frame can hold several messages, so drain the buffer before reading more.
             if let Some(message) = self.take(context).transpose() {
                 return Poll::Ready(Some(message));
             }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
                 return self.poll_pause(context).map(|status| Some(Err(status)));
             };
+            // Any progress restarts the timeout.
             self.pause = None;
             match frame {
                 Some(Ok(frame)) => {
@@ -183,6 +187,7 @@ impl<Q: Message + Default> Messages<Q> {
         if self.received.len() < PREFIX_BYTES {
             return Ok(None);
         }
+        // The prefix is enough to reject a message, before the rest of it is buffered.
         let len = unary::announced(&self.received, self.limit)?;
         let is_long = len > MAX_ANONYMOUS_BYTES;
         if is_long {

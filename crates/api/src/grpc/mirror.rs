@@ -68,6 +68,7 @@ impl MirrorApi<'_> {
         if let Change::Write(batch) = &change {
             self.await_turn(batch).await;
         }
+        // A size of 0 bypasses `--max-request-bytes`: the policy sets this service's limit.
         self.api
             .propose(&requester, 0, Operation::Mirror(change))
             .await?;
@@ -78,6 +79,7 @@ impl MirrorApi<'_> {
     /// comes too early.
     async fn await_turn(&self, batch: &Batch) {
         let mut proposed = self.api.resources.mirror_proposed.subscribe();
+        // The previous batch only has to be proposed, not applied, so batches are pipelined.
         let is_next = |last: &Revision| *last == batch.after || self.api.revision() >= batch.after;
         let _ = timeout(ORDER_TIMEOUT, proposed.wait_for(is_next)).await;
         self.api

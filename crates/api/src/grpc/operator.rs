@@ -62,6 +62,7 @@ impl Api {
             response = api.serve_own(method, request) => response,
             status = &mut over => return status.into_http(),
         };
+        // A stream outlives this function, so its body has to keep watching `over` (OPERATOR-2).
         response.map(|body| Body::new(Until(Some((body, over)))))
     }
 
@@ -93,6 +94,8 @@ impl Api {
         let name = String::from_utf8_lossy(name.as_bytes());
         let header = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
         let caller = self.caller(header, certificate);
+        // OPERATOR-1: check for root before the lookup, whose error reveals whether the tenant
+        // exists.
         let permitted = async {
             let requester = self.requester(&caller).await?;
             self.permit_root(&requester).await.map(|()| requester)
@@ -165,6 +168,7 @@ impl ClusterApi<'_> {
         };
         Api {
             store,
+            // Without this handle, no handler can reach the cluster from inside a tenant.
             cluster: None,
         }
     }
@@ -174,6 +178,7 @@ impl ClusterApi<'_> {
         // Always: through another member, the name may have been given to a new store just now.
         self.api.linearize().await?;
         let (store, access) = if selector == tenant::HEADER {
+            // Instance 0 matches whichever store has the name now.
             let (name, instance) = name.split_once('/').unwrap_or((name, "0"));
             let instance = u64::from_str_radix(instance, 16).map_err(|_| {
                 Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
@@ -234,6 +239,7 @@ impl hyper::body::Body for Until {
             Poll::Ready(status) => Some(Ok(Frame::trailers(unary::trailers(&status)))),
             Poll::Pending => std::task::ready!(Pin::new(body).poll_frame(context)),
         };
+        // Nothing may follow trailers or an error, and a finished `over` must not be polled again.
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
             self.0 = None;
         }

@@ -34,6 +34,7 @@ impl StoreApi {
     ) -> Result<Responses, Status> {
         let requester = self.requester(caller).await?;
         let serializable = request.serializable;
+        // Read this before the conversion, which does not keep whether an order was specified.
         let is_unordered = request.sort_order == SortOrder::None as i32;
         let range = convert::range(request).map_err(status::refused)?;
         check(&range, is_unordered)?;
@@ -52,6 +53,8 @@ impl StoreApi {
             let page = pages.next(max_rows).await.map_err(status::read)?;
             let is_last = pages.is_done();
             let message = message(&page, is_last.then_some(&frame));
+            // Small pages first give the client its first keys quickly. Larger ones then cut the
+            // overhead per message.
             let next = (pages, max_rows.saturating_mul(2));
             Ok(Some((message, (!is_last).then_some(next))))
         });

@@ -131,6 +131,8 @@ impl RecipeApi {
             ElectionMethod::Resign => {
                 let ResignRequest { leader } = decode(message)?;
                 let (grant, _) = leads(leader)?;
+                // The comparison's result is ignored: resigning succeeds even if leadership is
+                // already lost.
                 let (header, _) = self.run_step(caller, &grant.release()).await?;
                 let header = Some(header);
                 framed(&ResignResponse { header })
@@ -175,6 +177,7 @@ impl RecipeApi {
         caller: &Caller,
         txn: &Txn,
     ) -> Result<(ResponseHeader, TxnResponse), Status> {
+        // The step has no encoded request, so the size limit applies to the data that it writes.
         let written = txn.then.iter().map(|op| match op {
             Op::Put { key, value, .. } => key.len() + value.len(),
             _ => 0,
@@ -216,6 +219,7 @@ impl RecipeApi {
         let (new, mut contender) = (is_new.then_some(lease), contender(lease));
         let (mut sender, receiver) = oneshot::channel();
         let recipes = self.clone();
+        // A disconnect drops this future. The task survives that, and can remove the key.
         spawn_for_client(async move {
             let renewing = async {
                 let Some(lease) = new else {
@@ -233,6 +237,8 @@ impl RecipeApi {
             };
             let is_granted = matches!(outcome, Ok(Some(_)));
             let is_delivered = sender.send(outcome).is_ok();
+            // If the client never learns of a lock on a new lease, nobody could release it. On the
+            // client's lease, the lock stays held until that lease ends.
             let is_abandoned = !is_granted || is_new && !is_delivered;
             if is_abandoned {
                 recipes.clean_up(caller, &contender, new).await;
@@ -298,6 +304,8 @@ impl RecipeApi {
                             changed = self.changed(&own, from) => changed?,
                             status = self.rights_lost(caller, contender) => return Err(status),
                         };
+                        // A change is only a hint: an earlier waiter may have left without the lock
+                        // being free.
                         contender.check()
                     }
                     Next::Acquired(grant) => return Ok(Some((header, grant))),
@@ -338,6 +346,8 @@ impl RecipeApi {
         name: &[u8],
         seen: Option<(Bytes, i64)>,
     ) -> Result<(LeaderResponse, Option<(Bytes, i64)>), Status> {
+        // Follow the current leader's key one revision at a time, so that no proclaimed value is
+        // skipped. If the key is deleted or the revision compacted, look up the leader again.
         if let Some((key, from)) = seen
             && let Some(at) = self.changed(&point(&key), from).await?
             && let Some(row) = self.row(caller, &key, at).await?
@@ -388,12 +398,15 @@ impl RecipeApi {
         let inbox = Inbox::new(&self.api.node.watches().keys, quorate_net::connection_id());
         let (registration, mut notifications) = (inbox.register(range, 0), Vec::new());
         loop {
+            // Listen before searching, so that a write between the search and the wait is not
+            // missed.
             registration.listen();
             let searched = self.api.view(|store| {
                 if from < store.oldest() {
                     return ControlFlow::Break(None);
                 }
                 let (mut changes, last) = store.changes_for(bounds, from, &mut 0);
+                // Advance the cursor, so that no revision is searched twice.
                 from = from.max(last.next());
                 match changes
                     .find(|change| change.kind == KeyKind::Key && range.contains(&change.key))
@@ -404,6 +417,7 @@ impl RecipeApi {
             });
             match searched.await {
                 ControlFlow::Break(found) => return Ok(found),
+                // More history is left: let other tasks run, then keep searching.
                 ControlFlow::Continue(true) => {
                     share_thread().await;
                     continue;

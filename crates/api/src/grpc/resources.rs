@@ -119,6 +119,7 @@ impl Tenants {
             .resources
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+        // All connections of a tenant share these, so opening more does not yield more permits.
         if let Some(resources) = tenants.get(&key).and_then(Weak::upgrade) {
             return resources;
         }

@@ -103,11 +103,14 @@ impl RangeEncoder for Encoder {
         };
         let data_len = |row: &Row<'_>| row.key.len() + value_len(row, self.keys_only);
         let data: usize = found.rows.iter().map(data_len).sum();
+        // Give up before reading any value: the index has their lengths.
         if data > max_bytes {
             return Ok(None);
         }
+        // An upper bound, so that the buffer never has to grow.
         let others = (found.rows.len() + 1) * MAX_FIELD_BYTES;
         let mut to = BytesMut::with_capacity(unary::PREFIX_BYTES + data + others);
+        // A placeholder, overwritten once the length is known. That saves measuring each row.
         unary::put_prefix(&mut to, 0);
         frame.put_head(&mut to);
         for row in &found.rows {
@@ -184,6 +187,7 @@ fn put_row_after(
     values: &dyn Values,
 ) -> Result<(), ValueError> {
     let version = row.version;
+    // proto3 omits empty fields. This must agree with `row_len`, whose result is already written.
     if !row.key.is_empty() {
         fields.len(KEY, row.key.len());
         fields.put(to);
@@ -237,6 +241,7 @@ impl Fields {
     }
 
     fn varint(&mut self, mut number: u64) {
+        // Seven bits per byte, lowest first. The high bit marks that another byte follows.
         while number >= 0x80 {
             self.push(number as u8 | 0x80);
             number >>= 7;

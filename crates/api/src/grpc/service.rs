@@ -155,6 +155,7 @@ impl Api {
                 CallResponse::Message(message)
             }
             Ok(UnaryResponse::Pieces(listing)) => {
+                // The body outlives this function, and records the call's metrics when it ends.
                 let call = call.handed_to(metrics.clone());
                 CallResponse::Http(unary::grpc(listing.into_body(call)))
             }
@@ -176,6 +177,8 @@ impl Api {
         let received = match payload {
             Payload::Received(received) => received,
             Payload::Arriving(body) => {
+                // Passed as a callback, so that short messages do not pay for an extra permission
+                // check.
                 let admit_long = move || self.admit_long(method, caller).boxed();
                 unary::receive(body, limit, &self.node.metrics().network, admit_long).await?
             }
@@ -265,6 +268,8 @@ impl Api {
         let needs_apply = Policy::of(Method::Stream(method)).needs_apply;
         let over = self.over(admitted.needs_leader, needs_apply);
         let (caller, mut over) = (admitted.caller, Box::pin(over));
+        // Watches and keep-alives check permissions per message. The other streams have a single
+        // request, which `request` receives first.
         let responses = match method {
             StreamMethod::Watch => {
                 let requests = self.messages(&caller, body, &call);

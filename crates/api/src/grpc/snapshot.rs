@@ -80,6 +80,7 @@ pub(super) fn stream(
     api: &StoreApi,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
+    // Fail instead of queueing. If one permit is missing, those already taken are dropped.
     let permits = api
         .allowance
         .snapshots
@@ -97,6 +98,7 @@ pub(super) fn stream(
     let permit = (permit, api.resources.clone());
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
+    // Read before the hold begins, so that `make` notices any replacement of the state.
     let state = node.state_number();
     let mut charge = MemoryCharge::current();
     api.node.reader().clone().hold(move |header, mut source| {
@@ -147,6 +149,7 @@ fn make(
     entry: &mut AuditEntry,
 ) -> Result<(), Status> {
     let began = Instant::now();
+    // Admission has checked this, but a migration may have started since.
     if header.head.is_incomplete() {
         return Err(status::unavailable(Unavailable::Incomplete));
     }
@@ -170,6 +173,7 @@ fn make(
             "the snapshot was aborted: this member's state is being replaced",
         ));
     }
+    // Send the hash only after that check, so that a mixed file never verifies.
     match written.and_then(|blobs| Ok(blobs.finish()?)) {
         Ok(()) => {
             let took = began.elapsed();

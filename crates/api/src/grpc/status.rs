@@ -204,6 +204,8 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         Unavailable::NotDone(NotDone::NotEnoughStarted) => Code::Unknown,
         Unavailable::NotDone(NotDone::LearnerNotReady) => {
             let mut status = of_etcd(Code::FailedPrecondition, error);
+            // The source never goes on the wire. `is_learner_not_ready` uses it instead of the
+            // text.
             status.set_source(std::sync::Arc::new(NotDone::LearnerNotReady));
             return status;
         }

@@ -37,8 +37,10 @@ pub(super) async fn receive<'a>(
     admit_long: impl FnOnce() -> BoxFuture<'a, Result<(), Status>>,
 ) -> Result<Bytes, Status> {
     let mut received = next(&mut body).await?.unwrap_or_default();
+    // HTTP/2 frames can split a message anywhere, even inside its prefix.
     while received.len() < PREFIX_BYTES {
         let Some(piece) = next(&mut body).await? else {
+            // `message` reports the truncated body.
             return Ok(received);
         };
         received = [received, piece].concat().into();
@@ -49,6 +51,7 @@ pub(super) async fn receive<'a>(
         return Ok(received);
     }
     let mut arriving = ArrivingBytes::new(counters);
+    // Count these bytes first, because they stay buffered while `admit_long` waits.
     count(&mut arriving, received.len())?;
     if len > MAX_ANONYMOUS_BYTES {
         admit_long().await?;
@@ -99,6 +102,8 @@ async fn gather(
     announced: usize,
     mut arriving: ArrivingBytes,
 ) -> Result<Bytes, Status> {
+    // Keep reading at exactly the announced length, to see either the end of the body or extra
+    // bytes, which `message` rejects.
     while received.len() <= announced
         && let Some(piece) = next(&mut body).await?
     {

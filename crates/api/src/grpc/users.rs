@@ -76,6 +76,7 @@ impl Api {
                 Change::RevokePermission { role, range }
             }
         };
+        // Identify the caller again: the token may have been revoked while a password was hashed.
         let requester = self.requester(caller).await?;
         let operation = Operation::Auth(change);
         let (header, _) = self.propose(&requester, bytes, operation).await?;
@@ -108,6 +109,8 @@ impl AuthApi<'_> {
     }
 
     async fn add_user(&self, request: AuthUserAddRequest) -> Result<Change, Status> {
+        // Hash before proposing: the log must not contain the password, and all members must store
+        // the same salt.
         let password = match request.options.is_some_and(|options| options.no_password) {
             true => None,
             false => Some(self.hash_password(&request.name, &request.password).await?),
@@ -170,6 +173,7 @@ impl AuthApi<'_> {
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
         let (requester, name) = (self.current_requester(caller).await?, request.name);
         let is_own = matches!(&requester, Requester::User { name: own, .. } if **own == name);
+        // Check before the lookup, so that other users cannot probe which names exist.
         self.api
             .permit(&requester, |_, rights| is_own || rights.is_root())
             .await?;
@@ -201,6 +205,7 @@ impl AuthApi<'_> {
         let Some(role) = role.await else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
+        // The root role needs no stored permissions. Like etcd, report access to all keys.
         let perm = if name == ROOT {
             vec![Permission {
                 perm_type: Type::Readwrite.into(),

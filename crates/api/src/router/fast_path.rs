@@ -99,6 +99,7 @@ pub(super) fn parse(
     let begin = match request.parse(input) {
         Ok(httparse::Status::Complete(begin)) => begin,
         Ok(httparse::Status::Partial) if input.len() < MAX_BYTES => return Parsed::Partial,
+        // Leave malformed and oversized heads to hyper, so that the errors match (FASTPATH-1).
         _ => return Parsed::Other,
     };
     let Some(head) = Head::of(config, &request).filter(|head| takes_host(head.host)) else {
@@ -110,6 +111,7 @@ pub(super) fn parse(
     };
     let form =
         BodyKind::of(&head.method, head.kind).and_then(|kind| parameters(kind, body, head.query));
+    // A watch can wait indefinitely, so it is left to hyper.
     if form.as_ref().is_ok_and(|form| form.get("wait").is_some()) {
         return Parsed::Other;
     }
@@ -146,6 +148,7 @@ impl<'a> Head<'a> {
         let target = request.path?;
         let is_known =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"/-_.~%?=&+,:;@!$*".contains(byte);
+        // httparse reports only the minor version: 1 is HTTP/1.1.
         if request.version != Some(1) || !target.as_bytes().iter().all(is_known) {
             return None;
         }
@@ -158,6 +161,8 @@ impl<'a> Head<'a> {
         for header in &*request.headers {
             let (name, value) = (header.name, header.value);
             let is = |known: &str| name.eq_ignore_ascii_case(known);
+            // The first Content-Type or Authorization wins, as with `HeaderMap::get`. A second Host
+            // or Content-Length is ambiguous, and goes to hyper.
             if is("host") && host.is_none() {
                 host = Some(value);
             } else if is("content-type") {
@@ -180,6 +185,7 @@ impl<'a> Head<'a> {
         }
         let host = std::str::from_utf8(host.unwrap_or_default()).ok()?;
         let is_grpc = kind.is_some_and(|kind| kind.starts_with(b"application/grpc"));
+        // The regular path produces the error for a host that is not allowed.
         if is_grpc || !host.is_ascii() || !is_host_allowed(config, host) {
             return None;
         }
@@ -198,6 +204,7 @@ impl<'a> Head<'a> {
 
 /// Returns the length of a body, if it is valid and not too long.
 fn length(digits: &[u8]) -> Option<usize> {
+    // `parse` alone would accept a leading `+`.
     let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
     let length = std::str::from_utf8(digits).ok().filter(|_| is_number)?;
     length.parse().ok().filter(|length| *length <= MAX_BYTES)
@@ -226,6 +233,7 @@ impl FastRequest {
         response.headers(node, |name, value| {
             write!(out, "{name}: {value}\r\n").expect("a vector takes all");
         });
+        // Evaluated only now, since a shutdown may have begun while the request ran.
         if is_last() {
             line(&mut out, "Connection", b"close");
         }

@@ -86,6 +86,7 @@ impl Handler for WaitingRouter {
             };
         }
         let (text, is_removed) = match self.role {
+            // A failing liveness probe would get the waiting server restarted, which cannot help.
             Role::Client | Role::Metrics if path == "/livez" => {
                 return text_response(StatusCode::OK, "ok\n");
             }

@@ -42,6 +42,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
         return peer_members(node, &Method::GET).await;
     }
     let mut entry = AuditEntry::new(Source::Peer, "MemberAdd").with_audit_log(node);
+    // The token stands in for a login.
     entry.set_requester(&Requester::Anonymous, is_permitted);
     entry.describe(format_args!("peerURLs={texts:?}"));
     let added = match is_permitted {
@@ -53,6 +54,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     };
     entry.finish(match &added {
         Ok(()) => Outcome::Done,
+        // The proposal may still be committed.
         Err((StatusCode::SERVICE_UNAVAILABLE, reason)) => Outcome::Unknown(reason),
         Err((_, reason)) => Outcome::Refused(reason),
     });

@@ -58,6 +58,8 @@ impl Format {
     pub(super) async fn refuse(self, refusal: Unavailable) -> Response<Body> {
         tokio::time::sleep(REFUSAL_DELAY).await;
         let is_excess = matches!(refusal, Unavailable::Exceeded(Limit::Connections, _));
+        // Close a connection that the tenant has no slot for. Otherwise it would stay open without
+        // counting against any limit.
         let _ = CONNECTION.try_with(|open| {
             if is_excess || open.account().is_none() {
                 open.drain();
@@ -86,9 +88,11 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     let head_bytes = headers.map(|(name, value)| name.as_str().len() + value.len());
     let target = request.uri().path_and_query();
     let head_bytes = head_bytes.sum::<usize>() + target.map_or(0, |it| it.as_str().len());
+    // The request body and the response body share the charge, and the last one releases it.
     let charge = match scope.meter.begin_request(is_keep_alive, head_bytes) {
         Ok(charge) => Arc::new(Mutex::new(charge)),
         Err(refusal) => {
+            // Free the request before the delay, since its memory is not charged to anyone.
             drop(request);
             return format.refuse(refusal).await;
         }
@@ -151,6 +155,7 @@ impl HttpBody for Metered {
                 .grow(&mut charge, data.len() as u64)
                 .map_err(|_| OverBudget)?;
         }
+        // Unwrap the error, so that wrapping this body does not add another layer around it.
         Poll::Ready(frame.map(|frame| frame.map_err(axum_core::Error::into_inner)))
     }
 

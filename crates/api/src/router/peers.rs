@@ -28,6 +28,7 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
         // Web pages may send GET requests under any host name (ORIGIN-1).
         learner::PATH if request.method() != Method::POST => method_not_allowed("POST"),
         learner::PATH => learner::add(node, request.headers()).await,
+        // etcd's peer protocol uses these paths. Tell its members why they cannot connect.
         path if path.starts_with("/raft") => {
             refuse(&PeerRefusal::InvalidHello, StatusCode::NOT_IMPLEMENTED)
         }

@@ -27,6 +27,7 @@ impl Route {
             _ if method == Method::OPTIONS => Self::Options,
             b"" => Self::Admin,
             b"*" => Self::Asterisk,
+            // Redirect before matching prefixes, so that no API sees `..` or `//` in a path.
             _ if !path::is_clean(path) => Self::Redirect,
             _ if config.enable_v2 && v2::serves(path) => Self::V2,
             _ if config.enable_grpc_gateway && gateway::serves(path) => Self::Gateway,

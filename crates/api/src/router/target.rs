@@ -93,6 +93,7 @@ impl Selector {
             client,
             target: OnceLock::new(),
         };
+        // Without a tenant domain or a tenant certificate, only the default store is reachable.
         if selector.config.tenant_domain.is_none() && selector.certified() == Ok(None) {
             selector
                 .target
@@ -126,6 +127,7 @@ impl Selector {
         let target = self.target.get()?;
         let is_same = self.config.tenant_domain.is_none()
             || host().is_some_and(|host| target.host.as_deref() == Some(host));
+        // Checked for every request: the tenant may be suspended while the connection is open.
         (is_same && target.is_served()).then_some(target)
     }
 
@@ -155,6 +157,7 @@ impl Selector {
             None => None,
         };
         let id = self.certified().unwrap_or(None);
+        // Prefer the certificate, which is verified. Any client can send any server name.
         let name = name.as_deref().filter(|_| id.is_none());
         if let Ok(target) = self.find_tenant(id, name).await
             && target.connect().is_err()
@@ -162,6 +165,7 @@ impl Selector {
         {
             tokio::spawn(async move {
                 tokio::time::sleep(EXCESS_TIMEOUT).await;
+                // The first request may have found a free slot in the meantime.
                 if open.account().is_none() {
                     open.drain();
                 }
@@ -228,6 +232,7 @@ impl Selector {
             let host = String::from_utf8_lossy(host);
             for endpoint in endpoints(&host) {
                 let name = self.named_by(endpoint).await?;
+                // SELECT-2: a host without a tenant also contradicts a host with one.
                 if *first.get_or_insert_with(|| name.clone()) != name {
                     return Err(Refusal::Contradictory);
                 }
@@ -240,6 +245,8 @@ impl Selector {
     /// one endpoint to all.
     async fn named_by(&self, host: &str) -> Result<Option<String>, Refusal> {
         let tenant = self.tenant_of(host);
+        // Hosts outside the tenant domain need no lookup. Inside it, a member's host can look like
+        // a tenant's.
         if matches!(tenant, Ok(None)) {
             return tenant;
         }
@@ -273,6 +280,7 @@ impl Selector {
     /// Finds the store that the selectors of this connection name. `requested` is the tenant that
     /// `host` names.
     async fn find(&self, requested: Option<&str>, host: Option<&[u8]>) -> Result<Target, Refusal> {
+        // With TLS, only the handshake selects by name. The request's host counts only without TLS.
         let name = match &self.client.server_name {
             Some(server_name) => self.named_by(server_name).await?,
             None => requested.filter(|_| !self.client.is_tls).map(str::to_owned),
@@ -313,6 +321,7 @@ impl Selector {
         // A restore may have given the store to another tenant since the lookup.
         let tenant = node.scope().tenant().ok_or(Refusal::NotServed)?;
         let is_named = name.is_none_or(|name| name == tenant.name);
+        // SELECT-3: only a client with the tenant's certificate gets a more specific error.
         match (id, is_named) {
             (Some(id), _) if id != tenant.id => return Err(Refusal::NotServed),
             (Some(_), false) => return Err(Refusal::Contradictory),
@@ -356,6 +365,7 @@ impl Selector {
 /// then never complete. Dropping the result ends it.
 fn drainer(node: &StoreHandle) -> Option<JoinSet<()>> {
     let open = quorate_net::CONNECTION.try_with(Arc::clone).ok()?;
+    // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
     let (closed, mut task) = (node.closed(), JoinSet::new());
     task.spawn(async move {
         closed.await;

@@ -87,10 +87,12 @@ pub(super) fn hide_values(result: &mut Result<Event, tree::Refusal>, is_refresh:
             if let Some(previous) = &mut event.previous {
                 previous.value = None;
             }
+            // A refresh sends no value, so its response has the stored one.
             if is_refresh {
                 event.node.value = None;
             }
         }
+        // The error text of a failed comparison quotes the stored value.
         Err(tree::Refusal::CompareFailed {
             value: Some((_, actual)),
             ..

@@ -51,6 +51,7 @@ pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Resp
     if !matches!(*request.method(), Method::GET | Method::POST) {
         return method_not_allowed("GET,POST");
     }
+    // This GET writes, but the router's origin check treats every GET as a read.
     let is_link = request.method() == Method::GET && may_be_link(request.headers());
     if is_link || is_cross_origin(request.headers()) {
         let text = "web pages cannot create tokens: request this URL with curl\n";
@@ -71,6 +72,8 @@ pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Resp
     let token = format!("{:032x}", u128::from_ne_bytes(random()));
     let directory = format!("{REGISTRY}/{token}");
     let size_key = format!("{directory}/_config/size");
+    // The directory comes first, so that its TTL covers the size key (DISCOVERY-1). Both writes use
+    // the caller's credentials.
     for (key, form) in [
         (directory, format!("dir=true&prevExist=false&ttl={TTL_S}")),
         (size_key, format!("value={size}")),

@@ -36,6 +36,7 @@ impl EventSource {
         let accepted = headers.get_all(ACCEPT).into_iter();
         let mut accepted = accepted.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
         let is_event_source = accepted.any(|kind| {
+            // Ignore parameters such as `;q=0.9`.
             let kind = kind.split(|byte| *byte == b';').next().unwrap_or_default();
             kind.trim_ascii().eq_ignore_ascii_case(KIND.as_bytes())
         });
@@ -63,6 +64,7 @@ pub(super) fn event(out: &mut Vec<u8>, event: &Event, is_last: bool) {
         Action::Delete | Action::CompareAndDelete | Action::Expire => "delete",
     };
     out.extend_from_slice(format!("event: {name}\n").as_bytes());
+    // With an ID on an earlier event, a client that reconnects would skip the rest of the index.
     if is_last {
         out.extend_from_slice(format!("id: {}\n", event.revision.get()).as_bytes());
     }
@@ -78,5 +80,6 @@ pub(super) fn error(body: &[u8]) -> Vec<u8> {
 
 /// Formats a keepalive. Every event up to `sent_up_to` was sent.
 pub(super) fn keepalive(sent_up_to: Revision) -> Vec<u8> {
+    // A message without data updates the client's last ID, but fires no event.
     format!(":\nid: {}\n\n", sent_up_to.get()).into_bytes()
 }

@@ -50,14 +50,17 @@ pub(super) async fn handle(
     }
     let credentials = Credentials::of(request);
     let length = request.body().size_hint().upper();
+    // A chunked body has no known length, so assume that it is long.
     let may_be_long = length.is_none_or(|length| length > MAX_ANONYMOUS_BYTES as u64);
     if may_be_long
         && !matches!(method, Method::HEAD | Method::GET)
         && let Err(error) = admit_long(node, &credentials, key).await
     {
+        // `execute` normally counts the request, but is not reached.
         node.metrics().tree.received(method.as_str());
         return failure(node, &method, &error).into_response(node);
     }
+    // This only bounds the escaped form. `admit_write` checks the decoded size.
     let limit = node.config().max_request_bytes * ESCAPED_BYTES + FORM_SLACK_BYTES;
     let parsed = KeysRequest {
         method,
@@ -139,15 +142,18 @@ async fn perform(node: &StoreHandle, request: KeysRequest) -> Result<KeysRespons
     let (method, key) = (&request.method, &request.key[..]);
     let form = request.form.map_err(Error::invalid_form)?;
     let params = Params::parse(form, method)?;
+    // Unlike in v3, reads are served from the local state by default.
     let is_local = matches!(*method, Method::GET | Method::HEAD) && !params.quorum;
     let requester = identify(node, &request.credentials, is_local).await?;
     let by = Client {
         requester,
         path: key,
     };
+    // The store ignores a trailing slash, but permission checks use the path as it was sent.
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let path = Path::parse(Bytes::copy_from_slice(path)).map_err(Error::invalid_form)?;
     node.reader().admit_reader().map_err(unavailable)?;
+    // As in etcd, `quorum` takes precedence over `wait`.
     if method == Method::GET && params.quorum {
         node.reader().read_index().await.map_err(unavailable)?;
         return get(node, &by, &path, &params).await;
@@ -160,6 +166,7 @@ async fn perform(node: &StoreHandle, request: KeysRequest) -> Result<KeysRespons
     };
     let request = tree::Request { path, op };
     if let Err(error) = admit_write(node, &by, &request, params.recursive).await {
+        // The proposer normally writes the audit line, but it never sees this request.
         if let Some(log) = node.process().audit_log() {
             let client = quorate_node::audit::Client::new(Source::V2.name(), &by.requester);
             log.refuse(client, Operation::Tree(request), &reason(&error));
@@ -202,6 +209,8 @@ fn operation(method: &Method, params: &Params) -> Option<Op> {
     };
     let (dir, recursive) = (params.dir, params.recursive);
     let in_order = *method == Method::POST;
+    // The order of the arms matters: `prevExist=false` wins over a comparison, which wins over
+    // `prevExist=true`.
     Some(match (method, params.prev_exist) {
         (&Method::POST, _) | (&Method::PUT, Some(false)) => Op::Create {
             dir,
@@ -223,6 +232,7 @@ async fn write(
     request: tree::Request,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
+    // A stalled member could get the write committed, but would time out waiting to apply it.
     node.cluster().check_not_stalled().map_err(unavailable)?;
     let kind = WriteKind::from(&request.op);
     let proposed = node
@@ -231,6 +241,7 @@ async fn write(
         .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());
+    // v2 returns the previous value with a write, which a write-only user must not see.
     let is_readable = access::may_read_back(node, &by.requester, by.path).await;
     let hide = |result: &mut _| {
         if !is_readable {
@@ -264,6 +275,7 @@ fn written(
         Ok(other) => unreachable!("a write to the tree is answered by {other:?}"),
         Err(Refusal::Tree(refusal)) => Err(refusal),
         Err(Refusal::Auth(_)) => return Err(Error::unauthorized()),
+        // v2 has no error codes for these, so they are reported as internal errors.
         Err(refusal) => {
             let cause = match refusal {
                 Refusal::NoSpace => "etcdserver: mvcc: database space exceeded".to_owned(),
@@ -286,6 +298,8 @@ async fn get(
     path: &Path,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
+    // The closure runs again if a value must first be loaded from disk, so the metric is recorded
+    // outside it.
     let mut is_there = None;
     let attempt = |store: &Store, values: &dyn Values| {
         let current = store.revision();
@@ -306,9 +320,11 @@ async fn get(
         let now = node.cluster().cluster_time();
         let listing = Listing::begin(&mut body, (path, there), scope, now, last, values);
         let mut listing = listing.map_err(broken)?;
+        // The first piece is written here, while an error can still set the HTTP status.
         listing.write(&mut body, store, values).map_err(broken)?;
         Ok((current, listing.into_content(node.reader(), store, body)))
     };
+    // A recursive listing can be large, so it takes turns with other long reads.
     let read = match params.recursive {
         true => node.reader().read_in_turn(attempt).await,
         false => node.reader().read(attempt).await,

@@ -38,6 +38,7 @@ pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Pa
         return None;
     };
     let name = oldest.rsplit(|byte| *byte == b'/').next()?;
+    // An entry has a numeric name and no children.
     let is_entry = name.iter().all(u8::is_ascii_digit) && matches!(walk.step(), Step::Close);
     // The revision is hashed, because a client that makes the same number of changes between two
     // listings could otherwise always get the same order.
@@ -71,6 +72,7 @@ impl Listing {
         let mut nodes = Nodes::new(now, sees);
         nodes.open(out, path.as_bytes(), found, values)?;
         let mut lister = Lister::new(path.as_bytes(), at, recursive);
+        // The walk skips this child, and `write` appends it at the end.
         if let Some(last) = &last {
             lister.pass(last);
         }
@@ -91,6 +93,7 @@ impl Listing {
         values: &dyn Values,
     ) -> Result<(), ValueError> {
         let (mut walk, mut skipped_bytes) = (self.lister.resume(store), 0);
+        // Skipped keys count too, so that a step without output also releases the lock in time.
         while !self.done && out.len() + skipped_bytes + walk.examined() < PIECE_BYTES {
             match walk.step() {
                 Step::Open { path, found } => self.nodes.open(out, &path, found, values)?,
@@ -122,6 +125,7 @@ impl Listing {
         if self.done {
             return Content::Buffered(first);
         }
+        // Pin under the same lock as the first piece, so that no compaction comes in between.
         let state = (reader.pin_in(store, self.at), self);
         let rest = stream::try_unfold(state, |(pinned, listing)| async move {
             if listing.done {
@@ -137,6 +141,7 @@ impl Listing {
             let (next, piece) = written.await?;
             Ok::<_, ReadError>(Some((piece, (pinned, next))))
         });
+        // Never pass on an empty piece: in chunked encoding, an empty chunk ends the body.
         let rest = rest.try_filter(|piece| ready(!piece.is_empty()));
         Content::Stream(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
     }

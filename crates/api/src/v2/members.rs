@@ -164,6 +164,7 @@ async fn change(
 
 fn parse_id(name: &[u8]) -> Result<u64, V2Error> {
     let text = String::from_utf8_lossy(name);
+    // `from_str_radix` alone would accept a leading `+`.
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = u64::from_str_radix(&text, 16).ok().filter(|_| is_hex);
     id.ok_or_else(|| V2Error(404, format!("No such member: {text}")))
@@ -175,6 +176,7 @@ async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>,
     let kind = kind.map_or_else(Default::default, |kind| {
         String::from_utf8_lossy(kind.as_bytes())
     });
+    // As in etcd, the media type is normalized only if it has parameters.
     let kind = match kind.split_once(';') {
         Some((kind, _)) => kind.to_lowercase().trim().to_owned(),
         None => kind.into_owned(),
@@ -215,6 +217,7 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
             return Err(wrong(&other, target));
         }
     };
+    // Go's decoder ignores the case of field names.
     let urls = fields
         .into_iter()
         .rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));

@@ -78,6 +78,7 @@ impl Params {
         }
         params.no_value_on_success = quoted_flag(&form, "noValueOnSuccess")?;
         params.ttl_s = ttl(&form)?;
+        // etcd's errors do not quote the names of these two parameters.
         let unquoted_flag = |name| {
             let found = flag(&form, name);
             found.map_err(|NotABool| field(format!("invalid value for {name}")))
@@ -97,6 +98,7 @@ impl Params {
             return Err(field("\"revision\" cannot be used with \"wait\""));
         }
         refuse_unread(&form, method, &params)?;
+        // Move the values out last, since the checks above still read them.
         params.prev_value = Some(form.take("prevValue")).filter(|value| !value.is_empty());
         params.value = form.take("value");
         Ok(params)
@@ -139,6 +141,8 @@ fn misspelt(name: &[u8]) -> Option<&'static str> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
     let distance = |known: &str| strsim::osa_distance(&name, &known.to_ascii_lowercase());
     let nearest = NAMES.into_iter().min_by_key(|known| distance(known))?;
+    // Allow one typo per four characters. Any unknown `prev…` is rejected, because ignoring it
+    // would turn a conditional write into an unconditional one.
     let is_near = distance(nearest) <= nearest.len() / 4 || name.starts_with("prev");
     is_near.then_some(nearest)
 }
@@ -170,6 +174,7 @@ fn index(form: &Form, name: &str) -> Result<u64, Error> {
 
 fn ttl(form: &Form) -> Result<Option<u64>, Error> {
     let wrong = || Error::of_request(Code::TtlNotANumber, invalid("ttl"));
+    // An empty `ttl=` is valid: clients send it to remove a TTL.
     let given = form.get("ttl").filter(|text| !text.is_empty());
     given.map(|text| number(text).ok_or_else(wrong)).transpose()
 }

@@ -44,6 +44,7 @@ impl Nodes {
         found: FileOrDir<'_>,
         values: &dyn Values,
     ) -> Result<(), ValueError> {
+        // The first child opens the array, since etcd omits `nodes` for an empty directory.
         if let Some(parent) = self.open.last_mut() {
             let before: &[u8] = if parent.has_children {
                 b","
@@ -55,6 +56,8 @@ impl Nodes {
         }
         let (modified, created) = match found {
             FileOrDir::File(version) => {
+                // The requested node has already been checked. A child that the user may not read
+                // is listed without its value.
                 let sees = self.sees.as_ref().filter(|_| !self.open.is_empty());
                 let key = || KeyRange::point(path.to_vec().into());
                 let is_readable = sees.is_none_or(|rights| rights.may_read(&key()));
@@ -70,6 +73,7 @@ impl Nodes {
                 (image.modified, image.created)
             }
         };
+        // etcd writes the indexes after the children, so they are kept until `close`.
         self.open.push(Open {
             has_children: false,
             modified,
@@ -153,6 +157,7 @@ fn fields(
         before = b',';
         out.extend_from_slice(name.as_bytes());
     };
+    // The root has no `key` field.
     if !path.is_empty() {
         field(out, "\"key\":");
         json::string(out, path);
@@ -168,6 +173,7 @@ fn fields(
         field(out, "\"expiration\":\"");
         out.extend_from_slice(json::rfc3339(expiration).as_bytes());
         out.push(b'"');
+        // etcd omits a TTL of zero.
         if ttl != 0 {
             field(out, "\"ttl\":");
             json::number(out, ttl);

@@ -34,6 +34,7 @@ pub(super) async fn read_form(
     share_thread().await;
     let query = request.uri().query().unwrap_or_default();
     let form = parameters(kind, &text, query.as_bytes());
+    // Do not keep a second copy of the value while yielding.
     drop(text);
     share_thread().await;
     form
@@ -82,10 +83,13 @@ pub(crate) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Fo
         if kind == BodyKind::Form {
             form.add(text)?;
         }
+        // Any other body leaves the form empty, and fails here too. Ignoring it would silently
+        // write an empty value.
         if !params::is_form(&form) {
             return Err(FormError::NotUnderstood);
         }
     }
+    // The query comes second, so that parameters in the body take precedence, as in Go.
     form.add(query)?;
     Ok(form)
 }
@@ -104,6 +108,7 @@ async fn read_limited(
             Err(BodyError::Broken(_)) => return Err(FormError::Truncated),
         };
         if (text.len() + piece.len()) as u64 > limit {
+            // Release the memory first: a slow client can make the discarding take a long time.
             drop((text, arriving));
             discard(&mut body, MAX_DISCARDED_BYTES).await;
             return Err(FormError::TooLarge);

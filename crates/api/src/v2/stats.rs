@@ -43,6 +43,7 @@ fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let status = node.cluster().status();
     let state = raft_state(node, status.leader);
     let (started, uptime) = node.process().started();
+    // Clamped, so that the subtraction below cannot underflow.
     let known_for = node.cluster().leader_known_for().min(uptime);
     let found_ms = u64::try_from((uptime - known_for).as_millis()).unwrap_or(0);
     let found = json::rfc3339(UnixMs(started.0 + found_ms));
@@ -75,6 +76,7 @@ fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
                 ("minimum", times.shortest_s),
                 ("maximum", times.longest_s),
             ];
+            // etcd reports these latencies in milliseconds.
             let latency = latency.map(|(name, s)| format!("\"{name}\":{}", s * 1_000.0));
             format!(
                 "\"{:x}\":{{\"latency\":{{{}}},\"counts\":{{\"fail\":{},\"success\":{}}}}}",
@@ -85,6 +87,7 @@ fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
             )
         })
         .collect();
+    // Go sorts map keys as strings.
     followers.sort();
     format!(
         "{{\"leader\":\"{:x}\",\"followers\":{{{}}}}}",

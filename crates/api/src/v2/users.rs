@@ -47,6 +47,7 @@ pub(super) async fn handle(
     if !allowed.split(',').any(|allowed| allowed == method.as_str()) {
         return Some(method_not_allowed(allowed));
     }
+    // This needs no credentials, so that a client can find out whether it must log in.
     if (kind, &method) == ("enable", &Method::GET) {
         let enabled = node.logins().identities().is_enabled();
         let text = format!("{{\"enabled\":{enabled}}}\n");
@@ -69,6 +70,7 @@ pub(super) async fn handle(
         (_, true) => "RolePut",
         (_, false) => "RoleDelete",
     };
+    // Authenticate before reading the body or hashing a password.
     let (root, mut entry) = match login::root_change(node, credentials, call, name).await {
         Ok(permitted) => permitted,
         Err(response) => return Some(response),
@@ -115,6 +117,7 @@ fn get(node: &StoreHandle, auth: &Auth, kind: &str, name: &str) -> UsersResult {
         ("users", name) => {
             let user = auth.users().get(name);
             let user = user.ok_or_else(|| no_user(name))?;
+            // A deleted role is skipped in the list of users, but is an error for a single user.
             let missing = |role: &&str| *role != ROOT && !auth.roles().contains_key(*role);
             if let Some(missing) = roles_of(name, user).find(missing) {
                 return Err(no_role(missing));
@@ -122,6 +125,7 @@ fn get(node: &StoreHandle, auth: &Auth, kind: &str, name: &str) -> UsersResult {
             user_with(auth, name, roles_of(name, user))
         }
         (_, "") => {
+            // In v2, the root role always exists, whether or not it is stored.
             let mut names = BTreeSet::from([ROOT]);
             names.extend(auth.roles().keys().map(String::as_str));
             let roles = names.into_iter().map(|name| role(auth, name));
@@ -251,6 +255,7 @@ async fn put_role(
         read: paths.read.unwrap_or_default(),
         write: paths.write.unwrap_or_default(),
     };
+    // The response echoes the request, so keep the difference between `null` and `[]`.
     let given = paths(fields.permissions);
     let permissions = patterns(given.clone());
     let grant = patterns(paths(fields.grant));
@@ -264,6 +269,7 @@ async fn put_role(
         accept_list(entry, &format!("{field}.write"), &patterns.write)?;
     }
     let (none, name) = (Patterns::default(), name.to_owned());
+    // The same PUT creates or updates a role, depending on which fields it has.
     if grant == none && revoke == none {
         let body = role_with(&name, &given) + "\n";
         change(node, requester, Write::CreateRole { name, permissions }).await?;
@@ -288,6 +294,7 @@ async fn put_role(
 async fn delete_role(node: &StoreHandle, requester: &Requester, name: &str) -> UsersResult {
     let name = name.to_owned();
     match write(node, requester, Write::DeleteRole { name: name.clone() }).await {
+        // etcd words this differently from its other errors for a missing role.
         Err(V2Error(404, _)) => Err(V2Error(404, format!("auth: Role {name} doesn't exist."))),
         other => other,
     }

@@ -46,6 +46,8 @@ pub(super) async fn begin(
         requester: by.requester.clone(),
         client: connection_id(),
     };
+    // Create the watch and read the revision under one lock, so that no write falls between
+    // `X-Etcd-Index` and the start of the watch.
     let accept = |store: &Store| {
         by.may_read(store, params.recursive)?;
         node.scope().admit_watch().map_err(unavailable)?;
@@ -109,6 +111,7 @@ impl WatchBody {
             raft.ends_stream(true)
                 .then_some(quorate_node::Unavailable::Stalled)
         });
+        // Deliver the events that are ready before reporting the stall.
         tokio::select! {
             biased;
             piece = self.next_piece() => piece,
@@ -119,6 +122,7 @@ impl WatchBody {
     /// Returns the next lines of the body once there are any, or `None` at its end.
     async fn next_piece(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
         let interval = self.node.config().watch_progress_interval;
+        // Only server-sent events have keepalives. The timeout cancels `run`, which is safe.
         while self.lines.mode == TreeMode::Resumable {
             match timeout(interval.min(events::KEEPALIVE_INTERVAL), self.run()).await {
                 Ok(piece) => return piece,
@@ -166,6 +170,7 @@ impl WatchBody {
             true => self.node.reader().read_in_turn(step).await?,
             false => self.node.reader().read(step).await?,
         };
+        // The 200 status has already been sent, so the error goes into the body.
         if self.watch.end() == Some(TreeEnd::Denied) {
             let error = Error::of_request(Code::Unauthorized, DENIED).body();
             self.lines.buffer = match self.lines.mode {

@@ -85,6 +85,7 @@ impl Form {
                 wrong = Some(FormError::Semicolon);
                 continue;
             }
+            // A name without `=` has an empty value.
             let equals = pair
                 .iter()
                 .position(|&byte| byte == b'=')
@@ -122,6 +123,7 @@ pub(crate) fn media_type(header: &str) -> (String, Result<(), FormError>) {
             return wrong("unexpected content after media subtype");
         }
     }
+    // Like Go, return the media type despite an invalid parameter, but not despite a duplicate.
     match parameters(&header[base.len()..]) {
         Err(reason @ "duplicate parameter name") => wrong(reason),
         checked => (kind, checked.map_err(FormError::MediaType)),

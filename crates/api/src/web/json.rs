@@ -13,6 +13,7 @@ use crate::web::path::len_before;
 /// Encodes a string or a list of strings. Like Go, also escapes the special characters of HTML.
 pub(crate) fn encode(value: impl Serialize) -> String {
     let mut text = serde_json::to_string(&value).expect("strings are valid JSON");
+    // These characters can occur only inside strings, so replacing them everywhere is safe.
     for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
         if text.contains(special) {
             text = text.replace(special, &format!("\\u{:04x}", u32::from(special)));
@@ -31,6 +32,8 @@ pub(crate) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
     } else {
         for chunk in bytes.utf8_chunks() {
             escaped(out, chunk.valid().as_bytes());
+            // Go writes one replacement per byte, whereas `from_utf8_lossy` writes one per
+            // sequence.
             for _ in chunk.invalid() {
                 out.extend_from_slice(b"\\ufffd");
             }
@@ -56,6 +59,7 @@ fn escaped(out: &mut Vec<u8>, text: &[u8]) {
         let Some(&byte) = text.get(at) else { break };
         let (len, code) = match (byte, text.get(at + 1..at + 3)) {
             (0xe2, Some([0x80, last @ (0xa8 | 0xa9)])) => (3, 0x2028 + u32::from(last - 0xa8)),
+            // Another character with the same first byte stays in the unescaped run.
             (0xe2, _) => {
                 at += 1;
                 continue;
@@ -93,6 +97,7 @@ pub(crate) fn rfc3339(time: UnixMs) -> String {
 
 /// Converts milliseconds to seconds, rounded up.
 pub(crate) fn seconds(ms: i128) -> i64 {
+    // Floor division of the negated value rounds up, for negative times too.
     let seconds = -(-ms).div_euclid(1000);
     i64::try_from(seconds).expect("milliseconds of 64 bits are fewer seconds")
 }

@@ -115,6 +115,7 @@ async fn claimed(
     if !is_enabled() {
         return Ok(Requester::Anonymous);
     }
+    // The certificate is only a fallback: a wrong password fails even with a valid one.
     let Some(header) = header else {
         if let Some(user) = of_certificate(node, credentials).await {
             return Ok(user);
@@ -153,6 +154,7 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
         return None;
     }
     let text = String::from_utf8(STANDARD.decode(text).ok()?).ok()?;
+    // Split at the first colon, since passwords may contain colons.
     let (name, password) = text.split_once(':')?;
     Some((name.to_owned(), password.to_owned()))
 }
@@ -185,6 +187,7 @@ pub(crate) async fn root_change(
     if !target.is_empty() {
         entry.describe(format_args!("name={target:?}"));
     }
+    // Not `requester`, which would log a failed login a second time.
     let requester = identify(node, &credentials, false).await;
     if let Ok(requester) = &requester {
         entry.set_requester(requester, false);
@@ -209,6 +212,7 @@ pub(crate) fn finish(
 ) -> Response<Body> {
     entry.finish(match &result {
         Ok(_) => Outcome::Done,
+        // After a server error such as a timeout, the change may still be committed.
         Err(V2Error(500.., text)) => Outcome::Unknown(text),
         Err(V2Error(_, text)) => Outcome::Refused(text),
     });

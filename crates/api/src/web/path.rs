@@ -38,11 +38,13 @@ pub(crate) fn unescape(text: &[u8], form: bool) -> Result<Vec<u8>, BadEscape> {
 pub(crate) fn len_before(text: &[u8], is_special: impl Fn(u8) -> bool) -> usize {
     const BLOCK: usize = 32;
     let count = |bytes: &[u8]| bytes.iter().take_while(|byte| !is_special(**byte)).count();
+    // Scan the start byte by byte, which is faster for short or heavily escaped text.
     let head = count(&text[..text.len().min(BLOCK)]);
     if head < BLOCK {
         return head;
     }
     let has_special = |block: &[u8; BLOCK]| {
+        // `any` would exit early, and that prevents vectorization.
         block
             .iter()
             .fold(false, |found, byte| found | is_special(*byte))
@@ -64,6 +66,7 @@ pub(crate) fn clean(path: &[u8]) -> Vec<u8> {
         match element {
             b"" | b"." => {}
             b".." => {
+                // At the root, `..` has no effect.
                 elements.pop();
             }
             element => elements.push(element),

@@ -53,6 +53,8 @@ impl Tenants {
         let mut next = has_tenants.then_some(StoreId::DEFAULT);
         while let Some(first) = next {
             quorate_net::long_read_turn().await;
+            // The lock is released between steps, so that a scrape of many tenants does not hold up
+            // writes. The totals are therefore not from a single point in time.
             let step = node.view_cluster(|state| {
                 let mut stores = state.stores(first);
                 for (id, store) in stores.by_ref().take(STEP_TENANTS) {
@@ -109,6 +111,7 @@ fn values(store: &Store, load: Load) -> [u64; NAMES.len()] {
         load.usage.last_minute.refused,
         store.memory_bytes() + load.usage.buffer_bytes,
         load.usage.last_minute.logged_bytes,
+        // One millicore is 60,000 µs of thread time per minute.
         load.usage.last_minute.thread_time_us / 60_000,
     ]
 }
@@ -117,6 +120,7 @@ fn values(store: &Store, load: Load) -> [u64; NAMES.len()] {
 fn summarize(rows: Vec<Row>, top_count: usize) -> Vec<Row> {
     let mut is_top = vec![false; rows.len()];
     for column in 0..NAMES.len() {
+        // Zeros are skipped, or idle tenants would fill the top of an unused metric.
         let mut order = Vec::from_iter((0..rows.len()).filter(|row| rows[*row].1[column] > 0));
         order.sort_by_key(|row| Reverse(rows[*row].1[column]));
         for row in order.into_iter().take(top_count) {

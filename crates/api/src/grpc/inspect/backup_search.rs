@@ -61,8 +61,11 @@ struct Messages<T>(mpsc::Receiver<Option<Result<Message<T>, HistoryError>>>);
 impl<T> Messages<T> {
     async fn next(&mut self) -> Result<Message<T>, SearchError> {
         loop {
+            // Each progress message restarts the timeout, so a long search is not taken for a
+            // stall.
             let message = timeout(STALL_TIMEOUT, self.0.recv()).await;
             let message = message.map_err(|_| SearchError::Stalled)?;
+            // The thread always sends a final message, so a closed channel means that it panicked.
             if let Some(message) = message.ok_or(SearchError::Panicked)? {
                 return Ok(message?);
             }
@@ -124,10 +127,12 @@ impl BackupAccess {
                     let reader = HistoryReader {
                         repository: &repository,
                         max_bytes: self.max_bytes,
+                        // A full channel only means that the call is busy. Stop if it is closed.
                         on_progress: &|| sender.try_send(None).is_ok() || !sender.is_closed(),
                     };
                     work(&reader, &mut |event| send(Ok(Message::Event(event))))
                 });
+            // Release the turn first: the final send blocks until the call reads it.
             drop(turn);
             send(result.map(Message::End));
         });
@@ -162,6 +167,7 @@ impl BackupFeed {
         let is_compacted = api.node.reader().read(|store, values: &dyn Values| {
             Ok::<_, ValueError>(scan.is_compacted(Source::of(store, values)))
         });
+        // Avoid the object store if the local history covers the whole search.
         if !is_compacted.await.map_err(status::value)? {
             return Ok(Self::default());
         }
@@ -204,6 +210,8 @@ impl BackupFeed {
 
     /// Returns `None` at the end, after a failure, and as soon as the store has the rest.
     pub(super) async fn next(&mut self, api: &StoreApi) -> Option<Batch> {
+        // The channel is put back only after a batch. Every early return drops it, which stops the
+        // thread.
         let mut messages = self.messages.take()?;
         // Read each time, because the store may compact during a long search.
         let oldest = api.view(Store::oldest).await;
@@ -215,6 +223,7 @@ impl BackupFeed {
                 Ok(Message::Event(HistoryEvent::Writes(writes, next))) => {
                     break (writes, None, next);
                 }
+                // The gap reaches the local history, so the backup has nothing more to add.
                 Ok(Message::Event(HistoryEvent::Gap(_, last))) if last >= oldest => return None,
                 Ok(Message::Event(HistoryEvent::Gap(first, last))) => {
                     let gap = Gap {

@@ -39,10 +39,12 @@ impl ClusterApi<'_> {
         std::thread::spawn(move || {
             // The client may have disconnected.
             let _ = sender.send(read(&node, &config.location, request.verify));
+            // The thread holds the permit, because it keeps running if the call is canceled.
             drop(turn);
         });
         let response = receiver.await;
         let response = response.map_err(|_| Status::internal("the backup's thread panicked"))?;
+        // Errors can contain the backup URL, and that can contain credentials.
         let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
         Ok(BackupsResponse {
             header: self.api.latest_header(),

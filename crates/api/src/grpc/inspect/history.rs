@@ -81,6 +81,8 @@ impl InspectApi<'_> {
             let before = before.unwrap_or(store.revision().next());
             let (mut versions, mut bytes, mut more) = (Vec::new(), 0, false);
             for found in store.versions(&key, before) {
+                // Checked before adding, so `more` is set only if another version exists, and a
+                // single large value is still returned.
                 more = versions.len() == limit(request.limit, LIMIT) || bytes >= MAX_BYTES;
                 if more {
                     break;

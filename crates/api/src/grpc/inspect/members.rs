@@ -16,6 +16,7 @@ impl ClusterApi<'_> {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
     pub(super) async fn inspect_members(&self) -> MembersResponse {
         let leader = self.node.cluster().status().leader;
+        // This is a local read on purpose: operators need it most when there is no quorum.
         let copied = self.node.view_cluster(|state| {
             let known = Vec::from_iter(state.members().values().cloned());
             let size = state.membership().cluster_size();
@@ -26,6 +27,7 @@ impl ClusterApi<'_> {
         let inspector = self.node.inspector();
         let reports = join_all(known.iter().map(|member| inspector.status_of(member.id))).await;
         let statuses = reports.iter().flatten().flat_map(|report| &report.status);
+        // Lag is relative to the most advanced member, which also works without a leader.
         let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
         let members = known.into_iter().zip(reports).map(|(member, report)| {
             let is_reachable = report.is_some();
@@ -84,6 +86,7 @@ fn advice(size: u32, members: &[Member]) -> String {
         voters.clone().count(),
         voters.filter(|one| one.is_reachable).count(),
     );
+    // The arms are ordered by urgency, and only the first problem is reported.
     match size as usize {
         0 => String::new(),
         _ if reachable <= count / 2 => format!("{RECOVERY_ADVICE}. If they run, this member's log says why it cannot reach them."),
@@ -153,6 +156,7 @@ const CORRUPT: (&str, &str) = (
 );
 
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
+    // The alarm does not record which resource ran out, but the member's status does.
     match (by, status) {
         (AlarmBy::Client, _) => (
             "a client has raised this alarm, so writes that need space are refused",

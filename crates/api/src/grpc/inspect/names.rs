@@ -30,6 +30,7 @@ impl InspectApi<'_> {
         let mut rest = groups.range();
         self.api.permit_read(requester, &rest).await?;
         if !request.from.is_empty() {
+            // The permission check covered only the prefix, so `from` must not leave it.
             if !rest.contains(&request.from) {
                 let reason =
                     "`from` does not begin with the prefix: use `next` of the last response";
@@ -42,6 +43,7 @@ impl InspectApi<'_> {
         while more && names.len() < max_names && bytes < MAX_LIST_BYTES {
             let count = names.len();
             let step = self.api.node.reader().view_in_turn(|store| {
+                // Checked in every step, because the lock is released between steps.
                 let is_readable = !store.is_incomplete() || request.allow_incomplete;
                 is_readable.then(|| add_names(store, &groups, &mut rest, max_names, &mut names))
             });
@@ -82,10 +84,13 @@ fn add_names(
         if !pace.admit(key) {
             break;
         }
+        // Appending a zero byte gives the smallest key after this one. It also tells a key that
+        // ends in the delimiter from one that has none: only the first has a shorter name.
         let after = [key, &b"\0"[..]].concat();
         let name = groups.name(&after);
         let name = name.expect("the range has only this prefix");
         let is_prefix = name.len() < after.len();
+        // A deleted key must not make its directory appear, so only that key is skipped.
         if version.is_none() {
             rest.start = after.into();
         } else if is_prefix {

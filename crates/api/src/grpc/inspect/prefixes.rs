@@ -82,6 +82,7 @@ impl Groups {
         self.grouping = Grouping::try_from(grouping).map_err(unknown)?;
         let root = Some(kubernetes_root).filter(|root| !root.is_empty());
         self.kubernetes_root = root.unwrap_or(DEFAULT_ROOT).trim_end_matches('/').into();
+        // Kinds and namespaces exist only under the Kubernetes root, so scan nothing else.
         if !self.is_in_key_order() && self.prefix.is_empty() {
             self.prefix = format!("{}/", self.kubernetes_root).into();
         }
@@ -118,6 +119,7 @@ impl Groups {
     pub(super) fn name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let delimiter = self.delimiter.as_bytes();
         let mut rest = key.strip_prefix(&self.prefix[..])?;
+        // Leading delimiters do not count, or all keys that start with `/` would form one group.
         while let Some(more) = rest.strip_prefix(delimiter) {
             rest = more;
         }
@@ -197,6 +199,7 @@ impl Measured {
     /// Adds a version of a key. `value_bytes` is `None` unless it is the key's current version.
     fn add(&mut self, key: &Key, quota_bytes: u64, value_bytes: Option<usize>) {
         let Some(name) = self.groups.group(key) else {
+            // Keys arrive in order, so the first one outside the prefix ends the scan.
             self.is_complete = !key.starts_with(&self.groups.prefix);
             return;
         };
@@ -232,6 +235,7 @@ impl Measured {
     fn into_response(mut self) -> UsageResponse {
         self.end_group();
         let has_overflowed = self.scattered.has_overflowed;
+        // Sorted, so that ties do not depend on the order of the hash map.
         for (name, sum) in self.scattered.into_sorted() {
             let weight = sum.total_bytes.unsigned_abs();
             self.largest.add(weight, || Usage { name, ..sum });
@@ -320,6 +324,8 @@ impl InspectApi<'_> {
         while !measured.is_complete {
             let mut piece = Vec::new();
             let step = self.api.node.reader().view_in_turn(|store| {
+                // A compaction has overtaken the scan. Continue at the current revision instead of
+                // failing, since the sums are approximate anyway.
                 if store.oldest() > last {
                     last = store.revision();
                 }
@@ -330,6 +336,7 @@ impl InspectApi<'_> {
                 store.retained_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
             });
             let more = step.await;
+            // Group the keys outside the store's lock: searching long keys takes time.
             let mut pace = Pace::default();
             for (key, quota_bytes, value_bytes) in piece {
                 pace.wait(&key).await;
@@ -388,6 +395,7 @@ impl InspectApi<'_> {
 fn changes(store: &Store, at: Position) -> (Vec<(Key, u64)>, Option<Position>) {
     let mut changes = store.changes_from(at);
     let piece = changes.by_ref().take(PIECE);
+    // v2 directories are in the history too, but they are not keys.
     let files = piece.filter(|change| change.kind != KeyKind::Dir);
     let files = Vec::from_iter(files.map(|change| (change.key.clone(), change.wall.0)));
     let next = changes.next().map(|change| Position {
@@ -404,6 +412,7 @@ fn first_counted(store: &Store, since: i64) -> Revision {
     let first = store.revision_at(store.history_len().saturating_sub(max_changes));
     let first = first.unwrap_or(store.revision().next());
     since.map_or(first, |since| {
+        // `since` comes from the client, so clamp it before adding one.
         first.max(since.min(Revision::MAX_LOADED).next())
     })
 }

@@ -36,6 +36,7 @@ impl InspectApi<'_> {
             biased;
             result = read_index => match result {
                 Ok(Ok(())) => Ok(true),
+                // RECORDER-1: without a quorum, answer from the local state.
                 Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader | Unavailable::Stalled)) | Err(_) => Ok(false),
                 Ok(Err(error)) => Err(status::unavailable(error)),
             },
@@ -62,6 +63,7 @@ impl InspectApi<'_> {
         while !changes.is_full()
             && let Some(batch) = feed.next(self.api).await
         {
+            // The search moves to the decoder's thread and back for each batch.
             (_, changes) = permit.run(move || (changes.add(batch), changes)).await?;
         }
         let mut has_more = !changes.is_full() && !feed.has_ended;
@@ -90,6 +92,7 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &deletions.range()).await?;
         let permit = self.api.allowance.decoder.admit_recovery().await;
         let revision = self.api.revision();
+        // Fix the end now, so that the search finishes even while writes continue.
         deletions.end_at(revision);
         let access = self.backup.clone().filter(|_| request.with_backup);
         let mut feed = BackupFeed::of_writes(self.api, access, Deletions::new(&request)).await?;
@@ -97,6 +100,7 @@ impl InspectApi<'_> {
         while has_more.map_err(too_large)? {
             let read =
                 |store: &Store, values: &dyn Values| deletions.read(Source::of(store, values));
+            // Oldest first: the compacted history from the backup, then the store's.
             let batch = match feed.next(self.api).await {
                 Some(batch) => batch,
                 None => (self.api.node.reader().read_in_turn(read).await).map_err(status::value)?,
@@ -153,6 +157,8 @@ impl InspectApi<'_> {
             (added, recovery) = permit.run(move || (recovery.add(batch), recovery)).await?;
             added.map_err(too_large)?;
         }
+        // A point in time that was read from the backup must be read completely: the store has
+        // compacted it, and cannot supply the rest.
         let (recovery, revision) = match at.and(feed.report.as_ref()) {
             None => self.recover_from_store(recovery, at, &permit).await?,
             Some(_) if feed.has_ended => (recovery, self.api.revision()),
@@ -174,6 +180,7 @@ impl InspectApi<'_> {
 
     async fn is_compacted(&self, at: Moment) -> Result<bool, Status> {
         let read = self.api.node.reader().read(|store, values| {
+            // `None` sorts before every revision, so a time before the history counts as compacted.
             Ok(Source::of(store, values).revision_at(at) < Some(store.oldest()))
         });
         read.await.map_err(status::value)
@@ -187,6 +194,7 @@ impl InspectApi<'_> {
         permit: &Permit<'_>,
     ) -> Result<(Recovery, Revision), Status> {
         let reader = self.api.node.reader();
+        // Resolve and pin under one lock, so that no compaction comes in between.
         let pinned = reader.read(|store, values| {
             let revision = at.map_or(Some(store.revision()), |at| {
                 Source::of(store, values).revision_at(at)

@@ -33,6 +33,7 @@ impl ClusterApi<'_> {
         let mut tenants = Vec::new();
         while tenants.len() < count {
             quorate_net::long_read_turn().await;
+            // Release the lock between steps, so that listing many tenants does not hold up writes.
             let step = self.node.view_cluster(|state| {
                 let stores = state.stores(next).take(count.min(STEP_TENANTS));
                 let load = |id| self.node.state().load(id);
@@ -103,6 +104,7 @@ impl ClusterApi<'_> {
         request: ChangeTenantRequest,
     ) -> Result<ChangeTenantResponse, Status> {
         self.api.linearize().await?;
+        // Randomness is drawn here, since applying the command must be deterministic.
         let random = [random(), random()].map(u64::from_le_bytes);
         let change = self
             .node
@@ -130,6 +132,7 @@ impl ClusterApi<'_> {
     }
 
     async fn has_had_tenants(&self) -> Result<bool, Status> {
+        // This never becomes false again, so only a negative answer can be stale.
         let check = || self.node.view_cluster(ReplicatedState::has_had_tenants);
         if check().await {
             return Ok(true);

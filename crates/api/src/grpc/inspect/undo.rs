@@ -46,11 +46,13 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: UndoRequest,
     ) -> Result<Bytes, Status> {
+        // The policy lets learners serve all Inspect methods, but this one writes.
         if self.api.node.is_learner() {
             return Err(status::not_for_learner());
         }
         self.api.linearize().await?;
         let range = scope::range(&request);
+        // Without a range, the keys are not known yet. `changed_keys` then checks each one.
         self.api
             .permit(requester, |_, rights| {
                 range.as_ref().is_none_or(|range| rights.may_read(range))
@@ -60,6 +62,7 @@ impl InspectApi<'_> {
         let keys = scope.changed_keys(requester).await?;
         let differences = self.differences(&scope, &keys).await?;
         let operation = Operation::Txn(Box::new(txn(&differences)));
+        // A preview needs the write permissions too, so that it shows only what can be undone.
         self.api
             .permit(requester, |store, _| {
                 store.permit(requester, &operation).is_ok()
@@ -72,6 +75,7 @@ impl InspectApi<'_> {
             keys: preview,
             ..summary(&differences)
         };
+        // Without `shown_revision`, the call is only a preview.
         if request.shown_revision > 0 && response.restored + response.deleted > 0 {
             if !request.bypass_kubernetes {
                 refuse_kubernetes(&differences)?;
@@ -79,6 +83,8 @@ impl InspectApi<'_> {
             if !request.overwrite {
                 refuse_changed_again(&differences)?;
             }
+            // A size of 0 bypasses `--max-request-bytes`. `differences` has enforced the undo
+            // limit.
             let proposed = self.api.propose(requester, 0, operation).await;
             let (header, reply) = proposed.map_err(explain_lease)?;
             match reply {
@@ -107,6 +113,7 @@ impl InspectApi<'_> {
                 continue;
             };
             bytes += difference.bytes();
+            // Look up the cluster's actual limit only if the common one is not enough.
             if bytes > max_bytes {
                 max_bytes = self.longest_command().await;
             }
@@ -137,6 +144,7 @@ impl InspectApi<'_> {
 impl Difference {
     /// Bytes that it takes in the transaction, at most.
     fn bytes(&self) -> usize {
+        // The key appears twice: in the comparison and in the operation.
         match &self.op {
             Ok(Op::Put(put)) => OP_BYTES + 2 * self.key.len() + put.value.bytes.len(),
             Ok(_) => OP_BYTES + 2 * self.key.len(),
@@ -198,6 +206,7 @@ async fn preview(
     limit: usize,
 ) -> Result<Vec<KeyDifference>, Status> {
     let mut ordered = Vec::from_iter(differences);
+    // `false` sorts first, and the sort is stable, so each group stays in key order.
     ordered.sort_by_key(|one| (one.op.is_ok(), one.changed_again.is_none()));
     let (mut preview, mut bytes) = (Vec::new(), 0);
     for difference in ordered.into_iter().take(limit) {
@@ -250,6 +259,8 @@ fn explain_lease(status: Status) -> Status {
 
 /// The error for a transaction whose comparisons failed.
 fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
+    // The reply does not say which comparison failed. No key is found if it has since been deleted
+    // again.
     let changed = differences.iter().find(|one| {
         let now = store.live_version(&one.key).map(|now| now.revision);
         one.op.is_ok() && now != one.now

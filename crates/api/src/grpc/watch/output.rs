@@ -71,6 +71,8 @@ impl Encoder<'_> {
             }
             Content::Progress => {}
             Content::Created => head.created = true,
+            // etcd reports a rejected watch as both created and canceled, and keeps the stream
+            // open.
             Content::Refused(error) => {
                 (head.created, head.canceled, head.cancel_reason) = (true, true, reason(error));
             }
@@ -186,6 +188,7 @@ impl Outgoing {
     fn add(&mut self, head: &WatchResponse, events: &[Event]) {
         let head_len = head.encoded_len();
         let len = head_len + bytes(events);
+        // Drop everything after an oversized message too, or the client would see a gap.
         if len > MAX_SENT_BYTES || self.oversized.is_some() {
             self.oversized.get_or_insert(len);
             return;
@@ -193,16 +196,20 @@ impl Outgoing {
         let (messages, bytes, count) = self.added;
         self.added = (messages + 1, bytes + len, count + events.len());
         self.bytes += unary::PREFIX_BYTES + len;
+        // The events now count in `bytes`, and must not be charged twice.
         self.unsent_bytes = self.unsent_bytes.saturating_sub(len - head_len);
         let lengths = events.iter().map(|event| event.bytes.len());
+        // The first shared event cuts the buffer, so reserve only for what comes before it.
         let copied = head_len + lengths.take_while(|len| *len < SHARED_BYTES).sum::<usize>();
         self.buffer.reserve(unary::PREFIX_BYTES + copied);
         unary::put_prefix(&mut self.buffer, len);
         head.encode_raw(&mut self.buffer);
+        // Each event is already an encoded field, and protobuf fields can simply be concatenated.
         for Event { bytes, .. } in events {
             if bytes.len() < SHARED_BYTES {
                 self.buffer.put_slice(bytes);
             } else {
+                // Flush the buffer first, to keep the bytes in order.
                 self.cut();
                 self.chunks.push_back(bytes.clone());
             }

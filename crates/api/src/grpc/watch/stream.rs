@@ -91,12 +91,14 @@ impl WatchBody {
         if let Poll::Ready(status) = self.over.as_mut().poll(context) {
             let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
             let waker = context.waker().clone();
+            // A last progress notification lets the client resume from a recent revision.
             (self.api.node.reader()).view_inactive_in_poll(context, |store| {
                 (self.stream).report_final_progress(store, &waker, &mut encoder);
             });
             return Err(status);
         }
         loop {
+            // A limit rejects only the new watch. The stream's other watches continue.
             if let Some(refusal) = self.poll_request(context)? {
                 let header = self.api.latest_header();
                 self.out.refuse(header, &status::unavailable(refusal));
@@ -153,11 +155,13 @@ impl WatchBody {
                     async move { drop(timeout(READ_INDEX_TIMEOUT, reader.read_index()).await) },
                 )
             });
+            // An error or a timeout counts as done too: the local revision is then reported.
             if read_index.as_mut().poll(context).is_ready() {
                 self.read_index = None;
                 self.stream.read_index_done();
             }
         }
+        // The timer is created lazily, since many streams never request progress notifications.
         if self.stream.needs_ticks() {
             let start = || Box::pin(ticker(self.api.progress_interval));
             let ticker = self.ticker.get_or_insert_with(start);
@@ -209,6 +213,7 @@ impl HttpBody for WatchBody {
             return Poll::Ready(None);
         }
         let (mut is_idle, mut has_worked) = (false, false);
+        // Backpressure: produce nothing new until the previous output has been taken.
         if this.end.is_none() && this.out.is_empty() {
             match this.work(context) {
                 Ok(next) => (is_idle, has_worked) = (next == Next::Wait, true),
@@ -233,12 +238,14 @@ impl HttpBody for WatchBody {
             }
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
+        // This is reached only once the output is drained, so the status never overtakes an event.
         if let Some(status) = this.end.take()
             && let Some(call) = this.call.take()
         {
             call.end(status.code());
             return Poll::Ready(Some(Ok(Frame::trailers(unary::trailers(&status)))));
         }
+        // The stream yielded with work left, and nothing else is certain to wake it.
         if !is_idle {
             this.waker.get(context).wake_by_ref();
         }
@@ -276,6 +283,7 @@ fn ticker(period: Duration) -> Interval {
     let jitter = RandomState::new().build_hasher().finish() % 1_000;
     let period = period + period.mul_f64(jitter as f64 / 10_000.0);
     let mut ticker = tokio::time::interval_at(Instant::now() + period, period);
+    // A stream that was not polled for a while must not get a burst of ticks.
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticker
 }

@@ -58,6 +58,7 @@ impl Scope {
         };
         let refused = |refusal| refused(undone, refusal);
         let (pinned, latest) = reader.pin(before.to_wire()).await.map_err(refused)?;
+        // Compare with the state that the user previewed, not with the latest one (UNDO-1).
         let now = Revision::from_wire(request.shown_revision).unwrap_or(latest);
         if let Some(requested) = undone.into_iter().chain([now]).find(|at| *at > latest) {
             let requested = requested.to_wire();
@@ -110,6 +111,7 @@ impl Scope {
                 .take_while(|change| change.revision == undone)
             {
                 let key = &change.key;
+                // Yield the lock. The next step resumes at `next`.
                 if !pace.admit(key) {
                     return Ok(true);
                 }
@@ -126,6 +128,7 @@ impl Scope {
             Ok(false)
         });
         scanned.await?;
+        // The history lists the keys in the order in which they were written.
         keys.sort_unstable();
         Ok(keys)
     }
@@ -188,6 +191,7 @@ impl Scope {
         let now = newest.filter(|version| version.count > 0);
         let op = match (before, now) {
             (None, None) => return Ok(None),
+            // A key that was rewritten with the same contents needs no write.
             (Some(before), Some(now)) if is_same(key, before, now, values)? => return Ok(None),
             (None, Some(_)) => Ok(Op::DeleteRange(DeleteRange {
                 range: KeyRange::point(Bytes::copy_from_slice(key)),
@@ -248,6 +252,7 @@ fn put(key: &Key, before: &KeyVersion, values: &dyn Values) -> Result<Op, ValueE
         lease: before.expiry.lease(),
         prev_kv: false,
         ignore_value: false,
+        // A put cannot set a v2 TTL, so it keeps the one that the key has now.
         ignore_lease: has_ttl(before),
     }))
 }
@@ -271,6 +276,7 @@ fn has_ttl(version: &KeyVersion) -> bool {
 /// The error for a revision that cannot be read.
 fn refused(undone: Option<Revision>, refusal: Refusal) -> Status {
     match (refusal, undone) {
+        // The store reports the pinned revision, but the user asked about the one after it.
         (Refusal::Compacted { oldest, .. }, Some(undone)) => Status::out_of_range(format!(
             "the state before revision {undone} is compacted: only revisions after {oldest} can be undone"
         )),
