@@ -205,7 +205,11 @@ mod tests {
         let mut calls = Vec::from_iter(calls);
         while !calls.is_empty() {
             let mut permits = Vec::new();
-            calls.retain_mut(|call| call.now_or_never().map(|it| permits.push(it)).is_none());
+            calls.retain_mut(|call| {
+                call.now_or_never()
+                    .map(|permit| permits.push(permit))
+                    .is_none()
+            });
             assert_eq!(permits.len(), MAX_RECOVERIES);
             assert_eq!(
                 decoder.calls.available_permits(),

@@ -60,7 +60,7 @@ pub(crate) fn check(
     // After DNS rebinding, the attacker's page looks same-origin. Only the host name gives it away
     // (ORIGIN-1).
     let is_from_page = PAGE_HEADERS.iter().any(|name| headers.contains_key(*name));
-    if is_from_page && !is_secured && !only_reads() && !is_own_host(config, host) {
+    if is_from_page && !is_secured && !only_reads() && !is_trusted_host(config, host) {
         let text = "web pages may change nothing under a host name that this member does not \
                     know: add it to --host-whitelist, or add the page's origin to --cors\n";
         return Err((StatusCode::FORBIDDEN, text));
@@ -72,12 +72,12 @@ pub(crate) fn check(
 pub(crate) const PAGE_HEADERS: [&str; 3] = ["origin", "referer", "sec-fetch-site"];
 
 fn is_foreign_without_origin(headers: &HeaderMap, host: &str) -> bool {
-    let is_own = |referer: &HeaderValue| {
+    let is_same_host = |referer: &HeaderValue| {
         // The third part of `scheme://host/path`.
         let site = referer.to_str().unwrap_or_default().split('/').nth(2);
         site.is_some_and(|site| site.eq_ignore_ascii_case(host))
     };
-    is_cross_origin(headers) || !headers.get(header::REFERER).is_none_or(is_own)
+    is_cross_origin(headers) || !headers.get(header::REFERER).is_none_or(is_same_host)
 }
 
 /// Whether a page may have caused a GET request, for example with an image. Browsers report the
@@ -142,7 +142,7 @@ pub(crate) fn is_host_allowed(config: &Config, host: &str) -> bool {
 
 /// Whether an attacker's page cannot have `host`: DNS rebinding needs a name that the attacker
 /// owns.
-fn is_own_host(config: &Config, host: &str) -> bool {
+fn is_trusted_host(config: &Config, host: &str) -> bool {
     let name = without_port(host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     is_address || is_loopback(name) || is_configured(config, name)
@@ -152,7 +152,8 @@ fn is_own_host(config: &Config, host: &str) -> bool {
 fn is_configured(config: &Config, name: &str) -> bool {
     config.host_whitelist.allows(name.trim_matches(['[', ']']))
         || (config.advertise_urls.iter()).any(|url| url.host.eq_ignore_ascii_case(name))
-        || (config.tenant_domain.as_ref()).is_some_and(|it| matches!(it.tenant(name), Ok(Some(_))))
+        || (config.tenant_domain.as_ref())
+            .is_some_and(|domain| matches!(domain.tenant(name), Ok(Some(_))))
 }
 
 /// Removes the port from a host, if it has one.
@@ -172,12 +173,12 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 /// Whether a page of another origin caused a request, even one that `--cors` allows.
 pub(crate) fn is_foreign(request: &Request<Body>) -> bool {
     let origin = request.headers().get(header::ORIGIN);
-    let is_own = |origin: &HeaderValue| {
+    let is_same_host = |origin: &HeaderValue| {
         // Sandboxed pages send the origin `null`, which has no scheme and so counts as foreign.
         let site = origin.to_str().unwrap_or_default().split_once("://");
         site.is_some_and(|(_, site)| site.eq_ignore_ascii_case(host(request)))
     };
-    !origin.is_none_or(is_own)
+    !origin.is_none_or(is_same_host)
 }
 
 /// Whether a page of another origin caused a request for which browsers send no `Origin`, such as a

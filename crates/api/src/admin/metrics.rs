@@ -156,22 +156,22 @@ fn peers(out: &mut Text, node: &Node) {
         .map(|link| (format!("{:x}", link.member), link))
         .collect();
     let id = format!("{:x}", node.member_id());
-    let own = ("Local", &id[..]);
+    let local_label = ("Local", &id[..]);
     out.family("etcd_network_known_peers", "gauge");
-    out.sample(&[own, ("Remote", &id)], 1);
+    out.sample(&[local_label, ("Remote", &id)], 1);
     if links.is_empty() && peers.is_empty() {
         return;
     }
     for (id, _) in &links {
-        out.sample(&[own, ("Remote", id)], 1);
+        out.sample(&[local_label, ("Remote", id)], 1);
     }
     out.family("etcd_network_active_peers", "gauge");
     for (id, link) in &links {
-        out.sample(&[own, ("Remote", id)], u8::from(link.is_up));
+        out.sample(&[local_label, ("Remote", id)], u8::from(link.is_up));
     }
     out.family("etcd_network_disconnected_peers_total", "counter");
     for (id, peer) in &peers {
-        out.sample(&[own, ("Remote", id)], peer.breaks);
+        out.sample(&[local_label, ("Remote", id)], peer.breaks);
     }
     out.family("etcd_network_peer_sent_failures_total", "counter");
     for (id, link) in &links {

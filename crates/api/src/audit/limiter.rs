@@ -116,7 +116,9 @@ mod tests {
             let name = Arc::from(name);
             let decisions = (0..10_000).map(|_| limiter.admit_of_tenant(&name, is_refused, now));
             assert_eq!(
-                decisions.filter(|it| *it == Decision::Log).count(),
+                decisions
+                    .filter(|decision| *decision == Decision::Log)
+                    .count(),
                 MAX_TENANT_LINES
             );
         }

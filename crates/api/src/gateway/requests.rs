@@ -128,7 +128,8 @@ impl Requests {
             text.len() > allowance.max_inline_json_bytes,
             allowance.max_json_values,
         );
-        let decode = move || decode::message(&text, input, max_values).map(|it| framed(&it));
+        let decode =
+            move || decode::message(&text, input, max_values).map(|message| framed(&message));
         if !is_long {
             return decode().map(Next::Value);
         }

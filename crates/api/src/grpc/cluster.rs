@@ -135,12 +135,12 @@ impl ClusterApi<'_> {
 
     pub(super) async fn move_leader(&self, target: u64) -> Result<(), Status> {
         let node = self.node;
-        let own = node.member_id();
-        if node.cluster().status().leader != Some(own) {
+        let local_id = node.member_id();
+        if node.cluster().status().leader != Some(local_id) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         // As in etcd, transferring leadership to the current leader succeeds.
-        if target == own {
+        if target == local_id {
             return Ok(());
         }
         let is_voter = |state: &ReplicatedState| state.membership().voters().any(|id| id == target);

@@ -49,7 +49,9 @@ pub(super) async fn keys(
 ) -> Result<KeysHash, Status> {
     let recent = || recent.0.lock().unwrap_or_else(PoisonError::into_inner);
     if reader.view(|store| store.compacted()).await == revision
-        && let Some(known) = recent().iter().find(|it| it.revision.to_wire() == revision)
+        && let Some(known) = recent()
+            .iter()
+            .find(|hash| hash.revision.to_wire() == revision)
     {
         return Ok(*known);
     }

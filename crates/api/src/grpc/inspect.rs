@@ -111,14 +111,14 @@ impl ClusterApi<'_> {
     }
 
     async fn close_client(&self, request: CloseClientRequest) -> Result<Bytes, Status> {
-        let (id, own) = (request.id, self.node.member_id());
+        let (id, local_id) = (request.id, self.node.member_id());
         let member = match request.member_id {
-            0 => own,
+            0 => local_id,
             member => member,
         };
         // Closing the caller's connection would lose the response. Connection IDs are unique only
         // within a member.
-        if member == own && CONNECTION.try_with(|open| open.id == id).unwrap_or(false) {
+        if member == local_id && CONNECTION.try_with(|open| open.id == id).unwrap_or(false) {
             let reason =
                 format!("client {id} is the connection of this request: disconnect instead");
             return Err(Status::invalid_argument(reason));

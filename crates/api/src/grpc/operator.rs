@@ -46,7 +46,7 @@ impl Api {
         let (headers, certificate) = (request.headers(), request.extensions().get());
         let (api, operator) = match self.enter(method, headers, certificate).await {
             Ok(Some(entered)) => entered,
-            Ok(None) => return self.serve_own(method, request).await,
+            Ok(None) => return self.serve_in_store(method, request).await,
             Err(status) => return status.into_http(),
         };
         let (closed, revoked) = (api.closed(), self.clone().revoked(operator));
@@ -59,7 +59,7 @@ impl Api {
         .boxed();
         let response = tokio::select! {
             biased;
-            response = api.serve_own(method, request) => response,
+            response = api.serve_in_store(method, request) => response,
             status = &mut over => return status.into_http(),
         };
         // A stream outlives this function, so its body has to keep watching `over` (OPERATOR-2).
@@ -126,7 +126,8 @@ impl Api {
             (_, auth) if !auth.is_enabled() => !self.needs_login(),
             (Requester::User { name, revision }, auth) => {
                 let user = auth.users().get(&**name);
-                auth.is_logged_in(name, *revision) && user.is_some_and(|it| it.roles.contains(ROOT))
+                auth.is_logged_in(name, *revision)
+                    && user.is_some_and(|user| user.roles.contains(ROOT))
             }
             (
                 Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_),

@@ -298,10 +298,10 @@ impl RecipeApi {
                     Next::Send(txn) => txn,
                     Next::Wait { key, from } => {
                         // Its own key may be deleted first: with the lease, or by a client.
-                        let (before, own) = (point(&key), point(contender.key()));
+                        let (before, contender_key) = (point(&key), point(contender.key()));
                         tokio::select! {
                             changed = self.changed(&before, from) => changed?,
-                            changed = self.changed(&own, from) => changed?,
+                            changed = self.changed(&contender_key, from) => changed?,
                             status = self.rights_lost(caller, contender) => return Err(status),
                         };
                         // A change is only a hint: an earlier waiter may have left without the lock

@@ -103,12 +103,16 @@ impl Api {
         match tenant::has_header(request.headers()) {
             // Boxed to keep the future of the frequent calls small.
             true => Box::pin(self.serve_operator(method, request)).await,
-            false => self.serve_own(method, request).await,
+            false => self.serve_in_store(method, request).await,
         }
     }
 
     /// Serves a call in this API's store.
-    pub(super) async fn serve_own(&self, method: Method, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn serve_in_store(
+        &self,
+        method: Method,
+        request: Request<Body>,
+    ) -> Response<Body> {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = match self.admit(method, header, request.extensions().get()) {
             Ok(admitted) => admitted,

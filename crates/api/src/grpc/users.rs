@@ -172,10 +172,10 @@ impl AuthApi<'_> {
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
         let (requester, name) = (self.current_requester(caller).await?, request.name);
-        let is_own = matches!(&requester, Requester::User { name: own, .. } if **own == name);
+        let is_caller = matches!(&requester, Requester::User { name: caller_name, .. } if **caller_name == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api
-            .permit(&requester, |_, rights| is_own || rights.is_root())
+            .permit(&requester, |_, rights| is_caller || rights.is_root())
             .await?;
         let header = self.api.latest_header();
         let roles = self.api.view(|store| {
@@ -191,11 +191,14 @@ impl AuthApi<'_> {
         let (requester, name) = (self.current_requester(caller).await?, request.role);
         self.api
             .permit(&requester, |store, rights| {
-                let Requester::User { name: own, .. } = &requester else {
+                let Requester::User {
+                    name: caller_name, ..
+                } = &requester
+                else {
                     return rights.is_root();
                 };
-                let own = store.auth().users().get(&**own);
-                rights.is_root() || own.is_some_and(|own| own.roles.contains(&name))
+                let user = store.auth().users().get(&**caller_name);
+                rights.is_root() || user.is_some_and(|user| user.roles.contains(&name))
             })
             .await?;
         let header = self.api.latest_header();

@@ -87,7 +87,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     let headers = request.headers().iter();
     let head_bytes = headers.map(|(name, value)| name.as_str().len() + value.len());
     let target = request.uri().path_and_query();
-    let head_bytes = head_bytes.sum::<usize>() + target.map_or(0, |it| it.as_str().len());
+    let head_bytes = head_bytes.sum::<usize>() + target.map_or(0, |target| target.as_str().len());
     // The request body and the response body share the charge, and the last one releases it.
     let charge = match scope.meter.begin_request(is_keep_alive, head_bytes) {
         Ok(charge) => Arc::new(Mutex::new(charge)),

@@ -143,7 +143,7 @@ impl Selector {
             }
         }
         let target = self.selected(|| Some(host));
-        target.is_some_and(|it| it.name.is_none() && !it.grpc.needs_login())
+        target.is_some_and(|target| target.name.is_none() && !target.grpc.needs_login())
     }
 
     /// Charges a new connection to the tenant that its TLS handshake names. Its first request
@@ -252,7 +252,10 @@ impl Selector {
         }
         let name = host_name(host);
         let is_member = self.node().view_cluster(|state| {
-            let mut urls = state.members().values().flat_map(|it| &it.client_urls);
+            let mut urls = state
+                .members()
+                .values()
+                .flat_map(|member| &member.client_urls);
             urls.any(|url| host_name(url) == name)
         });
         if is_member.await { Ok(None) } else { tenant }
@@ -263,8 +266,8 @@ impl Selector {
         let Some(domain) = &self.config.tenant_domain else {
             return Ok(None);
         };
-        let (name, mut own) = (host_name(host), self.config.advertise_urls.iter());
-        if own.any(|url| host_name(&url.host) == name) {
+        let (name, mut local_urls) = (host_name(host), self.config.advertise_urls.iter());
+        if local_urls.any(|url| host_name(&url.host) == name) {
             return Ok(None);
         }
         let tenant = domain.tenant(host);
@@ -274,7 +277,7 @@ impl Selector {
     /// The id of the tenant that the client's certificate names.
     fn certified(&self) -> Result<Option<u64>, InvalidTenantUri> {
         let certificate = self.client.certificate.as_ref();
-        certificate.map_or(Ok(None), |it| it.tenant)
+        certificate.map_or(Ok(None), |certificate| certificate.tenant)
     }
 
     /// Finds the store that the selectors of this connection name. `requested` is the tenant that
@@ -416,7 +419,10 @@ impl Target {
 
 impl<'a> Hosts<'a> {
     pub(super) fn of(request: &'a Request<Body>) -> Self {
-        let in_url = request.uri().authority().map(|it| it.as_str());
+        let in_url = request
+            .uri()
+            .authority()
+            .map(|authority| authority.as_str());
         Self(in_url, request.headers().get_all(HOST))
     }
 

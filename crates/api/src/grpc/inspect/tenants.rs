@@ -49,7 +49,11 @@ impl ClusterApi<'_> {
             tenants.extend(step.into_iter().filter_map(|(_, tenant)| tenant));
         }
         // It may have been deleted or restored between the two reads.
-        if count == 1 && tenants.first().is_none_or(|it| it.name != request.name) {
+        if count == 1
+            && tenants
+                .first()
+                .is_none_or(|tenant| tenant.name != request.name)
+        {
             return Err(status::tenant(&tenant::Refusal::Closed));
         }
         tenants.sort_by(|one, other| one.name.cmp(&other.name));
@@ -87,7 +91,10 @@ impl ClusterApi<'_> {
         };
         let host = format!("{name}.{domain}");
         let is_member = self.node.view_cluster(|state| {
-            let mut urls = state.members().values().flat_map(|it| &it.client_urls);
+            let mut urls = state
+                .members()
+                .values()
+                .flat_map(|member| &member.client_urls);
             urls.any(|url| host_name(url) == host)
         });
         match is_member.await {

@@ -161,7 +161,7 @@ fn v2_changes_members_and_each_member_reports_its_peers() {
         let third = 3 - leader - follower;
         let gone = format!("{:x}", cluster.members[third].node.member_id());
         let other = format!(r#"{{"peerURLs":["{}"]}}"#, cluster.peers[follower].url);
-        let own = format!(r#"{{"peerURLs":["{}"]}}"#, cluster.peers[third].url);
+        let same_urls = format!(r#"{{"peerURLs":["{}"]}}"#, cluster.peers[third].url);
         let path = format!("/v2/members/{gone}");
         for (request, body, status, text) in [
             (
@@ -170,7 +170,7 @@ fn v2_changes_members_and_each_member_reports_its_peers() {
                 409,
                 r#"{"message":"membership: peerURL exists"}"#,
             ),
-            ("PUT", &own, 204, ""),
+            ("PUT", &same_urls, 204, ""),
             ("DELETE", "", 204, ""),
             (
                 "DELETE",
@@ -178,7 +178,12 @@ fn v2_changes_members_and_each_member_reports_its_peers() {
                 410,
                 &format!(r#"{{"message":"Member permanently removed: {gone}"}}"#),
             ),
-            ("PUT", &own, 500, r#"{"message":"Internal Server Error"}"#),
+            (
+                "PUT",
+                &same_urls,
+                500,
+                r#"{"message":"Internal Server Error"}"#,
+            ),
         ] {
             let response = follows.send_json(&format!("{request} {path}"), body).await;
             assert_eq!(

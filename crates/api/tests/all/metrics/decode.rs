@@ -60,7 +60,8 @@ fn an_object_is_printed_or_compared_by_field() {
 fn the_data_of_a_secret_is_only_in_the_response_on_request() {
     block_on(async {
         let member = Member::start_with(|_| {}).await;
-        let [old, new] = ["private1", "private2"].map(|it| object("Secret", json!({"a": it})));
+        let [old, new] =
+            ["private1", "private2"].map(|value| object("Secret", json!({"a": value})));
         for other in [
             "",
             "text",

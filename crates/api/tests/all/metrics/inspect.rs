@@ -34,8 +34,8 @@ pub(crate) fn put(key: &str, value: &str) -> PutRequest {
 async fn others(inspect: &mut InspectClient<Channel>) -> Vec<Client> {
     let clients = inspect.clients(ClientsRequest::default()).await;
     let mut clients = clients.expect("the clients").into_inner().clients;
-    let is_own = |client: &Client| client.watches == 0 && client.user.is_empty();
-    clients.retain(|client| !is_own(client));
+    let is_inspector = |client: &Client| client.watches == 0 && client.user.is_empty();
+    clients.retain(|client| !is_inspector(client));
     clients
 }
 
@@ -94,13 +94,16 @@ fn the_gateway_reports_members_as_json() {
         let fetched = member.send_json("POST /v3/inspect/members", "{}").await;
         assert_eq!(fetched.status, 200, "{}", fetched.body);
         let response: serde_json::Value = serde_json::from_str(&fetched.body).expect("JSON");
-        let own = &response["members"][0];
-        assert_eq!(own["id"], member.node.member_id().to_string());
+        let local_member = &response["members"][0];
+        assert_eq!(local_member["id"], member.node.member_id().to_string());
         assert_eq!(
-            (&own["is_leader"], &own["is_reachable"]),
+            (&local_member["is_leader"], &local_member["is_reachable"]),
             (&true.into(), &true.into())
         );
-        assert!(own["status"]["disk_free"].is_string(), "{own}");
+        assert!(
+            local_member["status"]["disk_free"].is_string(),
+            "{local_member}"
+        );
         member.stop().await;
     });
 }
@@ -159,10 +162,10 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
         let gone = close(client.id).await.expect_err("it is closed");
         assert!(events.next().await.expect("an error").is_err());
         assert_eq!(gone.code(), Code::NotFound);
-        let own = inspect.clients(ClientsRequest::default()).await;
-        let own = own.expect("the clients").into_inner();
-        assert_eq!((own.count, own.clients.len()), (1, 1));
-        let id = own.clients[0].id;
+        let remaining = inspect.clients(ClientsRequest::default()).await;
+        let remaining = remaining.expect("the clients").into_inner();
+        assert_eq!((remaining.count, remaining.clients.len()), (1, 1));
+        let id = remaining.clients[0].id;
         let refused = inspect.close_client(request(id)).await;
         assert_eq!(refused.expect_err("its own").code(), Code::InvalidArgument);
         member.stop().await;

@@ -392,11 +392,11 @@ fn an_undo_requires_permission_for_all_its_keys() {
             let denied = undo(denied).await.expect_err("keys of others");
             assert_eq!(denied.code(), Code::PermissionDenied);
         }
-        let own = UndoRequest {
+        let permitted_undo = UndoRequest {
             key: "a/1".into(),
             ..all
         };
-        let done = undo(own).await.expect("her own").into_inner();
+        let done = undo(permitted_undo).await.expect("her own").into_inner();
         assert_eq!((done.is_done, done.restored), (true, 1));
         session.member.stop().await;
     });

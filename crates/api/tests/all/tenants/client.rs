@@ -92,8 +92,13 @@ fn descriptor(name: &str) -> MethodDescriptor {
         LazyLock::new(|| DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors"));
     let (service, method) = name.split_once('/').expect("Service/Method");
     let mut services = POOL.services();
-    let service = services.find(|it| [it.name(), it.full_name()].contains(&service));
-    let found = service.and_then(|service| service.methods().find(|it| it.name() == method));
+    let service =
+        services.find(|candidate| [candidate.name(), candidate.full_name()].contains(&service));
+    let found = service.and_then(|service| {
+        service
+            .methods()
+            .find(|candidate| candidate.name() == method)
+    });
     found.expect("a known method")
 }
 
@@ -275,7 +280,7 @@ impl Responses {
     pub(super) async fn next(&mut self) -> Result<Value, Status> {
         loop {
             let prefix = self.received.get(1..5);
-            let length = prefix.map(|it| u32::from_be_bytes(it.try_into().expect("4 bytes")));
+            let length = prefix.map(|bytes| u32::from_be_bytes(bytes.try_into().expect("4 bytes")));
             if let Some(end) = length.map(|length| 5 + length as usize)
                 && self.received.len() >= end
             {

@@ -53,8 +53,12 @@ fn the_first_tenant_is_refused_while_the_listeners_of_a_member_are_unknown() {
         let (leader, follower) = cluster.leader_and_follower().await;
         let api = Api::new(cluster.members[leader].node.clone(), Duration::MAX);
         // The check leaves out a member that has not published its name yet.
-        let have_names =
-            |state: &ReplicatedState| state.members().values().all(|it| !it.name.is_empty());
+        let have_names = |state: &ReplicatedState| {
+            state
+                .members()
+                .values()
+                .all(|member| !member.name.is_empty())
+        };
         while !cluster.members[leader].node.view_cluster(have_names).await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

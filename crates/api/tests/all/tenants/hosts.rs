@@ -158,7 +158,7 @@ fn a_connection_keeps_the_store_of_its_first_request() {
         let hosts = ["localhost", "a.etcd.test", "b.etcd.test", "c.etcd.test"];
         for first in &hosts[..3] {
             let client = Client::connect(&member, first).await;
-            let own = client.get().await.unwrap();
+            let first_response = client.get().await.unwrap();
             for other in hosts.iter().filter(|other| *other != first) {
                 assert_refused(client.at(other).get().await, CONTRADICTORY);
                 assert_refused(client.with("host", other).get().await, CONTRADICTORY);
@@ -172,7 +172,10 @@ fn a_connection_keeps_the_store_of_its_first_request() {
                 assert!(v2.contains(CONTRADICTORY), "{v2}");
                 assert_eq!(v2.matches("of-").count(), 1, "{v2}");
             }
-            assert_eq!(client.at(&first.to_uppercase()).get().await.unwrap(), own);
+            assert_eq!(
+                client.at(&first.to_uppercase()).get().await.unwrap(),
+                first_response
+            );
         }
         member.stop().await;
     });
@@ -256,7 +259,7 @@ fn a_host_gives_access_only_to_an_active_tenant_that_is_open_or_has_users() {
         }
         assert!(responses[0].1.contains(NOT_SERVED), "{responses:?}");
         assert!(
-            responses.iter().all(|it| *it == responses[0]),
+            responses.iter().all(|response| *response == responses[0]),
             "{responses:?}"
         );
         let operator = Client::connect(&member, "localhost").await.in_tenant("c");

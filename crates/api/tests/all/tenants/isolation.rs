@@ -30,7 +30,7 @@ fn root_of_a_tenant_calls_only_the_methods_of_its_store() {
         // It would end the login.
         let methods = Method::ALL
             .into_iter()
-            .filter(|it| it.name() != "AuthDisable");
+            .filter(|method| method.name() != "AuthDisable");
         for method in methods {
             let name = format!("{}/{}", method.service(), method.name());
             let request = match method.name() {
@@ -59,7 +59,11 @@ fn root_of_a_tenant_calls_only_the_methods_of_its_store() {
                 );
             }
             let services = ["Cluster", "Maintenance", "Inspect", "Mirror"];
-            if is_store && services.iter().any(|it| method.service().ends_with(it)) {
+            if is_store
+                && services
+                    .iter()
+                    .any(|service| method.service().ends_with(service))
+            {
                 permitted.push(method.name());
             }
         }
@@ -115,7 +119,7 @@ async fn observe(client: &Client) -> Vec<Value> {
     ] {
         let (status, headers, text) = client.http("GET", path, "").await;
         assert_eq!(status, 200, "{path}: {text}");
-        let index = headers.get("x-raft-index").map(|it| it.to_str().ok());
+        let index = headers.get("x-raft-index").map(|value| value.to_str().ok());
         seen.push(json!([path, index, text]));
     }
     seen
@@ -161,7 +165,10 @@ fn a_tenant_sees_nothing_of_what_other_stores_do() {
         let event = watch.next().await.unwrap();
         assert_eq!(event["events"][0]["kv"]["value"], base64("own value"));
         let file = snapshot(&client).await;
-        let has = |text: &str| file.windows(text.len()).any(|it| it == text.as_bytes());
+        let has = |text: &str| {
+            file.windows(text.len())
+                .any(|window| window == text.as_bytes())
+        };
         assert!(has("own value") && !has("secret") && !has("2380"));
         drop((client, watch));
         member.stop().await;

@@ -191,7 +191,7 @@ fn a_flood_of_writes_waits_in_its_lane_and_another_tenant_overtakes_it() {
         let member = start().await;
         let mut nodes = Vec::new();
         for id in [0xa, 0xb] {
-            let store = member.node.view_cluster(|it| it.find_by_id(id)).await;
+            let store = member.node.view_cluster(|state| state.find_by_id(id)).await;
             nodes.extend(member.node.for_tenant(store.unwrap(), Access::Client));
         }
         let put = |tenant: usize| {
@@ -228,7 +228,10 @@ fn few_deletions_of_ranges_are_in_flight_whatever_their_api() {
         let member = start().await;
         let [a, ..] = connect(&member).await;
         a.ok("KV/Put", json!({"key": base64("/f")})).await;
-        let store = member.node.view_cluster(|it| it.find_by_id(0xa)).await;
+        let store = member
+            .node
+            .view_cluster(|state| state.find_by_id(0xa))
+            .await;
         let node = (member.node.for_tenant(store.unwrap(), Access::Client)).unwrap();
         let v2 = |path: &'static str, recursive| {
             let (path, dir) = (tree::Path::parse(path.into()).unwrap(), false);
@@ -267,7 +270,12 @@ fn calls_that_collect_their_response_wait_for_each_other() {
         for client in connect(&member).await {
             client.put("1").await.unwrap();
             let calls = (0..400).map(|_| client.ok("Inspect/Names", json!({})));
-            assert!(run_all(calls).await.iter().all(|it| it["names"].is_array()));
+            assert!(
+                run_all(calls)
+                    .await
+                    .iter()
+                    .all(|response| response["names"].is_array())
+            );
         }
         member.stop().await;
     });
@@ -359,7 +367,8 @@ fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
         let a = a.log_in("alice").await;
         a.ok("Lease/LeaseGrant", json!({"ID": 1, "TTL": 600})).await;
         let puts = |leases: usize| {
-            let put = |it| json!({"request_put": {"key": key(it), "lease": 1 + it % leases}});
+            let put =
+                |index| json!({"request_put": {"key": key(index), "lease": 1 + index % leases}});
             json!({"success": Vec::from_iter((0..120).map(put))})
         };
         a.ok("KV/Txn", puts(1)).await;

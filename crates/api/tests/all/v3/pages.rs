@@ -81,14 +81,14 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
         );
         assert_eq!(status(client, put, &format!("{grpc}localhost")).await, 404);
 
-        let own = format!("localhost:{}", client.address.port());
+        let local_host = format!("localhost:{}", client.address.port());
         for headers in [
             "Host: localhost",
             "Host: LOCALHOST:1",
             "Host: 127.8.8.8:80",
             "Host: [::1]:2379",
             "Host: ",
-            &format!("Host: {own}\r\nOrigin: http://{own}"),
+            &format!("Host: {local_host}\r\nOrigin: http://{local_host}"),
         ] {
             let form = format!("{headers}\r\nContent-Type: application/x-www-form-urlencoded");
             let put = status(client, "PUT /v2/keys/a", &form).await;
