@@ -14,20 +14,26 @@ use quorate_node::disk::{DirLock, FsDisk};
 
 use crate::layout;
 
-/// `quorate util recover`. The request is empty, or contains [`IGNORE_BACKUP`].
-pub(crate) const RECOVER: LocalRequest = LocalRequest {
+/// `quorate util force-new-cluster`. The request is empty, or contains [`IGNORE_BACKUP`].
+pub(crate) const FORCE_NEW_CLUSTER: LocalRequest = LocalRequest {
+    command: "force-new-cluster",
     file: "recover",
     success: "recovered",
-    no_response: "it is not a member, or runs without --join. Nothing was changed. Without --join, \
-        restart it once with --force-new-cluster. If it was removed and has the only data, stop \
-        it, and restore the snapshot that `quorate util export` makes of it",
+    no_response: "This command requires a member that was started with --join. If the server runs \
+        without --join, restart it once with --force-new-cluster instead. If it was removed from \
+        the cluster but has the only copy of the data, stop it, run `quorate util export`, and \
+        pass the snapshot to `quorate restore --from`",
+    no_server: "start it first. If it does not use --join, start it once with --force-new-cluster \
+        instead of running this command",
 };
 pub(crate) const IGNORE_BACKUP: &str = "ignore-backup";
 /// `quorate util reset-root-password`. The request is empty.
 pub(crate) const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
+    command: "reset-root-password",
     file: "reset-root-password",
     success: "root now has the password of --root-password-file",
-    no_response: "it is not a member, or runs without --root-password-file. Nothing was changed",
+    no_response: "This command requires a member that was started with --root-password-file",
+    no_server: "start it first",
 };
 
 /// How often a command looks for the result.
@@ -41,11 +47,16 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// One kind of request.
 pub(crate) struct LocalRequest {
+    /// The subcommand of `quorate util`.
+    command: &'static str,
+    /// Like `success`, this must not change: the server may be older than the command.
     file: &'static str,
     /// Begins the result of a request that has succeeded.
     pub success: &'static str,
-    /// The possible reasons if no server takes the request.
+    /// Advice for when the server does not take the request.
     no_response: &'static str,
+    /// Advice for when no server is running.
+    no_server: &'static str,
 }
 
 impl LocalRequest {
@@ -57,8 +68,9 @@ impl LocalRequest {
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
         if DirLock::take(&disk).is_ok() {
             return Err(format!(
-                "no server runs in {}: start it first",
-                path.display()
+                "no server is running in {}: {}",
+                path.display(),
+                self.no_server
             ));
         }
         let request = path.join(self.file);
@@ -79,7 +91,10 @@ impl LocalRequest {
                 None => {}
             }
             if began.elapsed() > ACCEPT_TIMEOUT && self.remove(path).is_ok() {
-                return Err(format!("the server does not respond: {}", self.no_response));
+                return Err(format!(
+                    "the server did not respond, and nothing was changed. {}",
+                    self.no_response
+                ));
             }
         }
         Err("the server has not finished the command: see its log".to_owned())
@@ -105,7 +120,7 @@ impl LocalRequest {
 
     /// Writes the result. It stays until the next request: several commands may wait for it.
     pub(crate) fn respond(&self, path: &Path, text: &str) {
-        tracing::warn!("quorate util {}: {text}", self.file);
+        tracing::warn!("quorate util {}: {text}", self.command);
         let result = path.join(self.file).with_extension("result");
         if let Err(error) = fs::write(result, format!("{text}\n")) {
             tracing::error!(%error, "could not write the result of the command");

@@ -17,7 +17,7 @@ use quorate_log::{Config as JournalConfig, Identity, LogError};
 use crate::bootstrap;
 use crate::config::{self, Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use crate::layout;
-use crate::local_request::{IGNORE_BACKUP, RECOVER, RESET_ROOT_PASSWORD};
+use crate::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, RESET_ROOT_PASSWORD};
 use output::named;
 pub use output::{Done, finish, note, print};
 use quorate_member::handshake::restored_cluster_id;
@@ -53,10 +53,12 @@ fn execute(command: &UtilCommand) -> Done {
                 .map_err(Into::into)
                 .and_then(|database| restore(file, target, &database, None))
         }
-        UtilCommand::Recover {
+        UtilCommand::ForceNewCluster {
             data_dir,
             ignore_backup,
-        } => print(RECOVER.send(data_dir, if *ignore_backup { IGNORE_BACKUP } else { "" })?),
+        } => print(
+            FORCE_NEW_CLUSTER.send(data_dir, if *ignore_backup { IGNORE_BACKUP } else { "" })?,
+        ),
         UtilCommand::ResetRootPassword { data_dir } => {
             print(RESET_ROOT_PASSWORD.send(data_dir, "")?)
         }

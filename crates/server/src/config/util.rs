@@ -33,7 +33,8 @@ pub enum UtilCommand {
     /// Run it beside the running server, which must have --join. The server restarts as a new
     /// cluster of one, and empty servers join it. Writes that only the other members had are lost.
     /// It is refused if the other members have a leader, or if one of them or the backup is newer.
-    Recover {
+    #[command(alias = "recover")]
+    ForceNewCluster {
         /// The data directory of the server.
         #[arg(long, env = "ETCD_DATA_DIR")]
         data_dir: PathBuf,

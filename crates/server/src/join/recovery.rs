@@ -1,4 +1,4 @@
-//! The server's side of `quorate util recover` ([`crate::local_request`]).
+//! The server's side of `quorate util force-new-cluster` ([`crate::local_request`]).
 //!
 //! Only the process that has checked a request acts on it: after a crash, the other members may be
 //! back. If that crash came after the member took a new cluster id, it has no quorum until the
@@ -18,7 +18,7 @@ use quorate_node::disk::FsDisk;
 use super::probe::Round;
 use super::wait::blocking;
 use crate::config::Config;
-use crate::local_request::{IGNORE_BACKUP, RECOVER};
+use crate::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP};
 use crate::restore;
 
 /// A file that exists from the first accepted request until the member has a leader. It contains
@@ -31,9 +31,9 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) async fn requested(config: &Config, node: &Node) {
     let path = &config.member.data_dir;
     // The request of a command that was interrupted while no member ran must not act much later.
-    let _ = RECOVER.remove(path);
+    let _ = FORCE_NEW_CLUSTER.remove(path);
     loop {
-        let request = RECOVER.receive(path).await;
+        let request = FORCE_NEW_CLUSTER.receive(path).await;
         let (peers, backup) = tokio::join!(check(node), async {
             match request == IGNORE_BACKUP {
                 true => Ok(()),
@@ -102,7 +102,7 @@ fn accept(config: &Config, cluster_id: u64) -> Result<(), Box<dyn Error>> {
     if old_cluster(config).is_none() {
         replace_file(&disk, OLD_CLUSTER, format!("{cluster_id:x}").as_bytes())?;
     }
-    Ok(RECOVER.remove(path)?)
+    Ok(FORCE_NEW_CLUSTER.remove(path)?)
 }
 
 fn old_cluster(config: &Config) -> Option<u64> {
@@ -127,7 +127,7 @@ pub(crate) async fn finish(config: &Config, cluster_id: u64) {
     let mut text = format!(
         "{}: this member now is the cluster {cluster_id:x}, and empty servers join it. A \
          server with data of the old cluster must be emptied first",
-        RECOVER.success
+        FORCE_NEW_CLUSTER.success
     );
     if config.member.is_replica {
         text += ". This replica votes now: once the others have joined, `quoratectl cluster \
@@ -151,7 +151,7 @@ pub(crate) async fn finish(config: &Config, cluster_id: u64) {
 
 /// Informs the command that its request has no effect.
 pub(crate) fn refuse(config: &Config, reason: &str) {
-    let _ = RECOVER.remove(&config.member.data_dir);
+    let _ = FORCE_NEW_CLUSTER.remove(&config.member.data_dir);
     report(
         config,
         &format!("refused, and nothing was changed: {reason}"),
@@ -159,5 +159,5 @@ pub(crate) fn refuse(config: &Config, reason: &str) {
 }
 
 fn report(config: &Config, text: &str) {
-    RECOVER.respond(&config.member.data_dir, text);
+    FORCE_NEW_CLUSTER.respond(&config.member.data_dir, text);
 }

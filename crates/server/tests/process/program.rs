@@ -246,3 +246,24 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
     let mut left = directory.path().read_dir().expect("a directory");
     assert!(left.next().is_none(), "the data is deleted");
 }
+
+#[test]
+fn force_new_cluster_points_to_the_flag_if_the_server_runs_without_join() {
+    let mut member = new_member();
+    member.start(&[]);
+    member.wait_ready();
+    let data_dir = member.data_dir().to_path_buf();
+    let force = |name: &str| errors_of(quorate().args(["util", name, "--data-dir"]).arg(&data_dir));
+    let text = force("force-new-cluster");
+    assert!(
+        text.contains("restart it once with --force-new-cluster"),
+        "{text}"
+    );
+    member.stop().success();
+    let text = force("force-new-cluster");
+    assert!(
+        text.contains(" start it once with --force-new-cluster"),
+        "{text}"
+    );
+    assert_eq!(force("recover"), text, "the old name is an alias");
+}

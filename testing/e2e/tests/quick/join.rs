@@ -90,7 +90,7 @@ fn wipe(server: &mut Member) {
 
 fn recover(server: &Member) -> Output {
     run(program("quorate")
-        .args(["util", "recover"])
+        .args(["util", "force-new-cluster"])
         .env("ETCD_DATA_DIR", server.data_dir()))
 }
 
@@ -264,7 +264,7 @@ fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
     let (data, copy) = (servers[0].data_dir(), servers[0].path("copy"));
     copy_data(&data, &copy).unwrap();
     run(program("quorate")
-        .args(["util", "recover", "--ignore-backup", "--data-dir"])
+        .args(["util", "force-new-cluster", "--ignore-backup", "--data-dir"])
         .arg(&data))
     .success();
     servers[0].wait_ready();

@@ -165,7 +165,7 @@ fn two_lost_volumes_form_no_cluster(node: &Node) {
     assert!(release.pods().iter().all(|pod| !pod.is_ready));
 
     let started = Instant::now();
-    node.run("kubectl exec quorate-2 -- quorate util recover");
+    node.run("kubectl exec quorate-2 -- quorate util force-new-cluster");
     release.wait_for_voters(3);
     println!("three voters {:.1?} after the command", started.elapsed());
     writers.wait_for_writes();
