@@ -1,6 +1,6 @@
 //! Makes a data directory from a continuous backup: for `quorate restore`, and for the founders of
 //! a cluster that has lost all its data, or has `--restore-from`. All functions block, and return
-//! texts for the operator as errors.
+//! texts for the operator as errors. Snapshot files are passed on to [`crate::util`].
 
 use std::error::Error;
 use std::path::Path;
@@ -21,7 +21,7 @@ use quorate_store::{Cursor, Head, ReplicatedState, Revision, TenantHeads};
 use crate::bootstrap;
 use crate::config::{RestoreBackup, RestoreSource};
 use crate::layout;
-use crate::util::{Done, note, print};
+use crate::util::{Done, note, print, restore_snapshot};
 
 type RestoreError = Box<dyn Error + Send + Sync>;
 
@@ -51,6 +51,40 @@ struct NewCluster {
 /// # Errors
 /// The text for the operator. No data directory is left then.
 pub fn run(command: &RestoreBackup) -> Done {
+    let Some(file) = snapshot_file(command)? else {
+        if command.skip_hash_check {
+            return Err("--skip-hash-check requires a snapshot file in --from".into());
+        }
+        return restore_backup(command);
+    };
+    if let Some(flag) = command.backup_only_flag() {
+        return Err(format!(
+            "{flag} requires a continuous backup, but {} is a file. A snapshot is always restored \
+             at its last revision, which `quorate util snapshot status` shows",
+            file.display()
+        )
+        .into());
+    }
+    restore_snapshot(file, &command.member, command.skip_hash_check)
+}
+
+/// Returns the snapshot file in `--from`, or `None` for a continuous backup.
+fn snapshot_file(command: &RestoreBackup) -> Result<Option<&Path>, Box<dyn Error>> {
+    let Some(path) = command.path() else {
+        return Ok(None);
+    };
+    // A mistyped path could have been meant as either kind of source, so the error lists both.
+    let metadata = path.metadata().map_err(|error| {
+        format!(
+            "{}: {error}. --from must be a snapshot file, a backup directory, or a URL such as \
+             s3://BUCKET/PATH",
+            path.display()
+        )
+    })?;
+    Ok((!metadata.is_dir()).then_some(path))
+}
+
+fn restore_backup(command: &RestoreBackup) -> Done {
     let location = command.location().open()?;
     if command.list {
         return print(list(&location)?);

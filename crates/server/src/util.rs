@@ -44,15 +44,7 @@ fn execute(command: &UtilCommand) -> Done {
             file,
             restore: target,
             skip_hash_check,
-        }) => {
-            let check = match skip_hash_check {
-                true => HashCheck::Skipped,
-                false => HashCheck::Required,
-            };
-            etcd_files::open(file, check)
-                .map_err(Into::into)
-                .and_then(|database| restore(file, target, &database, None))
-        }
+        }) => restore_snapshot(file, target, *skip_hash_check),
         UtilCommand::ForceNewCluster {
             data_dir,
             ignore_backup,
@@ -98,6 +90,16 @@ fn status(file: &Path, write_out: WriteOut) -> Done {
     let database = etcd_files::open(file, HashCheck::Skipped)?;
     let status = etcd_files::status(&database).map_err(|error| named(file, &error))?;
     print(write_out.format(&status))
+}
+
+/// Creates a data directory from a snapshot file.
+pub(crate) fn restore_snapshot(file: &Path, target: &Restore, skip_hash_check: bool) -> Done {
+    let check = if skip_hash_check {
+        HashCheck::Skipped
+    } else {
+        HashCheck::Required
+    };
+    restore(file, target, &etcd_files::open(file, check)?, None)
 }
 
 /// Creates a data directory from etcd's data directory or database.

@@ -1,5 +1,6 @@
 //! The settings of `--backup-to` and `--restore-from`, and the arguments of `quorate restore`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Parser;
@@ -28,7 +29,7 @@ use super::util::Restore;
 pub struct RestoreBackup {
     /// The location of the backup, as given to --backup-to. Credentials are read from the same
     /// variables.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "FILE|URL")]
     from: String,
     /// A revision, or a time such as 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
     #[arg(long, value_name = "TIME|REVISION", default_value = "latest", value_parser = target)]
@@ -39,6 +40,9 @@ pub struct RestoreBackup {
     /// Only print the periods that can be restored, of all generations.
     #[arg(long, conflicts_with_all = ["at", "generation", "new_generation"])]
     pub list: bool,
+    /// Restore a snapshot even if its SHA-256 is missing or wrong.
+    #[arg(long)]
+    pub skip_hash_check: bool,
     /// The new member.
     #[command(flatten)]
     pub member: Restore,
@@ -56,6 +60,24 @@ pub struct RestoreSource {
 }
 
 impl RestoreBackup {
+    /// The local path in `--from`; `None` for an object store.
+    pub fn path(&self) -> Option<&Path> {
+        let path = self.from.strip_prefix("file://").unwrap_or(&self.from);
+        (!path.contains("://")).then_some(Path::new(path))
+    }
+
+    /// The first flag that is set and applies only to a continuous backup.
+    pub fn backup_only_flag(&self) -> Option<&'static str> {
+        let flags = [
+            ("--at", self.at != RecoveryTarget::Latest),
+            ("--generation", self.generation.is_some()),
+            ("--list", self.list),
+        ];
+        flags
+            .into_iter()
+            .find_map(|(flag, is_set)| is_set.then_some(flag))
+    }
+
     /// The backup to read.
     pub fn location(&self) -> Location {
         self.member.location(&self.from)

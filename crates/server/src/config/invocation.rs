@@ -16,7 +16,7 @@ pub enum Invocation {
     Util(Box<UtilCommand>),
     /// Copy a running etcd.
     Migrate(Box<Migrate>),
-    /// Restore a continuous backup.
+    /// Restore a snapshot or a continuous backup.
     Restore(Box<RestoreBackup>),
     /// Run a cluster of three to try out.
     Demo(Demo),

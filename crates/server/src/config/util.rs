@@ -120,6 +120,7 @@ pub enum SnapshotCommand {
         write_out: WriteOut,
     },
     /// Make a data directory from a snapshot, after checking its SHA-256.
+    #[command(hide = true)]
     Restore {
         /// The snapshot.
         file: PathBuf,

@@ -115,3 +115,50 @@ fn a_failed_import_names_the_directory_that_caused_the_error() {
         assert_eq!(text, expected);
     }
 }
+
+/// Runs a restore command with a new data directory, which must exist only if it succeeds.
+fn run_restore(args: &[&str]) -> Result<(), String> {
+    let parent = tempfile::tempdir().unwrap();
+    let data_dir = parent.path().join("data");
+    let flag = OsString::from(format!("--data-dir={}", data_dir.display()));
+    let args = args.iter().map(OsString::from).chain([flag]);
+    let done = match config::parse(args, [], |_| panic!("no file is named")) {
+        Ok(Invocation::Util(command)) => execute(&command),
+        Ok(Invocation::Restore(command)) => crate::restore::run(&command),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(data_dir.join("identity").exists(), done.is_ok());
+    done.map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn both_restore_commands_accept_a_snapshot_and_check_its_hash() {
+    let mut bytes = std::fs::read(SNAPSHOT).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, bytes).unwrap();
+    let corrupt = file.path().to_str().unwrap();
+    for command in [&["restore", "--from"][..], &["util", "snapshot", "restore"]] {
+        run_restore(&[command, &[SNAPSHOT]].concat()).unwrap();
+        let error = run_restore(&[command, &[corrupt]].concat()).unwrap_err();
+        assert!(error.contains("SHA-256"), "{error}");
+        run_restore(&[command, &[corrupt, "--skip-hash-check"]].concat()).unwrap();
+    }
+    run_restore(&["restore", "--from", &format!("file://{SNAPSHOT}")]).unwrap();
+}
+
+#[test]
+fn restore_rejects_a_missing_source_and_flags_that_do_not_apply() {
+    for (source, flag, expected) in [
+        (SNAPSHOT, "--at=3", "--at requires a continuous backup"),
+        (SNAPSHOT, "--generation=1", "--generation requires"),
+        (SNAPSHOT, "--list", "--list requires"),
+        ("/", "--skip-hash-check", "requires a snapshot file"),
+        ("s3://a/b", "--skip-hash-check", "requires a snapshot file"),
+        ("typo.db", "--skip-hash-check", "typo.db: No such file"),
+        ("typo", "--list", "--from must be a snapshot file, a backup"),
+    ] {
+        let error = run_restore(&["restore", "--from", source, flag]).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -145,7 +145,7 @@ fn a_stalled_snapshot_client_does_not_block_purging() {
     std::fs::write(restored.path("snapshot"), file).unwrap();
     let mut command = program("quorate");
     command
-        .args(["util", "snapshot", "restore"])
+        .args(["restore", "--from"])
         .arg(restored.path("snapshot"));
     run(command.args(restored.identity_flags())).success();
     restored.start(&[]);

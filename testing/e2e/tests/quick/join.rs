@@ -490,9 +490,7 @@ fn a_snapshot_is_restored_on_one_server_and_the_others_join() {
     servers.iter_mut().for_each(wipe);
     let restore = |flags: &[&str]| {
         let mut command = program("quorate");
-        command
-            .args(["util", "snapshot", "restore", &snapshot])
-            .args(flags);
+        command.args(["restore", "--from", &snapshot]).args(flags);
         run(command
             .env("ETCD_DATA_DIR", servers[1].data_dir())
             .env("ETCD_JOIN", "m1,m2,m3"))
@@ -661,7 +659,7 @@ fn a_cluster_that_is_restored_from_a_snapshot_continues_the_backup() {
     wipe(&mut server);
     let restore = |flags: &[&str]| {
         run(program("quorate")
-            .args(["util", "snapshot", "restore", &snapshot, "--alone"])
+            .args(["restore", "--from", &snapshot, "--alone"])
             .args(flags)
             .env("ETCD_DATA_DIR", server.data_dir())
             .env("ETCD_JOIN", "127.0.0.1")

@@ -30,7 +30,7 @@ fn rebuild(member: &Member, args: &[&str]) -> String {
 }
 
 fn restore(member: &Member, file: &Path) -> String {
-    rebuild(member, &["util", "snapshot", "restore", text(file)])
+    rebuild(member, &["restore", "--from", text(file)])
 }
 
 fn start_all(members: &mut [Member]) {

@@ -48,7 +48,7 @@ fn restore(member: &Member) -> Member {
     let [mut restored] = Member::group();
     let mut command = program("quorate");
     run(command
-        .args(["util", "snapshot", "restore", &file])
+        .args(["restore", "--from", &file])
         .args(restored.identity_flags()))
     .success();
     restored.start(&[]);
