@@ -66,13 +66,16 @@ pub fn parse(
     env: impl IntoIterator<Item = (OsString, OsString)>,
     read_file: impl FnOnce(&Path) -> io::Result<String>,
 ) -> Result<Invocation, UsageError> {
-    let args = args
+    let mut args = args
         .into_iter()
         .map(|arg| {
             arg.into_string()
                 .map_err(|arg| UsageError::flags(format!("argument {arg:?} is not UTF-8")))
         })
         .collect::<Result<Vec<_>, _>>()?;
+    if args.first().is_some_and(|arg| arg == "help") {
+        args = help_arguments(&args[1..])?;
+    }
     match args.first().map(String::as_str) {
         Some("util") => {
             let util = parse_command::<util::Util>(args)?;
@@ -99,6 +102,7 @@ pub fn parse(
 
     let mut settings = Settings::default();
     match settings.read_command_line(args)? {
+        Some(Query::Overview) => return Ok(Invocation::Help(help::overview())),
         Some(Query::Help) => return Ok(Invocation::Help(help::text())),
         Some(Query::Version) => return Ok(Invocation::Version),
         None => {}
@@ -121,6 +125,19 @@ pub fn parse(
     settings.read_defaults(&env)?;
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
     Ok(Invocation::Serve(Box::new(config), settings.warnings))
+}
+
+/// Translates the arguments of `quorate help` to the equivalent command line with a help flag.
+fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
+    match topic.first().map(String::as_str) {
+        None | Some("help" | "-h" | "--help") => Ok(vec!["-h".to_owned()]),
+        Some("demo" | "migrate" | "restore" | "util") => {
+            // Stop at the first flag: it could take `--help` as its value, and run the command.
+            let names = topic.iter().take_while(|word| !word.starts_with('-'));
+            Ok(names.cloned().chain(["--help".to_owned()]).collect())
+        }
+        Some(other) => Err(UsageError::flags(format!("unknown command '{other}'"))),
+    }
 }
 
 const FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
@@ -158,10 +175,20 @@ fn read_config_file(
 
 /// Parses the arguments of a command, or returns the help text that they ask for.
 fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>, UsageError> {
-    match C::try_parse_from(args) {
+    let is_short_help = args.iter().any(|arg| arg == "-h");
+    let matches = C::command()
+        .mut_args(help::hide_advanced)
+        .try_get_matches_from(args);
+    match matches.and_then(|matches| C::from_arg_matches(&matches)) {
         Ok(command) => Ok(Ok(command)),
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
-            Ok(Err(error.to_string()))
+            // `--help` stays unwrapped: the manual pages are built from it.
+            let text = error.to_string();
+            Ok(Err(if is_short_help {
+                help::wrap(&text)
+            } else {
+                text
+            }))
         }
         Err(error) => Err(UsageError {
             text: error.to_string(),

@@ -15,11 +15,13 @@ use super::error::{SettingError, invalid};
 use super::settings::Settings;
 use super::util::Restore;
 
-/// Make a data directory from a continuous backup (--backup-to), at any of its revisions or times.
+/// Create a data directory from a snapshot file or a continuous backup.
 ///
-/// For a cluster, run this for each member, with the same --generation, --at and
-/// --initial-cluster. The new cluster needs --new-generation, or an empty location for its own
-/// backups.
+/// A continuous backup (--backup-to) can be restored to any revision or point in time that it
+/// covers. To restore a cluster, run this for each member with the same --from, --at, --generation
+/// and --initial-cluster.
+///
+/// For the new cluster's backups, either pass --new-generation or use an empty location.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(
     name = "quorate restore",
@@ -27,17 +29,20 @@ use super::util::Restore;
     disable_version_flag = true
 )]
 pub struct RestoreBackup {
-    /// The location of the backup, as given to --backup-to. Credentials are read from the same
-    /// variables.
+    /// A snapshot file, or the directory or URL of a continuous backup.
+    ///
+    /// Credentials are read from the same environment variables as for --backup-to.
     #[arg(long, value_name = "FILE|URL")]
     from: String,
-    /// A revision, or a time such as 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
+    /// Restore a continuous backup to this revision or time.
+    ///
+    /// A time must include the time zone: 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
     #[arg(long, value_name = "TIME|REVISION", default_value = "latest", value_parser = target)]
     pub at: RecoveryTarget,
-    /// Restore from this generation of the backup. Default: the newest one with a full copy.
+    /// The backup generation to restore (default: the newest with a full copy).
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     pub generation: Option<u64>,
-    /// Only print the periods that can be restored, of all generations.
+    /// List the restorable ranges of a continuous backup and exit.
     #[arg(long, conflicts_with_all = ["at", "generation", "new_generation"])]
     pub list: bool,
     /// Restore a snapshot even if its SHA-256 is missing or wrong.

@@ -29,12 +29,10 @@ pub fn command_line() -> Command {
         .disable_version_flag(true)
         .version(QUORATE_VERSION)
         .about("A distributed key-value store with etcd's APIs")
-        .arg(print("help", "Print all flags.").short('h'))
-        .arg(print("version", "Print the versions."))
+        .arg(print("help", "Print all flags (-h: an overview).").short('h'))
+        .arg(print("version", "Print version information."))
         .args(flags)
-        .subcommand(
-            Command::new("demo").about("Run three members with sample data on this machine"),
-        )
+        .subcommand(Command::new("demo").about("Run a local three-member cluster with sample data"))
         .subcommand(Migrate::command().name("migrate"))
         .subcommand(RestoreBackup::command().name("restore"))
         .subcommand(Util::command().name("util"))

@@ -7,13 +7,15 @@ use super::table::GROUPS;
 use super::{Demo, Invocation, UsageError, flags, rules};
 
 const HELP: &str = "\
-Run three members with sample data on this machine, until you press q.
+Run a local three-member cluster with sample data, until you press q.
 
 Usage: quorate demo [flags]
 
-All members get the flags, such as --quota-backend-bytes=1000000. 'quorate --help' lists them.
-The demo sets the names, data directories, URLs and initial cluster itself. Its console may write,
-unless you set --console, and its backup is deleted at the end, unless you set --backup-to.
+Server flags, such as --quota-backend-bytes=1000000, are passed to all members; see
+'quorate --help'. Names, data directories, URLs and cluster membership cannot be changed.
+
+The console is writable unless you set --console. The backup is deleted on exit unless you set
+--backup-to.
 ";
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
@@ -37,7 +39,7 @@ pub(super) fn parse(
 ) -> Result<Invocation, UsageError> {
     let mut settings = Settings::default();
     match settings.read_command_line(args)? {
-        Some(Query::Help) => return Ok(Invocation::Help(HELP.to_owned())),
+        Some(Query::Overview | Query::Help) => return Ok(Invocation::Help(HELP.to_owned())),
         Some(Query::Version) => return Ok(Invocation::Version),
         None => {}
     }

@@ -8,8 +8,8 @@ use clap::{Arg, Parser, Subcommand};
 
 use super::util::{Restore, WriteOut};
 
-/// Restore or inspect a snapshot. This is Quorate's etcdutl: only Quorate can use the data
-/// directories that it creates.
+/// Restore or inspect a snapshot. This is Quorate's etcdutl: the data directories it creates work
+/// only with Quorate.
 #[derive(Debug, Parser)]
 #[command(
     name = "etcdutl",
@@ -39,17 +39,17 @@ pub(crate) enum Command {
 pub(crate) enum Snapshot {
     /// Print the hash, revision, number of keys, size and storage version of a snapshot.
     Status {
-        /// The snapshot.
+        /// The snapshot file.
         file: PathBuf,
     },
-    /// Make a data directory from a snapshot, after checking its SHA-256.
+    /// Verify a snapshot's SHA-256 and create a data directory from it.
     #[command(mut_args = without_etcd_variable)]
     Restore {
-        /// The snapshot.
+        /// The snapshot file.
         file: PathBuf,
         #[command(flatten)]
         target: Box<Restore>,
-        /// Restore a file without a SHA-256, or with a wrong one.
+        /// Restore the snapshot even if its SHA-256 is missing or wrong.
         #[arg(long)]
         skip_hash_check: bool,
         /// Ignored: the log is in the data directory.

@@ -1,61 +1,102 @@
-//! The output of `--help`, generated from the table of flags.
+//! The output of `-h`, which fits on one screen, and of `--help`, which lists all flags.
+//!
+//! packaging/manual.awk builds the manual pages from `--help`. It relies on headings that end with
+//! a colon, and finds the commands in the indented lines that begin with `quorate`.
 
-use clap::{Command, CommandFactory as _};
+use clap::Arg;
 
 use super::flags::Flag;
 use super::table::{GROUPS, INERT};
-use super::util::Util;
 
-const USAGE: &str = "\
-Usage:
+/// The width of `-h`.
+const MAX_COLUMNS: usize = 100;
 
-  quorate [flags]
-    Start a server.
-
-  quorate demo [flags]
-    Run three members with sample data on this machine, until you press q.
-
-  quorate --version
-    Print the versions.
-
-  quorate -h | --help
-    Print this help.
-
-  quorate --config-file FILE
-    Read all settings from a YAML or JSON file. Other flags and ETCD_* variables are then ignored.
-
-  quorate migrate --from URLS
-    Copy a running etcd into a new cluster, and follow it until clients switch.
-
-  quorate restore --from URL [--at TIME|REVISION]
-    Make a data directory from a continuous backup (--backup-to).
+/// Printed after an error about a flag.
+pub(super) const USAGE: &str = "\
+Usage: quorate [COMMAND] [flags]
+Run 'quorate -h' for an overview, or 'quorate --help' for all flags.
 ";
 
-/// Lists all commands. Also printed after an error about a flag.
-pub(super) fn usage() -> String {
-    let mut text = USAGE.to_owned();
-    list_subcommands("quorate util", &Util::command(), &mut text);
-    text + "\nEach command prints its own flags with --help.\n"
+const COMMANDS: &str = "\
+A distributed key-value store with etcd's APIs
+
+Usage: quorate [COMMAND] [flags]
+
+Run:
+  quorate [flags]                    Start a server
+  quorate demo                       Run a local three-member cluster with sample data
+
+Set up:
+  quorate util certificates          Create TLS certificates for members and clients
+  quorate util secret FILE           Generate a join secret, root password or backup key
+  quorate util completion SHELL      Print a shell completion script
+
+Move from or to etcd:
+  quorate migrate --from URLS        Copy a running etcd and keep in sync until clients switch
+  quorate util import FILE           Import the data directory of a stopped etcd
+  quorate util export DIR FILE       Export a data directory as an etcd snapshot
+  quorate util revert                Convert a data directory back to etcd's format, in place
+
+Restore and repair:
+  quorate restore --from FILE|URL    Create a data directory from a snapshot or continuous backup
+  quorate util force-new-cluster     Continue with this member after permanent quorum loss
+  quorate util reset-root-password   Reset the root password from --root-password-file
+  quorate util verify DIR            Check a data directory for corruption
+  quorate util snapshot status FILE  Print a snapshot's hash, revision, key count and size
+";
+
+const COMMON_FLAGS: &str = "
+Common server flags:
+  --name NAME                        Member name
+  --data-dir DIR                     Data directory [default: NAME.etcd]
+  --listen-client-urls URLS          Where to listen for clients [default: http://localhost:2379]
+  --advertise-client-urls URLS       URLs that clients use to reach this member
+  --join HOSTS                       Form or join a cluster with these servers
+  --join-secret-file FILE            Secret shared by all servers; required with --join
+  --backup-to URL                    Back up continuously to a directory or bucket
+  --config-file FILE                 Read all settings from a YAML or JSON file
+  --version                          Print version information
+
+Run 'quorate --help' for all server flags, or 'quorate help COMMAND' for a command's flags.
+Use quoratectl to read and write keys and to manage a running cluster.";
+
+const MORE_HELP: &str = "
+Help:
+  quorate -h                         Print a one-screen overview
+  quorate help COMMAND               Print a command's flags
+  quorate --version                  Print version information
+
+Server flags can also be set as environment variables: --data-dir is ETCD_DATA_DIR.
+Defaults are shown in quotes.
+";
+
+/// Command flags that `-h` omits, so that it fits on one screen.
+const ADVANCED_FLAGS: [&str; 15] = [
+    "alone",
+    "backup-key-file",
+    "force",
+    "from-cacert",
+    "from-cert",
+    "from-key",
+    "initial-cluster-token",
+    "listen-metrics",
+    "show-values",
+    "stall-timeout",
+    "to-cacert",
+    "to-cert",
+    "to-key",
+    "v2-hidden",
+    "verify-rate",
+];
+
+/// The output of `-h` and `help`.
+pub(super) fn overview() -> String {
+    format!("{COMMANDS}{COMMON_FLAGS}")
 }
 
-fn list_subcommands(path: &str, parent: &Command, text: &mut String) {
-    for command in parent.get_subcommands() {
-        let path = format!("{path} {}", command.get_name());
-        if command.has_subcommands() {
-            list_subcommands(&path, command, text);
-            continue;
-        }
-        let names = command.get_positionals();
-        let names = names.flat_map(|argument| argument.get_value_names().unwrap_or_default());
-        let arguments = String::from_iter(names.map(|name| format!(" {name}")));
-        let about = command.get_about().unwrap_or_default();
-        *text += &format!("\n  {path}{arguments}\n    {about}.\n");
-    }
-}
-
+/// The output of `--help`.
 pub(super) fn text() -> String {
-    let mut help = usage();
-    help += "\nEach flag is also an ETCD_* variable: --data-dir is ETCD_DATA_DIR.\n";
+    let mut help = format!("{COMMANDS}{MORE_HELP}");
     for (group, flags) in GROUPS {
         help += &format!("\n{group}:\n\n");
         for flag in flags {
@@ -63,11 +104,42 @@ pub(super) fn text() -> String {
             help += &format!("  --{name} '{default}'\n    {doc}{}\n", older_name(flag));
         }
     }
-    help += "\nFlags of etcd 3.4 to 3.7 that are accepted but have no effect:\n\n";
+    help += "\nAccepted only for compatibility with etcd 3.4 to 3.7:\n\n";
     for flag in INERT {
         help += &format!("  --{} ({}){}\n", flag.name, flag.doc, older_name(flag));
     }
     help
+}
+
+/// Hides an advanced flag from a command's `-h`.
+pub(super) fn hide_advanced(arg: Arg) -> Arg {
+    if arg
+        .get_long()
+        .is_some_and(|name| ADVANCED_FLAGS.contains(&name))
+    {
+        arg.hide_short_help(true)
+    } else {
+        arg
+    }
+}
+
+/// Wraps the long lines of a command's `-h`, which clap does only with an extra dependency.
+pub(super) fn wrap(text: &str) -> String {
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        // The description starts after the last gap, and continues in the same column.
+        let (term, description) = line.split_at(line.rfind("  ").map_or(0, |gap| gap + 2));
+        let mut current = term.to_owned();
+        for word in description.split_inclusive(' ') {
+            if current.len() + word.trim_end().len() > MAX_COLUMNS {
+                lines.push(current.trim_end().to_owned());
+                current = " ".repeat(term.len());
+            }
+            current.push_str(word);
+        }
+        lines.push(current);
+    }
+    lines.join("\n")
 }
 
 fn older_name(flag: &Flag) -> String {

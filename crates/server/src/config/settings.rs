@@ -17,6 +17,7 @@ const VERSION: Flag = flag("version", Kind::Bool, "false", "Print the versions."
 
 /// A flag that prints something instead of running the command.
 pub(super) enum Query {
+    Overview,
     Help,
     Version,
 }
@@ -125,7 +126,8 @@ impl Settings {
                 None => (body, None),
             };
             let flag = match name {
-                "help" | "h" => return Ok(Some(Query::Help)),
+                "h" => return Ok(Some(Query::Overview)),
+                "help" => return Ok(Some(Query::Help)),
                 "version" => Some(&VERSION),
                 _ => table::find(name),
             };

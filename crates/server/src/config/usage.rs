@@ -16,7 +16,7 @@ impl UsageError {
     /// An unknown flag or an invalid value. As in Go, the usage follows, and the exit code is 2.
     pub(super) fn flags(text: String) -> Self {
         Self {
-            text: format!("{text}\n{}", help::usage()),
+            text: format!("{text}\n{}", help::USAGE),
             exit_code: 2,
         }
     }

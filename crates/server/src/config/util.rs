@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_etcd_files::{Options, SnapshotStatus};
 
-/// Tools for snapshots and the data directories of stopped members.
+/// Tools for setup, repair, snapshots and data directories.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate util",
@@ -23,83 +23,106 @@ pub(super) struct Util {
 /// A command of `quorate util`.
 #[derive(Clone, Debug, Eq, PartialEq, Subcommand)]
 pub enum UtilCommand {
-    /// Check every record of a data directory, without changing it.
+    /// Check a data directory for corruption, without modifying it.
     Verify {
-        /// The data directory, as given to --data-dir.
+        /// The server's --data-dir.
         data_dir: PathBuf,
     },
-    /// Continue a cluster that has lost its quorum for good with the member that runs here.
+    /// Continue with this member after permanent quorum loss.
     ///
-    /// Run it beside the running server, which must have --join. The server restarts as a new
-    /// cluster of one, and empty servers join it. Writes that only the other members had are lost.
-    /// It is refused if the other members have a leader, or if one of them or the backup is newer.
+    /// Run this on the member's host while the server is running. The server restarts as a new
+    /// single-member cluster, which empty servers then join. Writes that never reached this member
+    /// are lost. The command fails if the other members have a leader, or if one of them or the
+    /// backup has newer data.
+    ///
+    /// The server must use --join. Otherwise, restart it once with --force-new-cluster instead.
     #[command(alias = "recover")]
     ForceNewCluster {
-        /// The data directory of the server.
-        #[arg(long, env = "ETCD_DATA_DIR")]
+        /// The server's --data-dir.
+        #[arg(
+            long,
+            value_name = "DIR",
+            env = "ETCD_DATA_DIR",
+            hide_env_values = true
+        )]
         data_dir: PathBuf,
-        /// Recover even if the backup has newer writes, or cannot be read.
+        /// Proceed even if the backup has newer writes or is unreadable.
         #[arg(long)]
         ignore_backup: bool,
     },
-    /// Set the password of root to the one in the server's --root-password-file, once.
+    /// Reset the root password from the server's --root-password-file.
     ///
-    /// Run it beside a running member of a cluster that has a quorum. It needs no login.
+    /// Run this on the host of a running member. The cluster must have a quorum. No login is
+    /// required.
     ResetRootPassword {
-        /// The data directory of the server.
-        #[arg(long, env = "ETCD_DATA_DIR")]
+        /// The server's --data-dir.
+        #[arg(
+            long,
+            value_name = "DIR",
+            env = "ETCD_DATA_DIR",
+            hide_env_values = true
+        )]
         data_dir: PathBuf,
     },
-    /// Inspect or restore a snapshot, as saved by `etcdctl snapshot save`.
+    /// Inspect a snapshot file. To restore one, use `quorate restore`.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Make a data directory from that of a stopped etcd 3, or from a snapshot.
+    /// Import the data directory of a stopped etcd 3, or a snapshot.
     ///
-    /// FILE is etcd's --data-dir, or a snapshot. Keys keep their revisions, history and leases.
-    /// From a data directory, the write-ahead log is replayed, so no acknowledged write is missing,
-    /// even after a crash; and v2 keys (--enable-v2, up to etcd 3.5) are imported.
+    /// Keys keep their revisions, history and leases. Importing a data directory replays its
+    /// write-ahead log, so no acknowledged write is lost even if etcd crashed. It also imports v2
+    /// keys (--enable-v2, up to etcd 3.5).
     Import(Import),
-    /// Write a data directory as a snapshot that etcdutl and etcdctl can restore.
+    /// Export a data directory as an etcd snapshot.
     Export {
-        /// The data directory, as given to --data-dir. No server may be using it.
+        /// The --data-dir of a stopped server.
         data_dir: PathBuf,
-        /// The snapshot to write. Must not exist.
+        /// The snapshot file to create. Must not exist.
         file: PathBuf,
-        /// Write this tenant instead of the default store.
+        /// Export this tenant instead of the default store.
         #[arg(long, value_name = "NAME")]
         tenant: Option<String>,
     },
-    /// Turn the data directory of a stopped cluster of one into etcd's, in place.
+    /// Convert a data directory back to etcd's format, in place.
     ///
-    /// etcd then starts on it with all keys, revisions, leases and users, and with the same ids.
-    /// Quorate's files are kept in member/quorate-N. If the command is interrupted, run it again.
+    /// The server must be stopped, and be its cluster's only member. etcd can then start with all
+    /// keys, revisions, leases and users, and the same IDs. Quorate's files are kept in
+    /// member/quorate-N. If the command is interrupted, run it again.
     Revert {
-        /// The data directory of the server.
-        #[arg(long, env = "ETCD_DATA_DIR")]
+        /// The server's --data-dir.
+        #[arg(
+            long,
+            value_name = "DIR",
+            env = "ETCD_DATA_DIR",
+            hide_env_values = true
+        )]
         data_dir: PathBuf,
     },
-    /// Create certificates for members and clients, and the settings of the members.
+    /// Create TLS certificates for members and clients, and member settings.
     ///
-    /// The first call creates a certificate authority in DIRECTORY, and later calls use it. To use
-    /// another one, put its certificate and key there, as ca.crt and ca.key.
+    /// The first run creates a certificate authority in DIRECTORY, and later runs reuse it. To use
+    /// your own CA, put its certificate and key there as ca.crt and ca.key.
     Certificates {
-        /// The directory for the files.
+        /// The output directory.
         directory: PathBuf,
-        /// NAME=HOST for a member, with its address or host name, and further ones after commas,
-        /// which may begin with `*.`. NAME for a client, with the name of its user.
+        /// NAME=HOST for a member, or a user name for a client.
+        ///
+        /// HOST is a comma-separated list of IP addresses and host names. All but the first may be
+        /// wildcards (`*.example.com`).
         #[arg(required = true, value_name = "NAME[=HOST]")]
         subjects: Vec<Subject>,
     },
-    /// Create a file with a random secret, unless it exists. Only its owner may read it.
+    /// Generate a join secret, root password or backup key.
     ///
-    /// It suits --join-secret-file, --root-password-file and --backup-key-file.
+    /// Use the file as --join-secret-file, --root-password-file or --backup-key-file. It is
+    /// readable only by its owner. An existing file is never overwritten.
     Secret {
-        /// The file.
+        /// The file to create.
         file: PathBuf,
     },
-    /// Print the completion script of a shell, to be sourced or installed.
+    /// Print a shell completion script.
     Completion {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
 }
@@ -111,23 +134,23 @@ pub enum UtilCommand {
     reason = "there is one, for each run of the program"
 )]
 pub enum SnapshotCommand {
-    /// Print the hash, the revision, the number of keys and the size of a snapshot.
+    /// Print a snapshot's hash, revision, key count and size.
     Status {
-        /// The snapshot.
+        /// The snapshot file.
         file: PathBuf,
         /// The output format.
         #[arg(short, long, value_enum, default_value_t)]
         write_out: WriteOut,
     },
-    /// Make a data directory from a snapshot, after checking its SHA-256.
+    /// Same as `quorate restore --from FILE`.
     #[command(hide = true)]
     Restore {
-        /// The snapshot.
+        /// The snapshot file.
         file: PathBuf,
         /// The new member.
         #[command(flatten)]
         restore: Restore,
-        /// Restore a file without a SHA-256, or with a wrong one.
+        /// Restore the snapshot even if its SHA-256 is missing or wrong.
         #[arg(long)]
         skip_hash_check: bool,
     },
@@ -203,14 +226,15 @@ pub struct Import {
     /// The new member.
     #[command(flatten)]
     pub restore: Restore,
-    /// The --wal-dir of etcd, if it was set.
+    /// etcd's --wal-dir, if it had one.
     #[arg(long)]
     pub wal_dir: Option<PathBuf>,
-    /// Put etcd's v2 keys below this path, such as /v2. By default they keep their names, and the
-    /// import fails if a key also exists in the v3 store.
+    /// Import v2 keys under this path, such as /v2.
+    ///
+    /// By default they keep their names, and the import fails if a key also exists in the v3 store.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub v2_prefix: String,
-    /// Leave out etcd's v2 keys.
+    /// Skip etcd's v2 keys.
     #[arg(long, conflicts_with = "v2_prefix")]
     pub without_v2: bool,
 }
@@ -219,10 +243,17 @@ pub struct Import {
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 #[group(skip)]
 pub struct Restore {
-    /// The new data directory, which must be missing or empty. Default: NAME.etcd.
-    #[arg(long, env = "ETCD_DATA_DIR", hide_env_values = true)]
+    /// The data directory to create (default: NAME.etcd).
+    ///
+    /// If the directory exists, it must be empty.
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "ETCD_DATA_DIR",
+        hide_env_values = true
+    )]
     pub data_dir: Option<String>,
-    /// The name of the new member.
+    /// The new member's name.
     #[arg(
         long,
         default_value = "default",
@@ -230,34 +261,59 @@ pub struct Restore {
         hide_env_values = true
     )]
     pub name: String,
-    /// All members of the new cluster as NAME=PEER-URL. Make all their data directories from the
-    /// same source.
-    #[arg(long, env = "ETCD_INITIAL_CLUSTER", hide_env_values = true)]
+    /// All members of the new cluster, as NAME=PEER-URL.
+    ///
+    /// Create every member's data directory from the same source.
+    #[arg(
+        long,
+        value_name = "MEMBERS",
+        env = "ETCD_INITIAL_CLUSTER",
+        hide_env_values = true
+    )]
     pub initial_cluster: Option<String>,
-    /// The --initial-cluster-token of the new cluster.
-    #[arg(long, env = "ETCD_INITIAL_CLUSTER_TOKEN", hide_env_values = true)]
+    /// The new cluster's --initial-cluster-token.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "ETCD_INITIAL_CLUSTER_TOKEN",
+        hide_env_values = true
+    )]
     pub initial_cluster_token: Option<String>,
-    /// The peer URLs of the new member.
-    #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS", hide_env_values = true)]
+    /// The new member's peer URLs.
+    #[arg(
+        long,
+        value_name = "URLS",
+        env = "ETCD_INITIAL_ADVERTISE_PEER_URLS",
+        hide_env_values = true
+    )]
     pub initial_advertise_peer_urls: Option<String>,
-    /// Add this to the last revision, so that clients never see a revision twice.
-    #[arg(long, default_value_t, requires = "mark_compacted")]
+    /// Increase the revision by this amount, so clients never see one twice.
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        default_value_t,
+        requires = "mark_compacted"
+    )]
     pub bump_revision: u64,
-    /// Mark all revisions as compacted, so that watches of older ones end.
+    /// Mark all revisions as compacted, which cancels watches on older ones.
     #[arg(long, requires = "bump_revision")]
     pub mark_compacted: bool,
-    /// Leave out users and roles, for example if the password of root is lost.
+    /// Skip users and roles, for example if the root password is lost.
     #[arg(long)]
     pub without_auth: bool,
-    /// With ETCD_JOIN: confirm that only this machine gets the data. It becomes a cluster of one,
-    /// which empty servers join after `quoratectl cluster resize`.
+    /// With ETCD_JOIN: confirm that you are restoring on this machine only.
+    ///
+    /// This creates a single-member cluster. Empty servers join it after `quoratectl cluster
+    /// resize`.
     #[arg(long)]
     pub alone: bool,
-    /// Let the new cluster back up to the location of the old one, as its next generation, which
-    /// later restores take. For a snapshot, ETCD_BACKUP_TO names the location.
+    /// Keep using the old cluster's backup location, as a new generation.
+    ///
+    /// Later restores use that generation by default. When restoring a snapshot, set ETCD_BACKUP_TO
+    /// to the location.
     #[arg(long)]
     pub new_generation: bool,
-    /// The key of the continuous backup, if it is encrypted.
+    /// The encryption key of the continuous backup.
     #[arg(
         long,
         value_name = "FILE",

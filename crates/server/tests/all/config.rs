@@ -2,5 +2,6 @@
 
 mod file;
 mod flags;
+mod help;
 mod rules;
 mod security;

@@ -132,7 +132,7 @@ fn the_help_lists_all_commands() {
     let util = [
         "verify",
         "snapshot status",
-        "snapshot restore",
+        "force-new-cluster",
         "import",
         "export",
     ];

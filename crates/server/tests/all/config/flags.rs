@@ -409,11 +409,7 @@ fn help_and_version_take_precedence() {
         parse(&["-version=true", "foo"], &[("ETCD_NAME", "a")]),
         Ok(Invocation::Version)
     );
-    for args in [
-        &["--help", "--nope"][..],
-        &["-h"],
-        &["--name", "x", "-help"],
-    ] {
+    for args in [&["--help", "--nope"][..], &["--name", "x", "-help"]] {
         let Ok(Invocation::Help(text)) = parse(args, &[]) else {
             panic!("{args:?} is no help")
         };

@@ -1,0 +1,92 @@
+//! `-h`, `--help` and `quorate help`.
+
+use std::ffi::OsString;
+
+use clap::Command;
+use quorate::config::{self, Invocation, UsageError};
+
+fn parse(line: &str) -> Result<Invocation, UsageError> {
+    let args = line.split_whitespace().map(OsString::from);
+    config::parse(args, [], |_| panic!("no file is named"))
+}
+
+fn help(line: &str) -> String {
+    match parse(line) {
+        Ok(Invocation::Help(text)) => text,
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+/// All visible commands below `parent`, such as `util snapshot status`.
+fn commands(parent: &Command) -> Vec<String> {
+    let mut paths = Vec::new();
+    for command in parent
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+    {
+        let name = command.get_name();
+        paths.push(name.to_owned());
+        paths.extend(
+            commands(command)
+                .iter()
+                .map(|path| format!("{name} {path}")),
+        );
+    }
+    paths
+}
+
+#[test]
+fn short_help_fits_on_one_screen() {
+    let mut paths = commands(&config::command_line());
+    paths.push(String::new());
+    for path in paths {
+        let text = help(&format!("{path} -h"));
+        assert!(text.lines().count() <= 40, "{text}");
+        assert!(text.lines().all(|line| line.len() <= 100), "{text}");
+    }
+}
+
+#[test]
+fn the_overview_lists_every_command_and_only_real_flags() {
+    let (overview, full) = (help("-h"), help("--help"));
+    for path in commands(&config::command_line()) {
+        assert!(overview.contains(&format!("  quorate {path} ")), "{path}");
+    }
+    for word in overview
+        .split_whitespace()
+        .filter(|word| word.starts_with("--"))
+    {
+        let flag = word.trim_end_matches('\'');
+        assert!(
+            flag == "--help" || full.contains(&format!(" {flag} ")),
+            "{flag}"
+        );
+    }
+}
+
+#[test]
+fn the_help_command_prints_the_help_of_any_command() {
+    assert_eq!(help("help"), help("-h"));
+    for path in commands(&config::command_line()) {
+        let text = help(&format!("help {path}"));
+        assert!(text.contains(&format!("Usage: quorate {path}")), "{text}");
+        assert_eq!(text, help(&format!("{path} --help")));
+    }
+    assert_eq!(help("help demo --cors"), help("help demo"));
+    for line in ["help nope", "help util nope"] {
+        let error = parse(line).expect_err("an unknown command");
+        assert!(error.to_string().contains("'nope'"), "{error}");
+    }
+}
+
+#[test]
+fn advanced_flags_are_only_in_the_long_help() {
+    assert!(!help("restore -h").contains("--alone"));
+    assert!(help("restore --help").contains("--alone"));
+}
+
+#[test]
+fn old_command_names_are_hidden() {
+    assert!(!help("util --help").contains("recover"));
+    assert!(!help("util snapshot --help").contains("\n  restore"));
+}
