@@ -33,7 +33,7 @@ use discovery::{Keys, Tree};
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
 use quorate_store::MemberInfo;
-use rules::{flags_of, own};
+use rules::{flags_of, local_member};
 
 use crate::config::{ClusterState, Config, InitialCluster, PeerUrls};
 
@@ -67,7 +67,8 @@ pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Pla
 
 async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<Plan, BootError> {
     let name = &config.member.name;
-    let own = || PeerUrls::from([(name.clone(), config.member.advertise_peer_urls.clone())]);
+    let local_peer_urls =
+        || PeerUrls::from([(name.clone(), config.member.advertise_peer_urls.clone())]);
     let (members, token) = match &config.initial_cluster {
         InitialCluster::Static(members) => (members.clone(), &config.initial_cluster_token),
         InitialCluster::Srv {
@@ -78,8 +79,8 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
             (members, &config.initial_cluster_token)
         }
         // So far, only this member is known.
-        InitialCluster::Discovery(url) => (own(), url),
-        InitialCluster::KeyDiscovery(registry) => (own(), &registry.token),
+        InitialCluster::Discovery(url) => (local_peer_urls(), url),
+        InitialCluster::KeyDiscovery(registry) => (local_peer_urls(), &registry.token),
     };
     let new = rules::new_cluster(name, &members, token)?;
     if config.initial_cluster_state == ClusterState::Existing {

@@ -29,9 +29,13 @@ pub(crate) async fn search(node: &Node) -> Infallible {
     let (mut pause, mut had_leader, mut has_advised) = (FIRST_PAUSE, Instant::now(), false);
     loop {
         if members.is_searching().await {
-            let own = members.server_status(None).await;
-            let mut round =
-                probe::Round::begin(node.peers().tls(), &config.join_urls, Vec::new(), &own);
+            let local_status = members.server_status(None).await;
+            let mut round = probe::Round::begin(
+                node.peers().tls(),
+                &config.join_urls,
+                Vec::new(),
+                &local_status,
+            );
             while let Some(probe) = round.next().await {
                 members.note_status(&probe.status, Some(&probe.url)).await;
             }

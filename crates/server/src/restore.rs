@@ -436,7 +436,10 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
             Some(end) => {
                 // The search for a time also reads the chunk after it.
                 let mut earlier = catalog.log.iter().rev().map(|chunk| chunk.end);
-                let time = earlier.find(|it| it.index < end.index).unwrap_or(end).time;
+                let time = earlier
+                    .find(|position| position.index < end.index)
+                    .unwrap_or(end)
+                    .time;
                 format!(
                     "{error}. To restore the writes before it, use --at={}. If the cluster has \
                      tenants, that may lose most of their writes: use --at={} or a little less",

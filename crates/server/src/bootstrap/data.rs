@@ -47,12 +47,14 @@ fn check_only_member(
     };
     let mut members = state.members().values();
     let removed = state.membership().removed();
-    let (Some(own), None, true) = (members.next(), members.next(), removed.is_empty()) else {
+    let (Some(local_member), None, true) = (members.next(), members.next(), removed.is_empty())
+    else {
         return Ok(None);
     };
     let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
-    let member = member_text(own);
-    let may_grow = config.initial_cluster_state == ClusterState::Existing && contains(named, own);
+    let member = member_text(local_member);
+    let may_grow =
+        config.initial_cluster_state == ClusterState::Existing && contains(named, local_member);
     if is_unused(state) && !may_grow {
         return Err(BootError::OtherData {
             directory: directory.to_string(),
@@ -134,10 +136,10 @@ fn is_unused(state: &ReplicatedState) -> bool {
         && !state.has_had_tenants()
 }
 
-/// Whether one of these members has a peer URL of `own`.
-fn contains(named: &PeerUrls, own: &MemberInfo) -> bool {
+/// Whether one of these members has a peer URL of `local_member`.
+fn contains(named: &PeerUrls, local_member: &MemberInfo) -> bool {
     let mut urls = named.values().flatten();
-    urls.any(|url| own.peer_urls.contains(&url.to_string()))
+    urls.any(|url| local_member.peer_urls.contains(&url.to_string()))
 }
 
 /// A member as in `--initial-cluster`. One that has not started has no name yet.

@@ -114,23 +114,23 @@ pub(super) trait Registry: Sync {
 /// The registration of this member.
 struct Session<R> {
     registry: R,
-    own_id: String,
-    own_pairs: String,
+    local_id: String,
+    local_pairs: String,
     retry_delay: Duration,
 }
 
-/// Registers the only member of `own`, and waits for the others. If `is_retry`, it may be
+/// Registers the only member of `local_plan`, and waits for the others. If `is_retry`, it may be
 /// registered already.
 pub(super) async fn join(
     registry: impl Registry,
-    own: &Plan,
+    local_plan: &Plan,
     urls: &PeerUrls,
     is_retry: bool,
 ) -> Result<PeerUrls, DiscoveryError> {
     let session = Session {
         registry,
-        own_id: format!("{:x}", own.member_id),
-        own_pairs: peer_urls_text(urls),
+        local_id: format!("{:x}", local_plan.member_id),
+        local_pairs: peer_urls_text(urls),
         retry_delay: RETRY_DELAY,
     };
     session.join(is_retry).await
@@ -140,12 +140,12 @@ impl<R: Registry> Session<R> {
     async fn join(&self, is_retry: bool) -> Result<PeerUrls, DiscoveryError> {
         let size = self.retry("size", || self.registry.size()).await?;
         let (entries, _) = self.list().await?;
-        if !entries.iter().any(|entry| entry.id == self.own_id) {
+        if !entries.iter().any(|entry| entry.id == self.local_id) {
             if entries.len() >= size {
                 return Err(DiscoveryError::Full(members(&entries[..size])?));
             }
             self.register().await?;
-            let id = &self.own_id;
+            let id = &self.local_id;
             tracing::info!(id, "registered this member with the discovery service");
         } else if !is_retry {
             return Err(DiscoveryError::DuplicateId);
@@ -166,7 +166,7 @@ impl<R: Registry> Session<R> {
     /// The cluster of these entries, if this member is one of them.
     fn cluster(&self, entries: &[Entry]) -> Result<PeerUrls, DiscoveryError> {
         let members = members(entries)?;
-        match entries.iter().any(|entry| entry.id == self.own_id) {
+        match entries.iter().any(|entry| entry.id == self.local_id) {
             true => Ok(members),
             false => Err(DiscoveryError::Full(members)),
         }
@@ -184,7 +184,10 @@ impl<R: Registry> Session<R> {
         // because the list did not contain the id before.
         let may_be_registered = AtomicBool::new(false);
         let is_new = self.retry("register", || async {
-            let registered = self.registry.register(&self.own_id, &self.own_pairs).await;
+            let registered = self
+                .registry
+                .register(&self.local_id, &self.local_pairs)
+                .await;
             if matches!(registered, Err(Failure::Unavailable(_))) {
                 may_be_registered.store(true, Ordering::Relaxed);
             }
@@ -280,8 +283,8 @@ mod tests {
             let url = format!("{url}/token");
             let session = Session {
                 registry: tree::Tree::new(&url),
-                own_id: "1".to_owned(),
-                own_pairs: "a=http://a:1".to_owned(),
+                local_id: "1".to_owned(),
+                local_pairs: "a=http://a:1".to_owned(),
                 retry_delay: Duration::from_millis(1),
             };
             session.join(false).await

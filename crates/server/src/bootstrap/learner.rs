@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn join(
     client: &Client,
     first: &PeerUrls,
-    own: &Plan,
+    local_plan: &Plan,
     token: &str,
 ) -> Result<Plan, BootError> {
     loop {
@@ -31,7 +31,10 @@ pub(super) async fn join(
             let request = Request::builder()
                 .method(Method::POST)
                 .header(TOKEN, token)
-                .header(PEER_URLS, super::own(own).peer_urls.join(","));
+                .header(
+                    PEER_URLS,
+                    super::local_member(local_plan).peer_urls.join(","),
+                );
             let response = client
                 .send(&url, PATH, request, String::new(), REQUEST_TIMEOUT)
                 .await;
@@ -44,7 +47,7 @@ pub(super) async fn join(
                 Err(error) => Err(InfoError::from(error)),
             };
             match info {
-                Ok(info) => return plan(info, own),
+                Ok(info) => return plan(info, local_plan),
                 Err(error) => failures.push(format!("{url}: {error}")),
             }
         }
@@ -58,8 +61,8 @@ pub(super) async fn join(
 }
 
 /// The plan of a learner that the cluster has added.
-fn plan(info: ClusterInfo, own: &Plan) -> Result<Plan, BootError> {
-    let peer_urls = &super::own(own).peer_urls;
+fn plan(info: ClusterInfo, local_plan: &Plan) -> Result<Plan, BootError> {
+    let peer_urls = &super::local_member(local_plan).peer_urls;
     let url = info.url;
     let Some(member) = info.members.iter().find(|one| one.peer_urls == *peer_urls) else {
         let reason = "it was removed at once".to_owned();

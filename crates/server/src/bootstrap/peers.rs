@@ -86,9 +86,9 @@ fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
 
 fn check_running(new: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
     let (id, url) = (new.member_id, info.url.clone());
-    let own = info.members.iter().find(|one| one.id == id);
-    match own {
-        Some(own) if is_started(own) => Err(BootError::Bootstrapped { id, url }),
+    let local_member = info.members.iter().find(|one| one.id == id);
+    match local_member {
+        Some(local_member) if is_started(local_member) => Err(BootError::Bootstrapped { id, url }),
         Some(_) => Ok(()),
         // The other members are new, too.
         None if !info.members.iter().any(is_started) => Ok(()),
@@ -142,13 +142,13 @@ async fn match_members(
     deadline: Instant,
 ) -> Result<Plan, BootError> {
     let mut members = Vec::new();
-    let mut own = None;
+    let mut local_member = None;
     let mut unmatched = None;
     for one in &info.members {
         match listed_as(one, listed, deadline).await {
             Ok(entry) => {
                 if entry.id == listed.member_id {
-                    own = Some(one);
+                    local_member = Some(one);
                 }
                 members.push(MemberInfo {
                     name: entry.name.clone(),
@@ -159,11 +159,11 @@ async fn match_members(
         }
     }
     let url = &info.url;
-    let unknown = match own {
+    let unknown = match local_member {
         Some(_) => String::new(),
         None => format!(
             "; {url} does not know this member's peer URLs {}: add it first with member add",
-            super::own(listed).peer_urls.join(",")
+            super::local_member(listed).peer_urls.join(",")
         ),
     };
     let (here, there) = (listed.members.len(), info.members.len());
@@ -176,9 +176,10 @@ async fn match_members(
     if let Some(error) = unmatched {
         return Err(BootError::Mismatch(format!("{error}{unknown}")));
     }
-    let own = own.expect("the lists have equal lengths, and each member is in both");
-    let id = own.id;
-    if is_started(own) {
+    let local_member =
+        local_member.expect("the lists have equal lengths, and each member is in both");
+    let id = local_member.id;
+    if is_started(local_member) {
         let url = url.clone();
         return Err(BootError::Bootstrapped { id, url });
     }

@@ -16,7 +16,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Plans the member `name` of a new cluster.
 pub(super) fn new_cluster(name: &str, members: &PeerUrls, token: &str) -> Result<Plan, BootError> {
-    let Some(own) = members.get(name) else {
+    let Some(local_urls) = members.get(name) else {
         return settings(format!(
             "couldn't find local name {name:?} in the initial cluster configuration"
         ));
@@ -48,7 +48,7 @@ pub(super) fn new_cluster(name: &str, members: &PeerUrls, token: &str) -> Result
     let ids: Vec<u64> = planned.iter().map(|member| member.id).collect();
     Ok(Plan {
         cluster_id: cluster_id(&ids),
-        member_id: member_id(own, token),
+        member_id: member_id(local_urls, token),
         members: planned,
         joining: false,
         has_agreed_names: false,
@@ -121,10 +121,10 @@ fn settings<T>(text: String) -> Result<T, BootError> {
 
 /// See [`import_flags`](super::import_flags).
 pub(super) fn flags_of(plan: &Plan) -> String {
-    let own = own(plan);
+    let member = local_member(plan);
     if plan.members.len() == 1
-        && own.name == "default"
-        && own.peer_urls == ["http://localhost:2380"]
+        && member.name == "default"
+        && member.peer_urls == ["http://localhost:2380"]
     {
         return String::new();
     }
@@ -136,14 +136,14 @@ pub(super) fn flags_of(plan: &Plan) -> String {
     all.sort();
     format!(
         " --name={} --initial-cluster={} --initial-advertise-peer-urls={}",
-        own.name,
+        member.name,
         all.join(","),
-        own.peer_urls.join(",")
+        member.peer_urls.join(",")
     )
 }
 
 /// This member.
-pub(super) fn own(plan: &Plan) -> &MemberInfo {
-    let own = plan.members.iter().find(|one| one.id == plan.member_id);
-    own.expect("BOOT-1: this member is in the plan")
+pub(super) fn local_member(plan: &Plan) -> &MemberInfo {
+    let member = plan.members.iter().find(|one| one.id == plan.member_id);
+    member.expect("BOOT-1: this member is in the plan")
 }

@@ -45,7 +45,7 @@ async fn search(
     let mut search = Search {
         resolver,
         config,
-        own: own_addresses(config).await?,
+        local_urls: local_addresses(config).await?,
         members: PeerUrls::new(),
         unnamed: 0,
     };
@@ -89,7 +89,7 @@ struct Search<'a> {
     resolver: &'a StubResolver,
     config: &'a Config,
     /// The addresses of this member's advertised URLs.
-    own: BTreeMap<SocketAddr, &'a Url>,
+    local_urls: BTreeMap<SocketAddr, &'a Url>,
     members: PeerUrls,
     /// Number of members found so far, without this one. Their names are numbers.
     unnamed: usize,
@@ -107,10 +107,10 @@ impl Search<'_> {
                     continue;
                 }
             };
-            let name = match self.own.get(&address) {
-                Some(own) if own.scheme != scheme => {
+            let name = match self.local_urls.get(&address) {
+                Some(url) if url.scheme != scheme => {
                     tracing::warn!(
-                        "ignored {host}:{port} of {record}: this member advertises {own}"
+                        "ignored {host}:{port} of {record}: this member advertises {url}"
                     );
                     continue;
                 }
@@ -170,16 +170,16 @@ async fn targets(resolver: &StubResolver, record: &str) -> Result<Vec<(String, u
     }
 }
 
-async fn own_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, BootError> {
-    let mut own = BTreeMap::new();
+async fn local_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, BootError> {
+    let mut local_urls = BTreeMap::new();
     let urls = config.member.advertise_peer_urls.iter();
     for url in urls.filter(|url| !url.scheme.is_unix()) {
         let address = address(&url.host, url.port).await.map_err(|reason| {
             BootError::Srv(format!("--initial-advertise-peer-urls={url}: {reason}"))
         })?;
-        own.insert(address, url);
+        local_urls.insert(address, url);
     }
-    Ok(own)
+    Ok(local_urls)
 }
 
 /// The first address of a host.

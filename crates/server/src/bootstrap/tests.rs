@@ -37,13 +37,13 @@ fn with_other(other: &str) -> String {
 /// Starts another member, whose cluster has these members: id, peer URL (`SELF` for its own),
 /// whether it has started.
 async fn other(cluster_id: u64, members: &'static [(u64, &'static str, bool)]) -> String {
-    serve(move |own, line| {
+    serve(move |server_url, line| {
         if line == "GET /raft/probing HTTP/1.1" {
             return Some((501, "X-It: is".to_owned(), "no etcd\n".to_owned()));
         }
         assert_eq!(line, "GET /members HTTP/1.1");
         let list = members.iter().map(|(id, url, is_started)| {
-            let url = url.replace("SELF", own);
+            let url = url.replace("SELF", server_url);
             let rest = match is_started {
                 true => r#","name":"x","clientURLs":["http://c:1"]"#,
                 false => "",
@@ -80,7 +80,7 @@ fn beside(
 
 const EXISTING: &str = "--initial-cluster-state existing";
 /// The id of the new member.
-fn own_id() -> u64 {
+fn local_id() -> u64 {
     let urls = quorate_net::Url::parse_list("http://127.0.0.1:1").expect("a URL");
     quorate_node::member_id(&urls, "etcd-cluster")
 }
@@ -144,7 +144,7 @@ fn contradicting_settings_are_refused_with_etcds_errors() {
 }
 
 #[test]
-fn own_urls_are_compared_by_address() {
+fn local_urls_are_compared_by_address() {
     // The system resolves 127.1 to 127.0.0.1.
     let line = "--initial-cluster default=http://127.1:2380 \
                 --initial-advertise-peer-urls http://127.0.0.1:2380";
@@ -159,10 +159,10 @@ fn own_urls_are_compared_by_address() {
 fn a_new_cluster_is_created_unless_its_members_are_running() {
     for members in [
         &[][..],
-        leak([(own_id(), "http://127.0.0.1:1", false), (7, "SELF", true)]),
+        leak([(local_id(), "http://127.0.0.1:1", false), (7, "SELF", true)]),
     ] {
         let plan = beside(5, members, "").expect("a plan");
-        assert_eq!((plan.members.len(), plan.member_id), (2, own_id()));
+        assert_eq!((plan.members.len(), plan.member_id), (2, local_id()));
     }
     beside(5, &[(7, "SELF", false)], "").expect("it is of another cluster, which never ran");
     planned(&with_other("http://127.0.0.1:9")).expect("nobody listens there");
@@ -172,10 +172,10 @@ fn a_new_cluster_is_created_unless_its_members_are_running() {
 #[test]
 fn a_member_that_has_lost_its_data_does_not_start() {
     // BOOT-2.
-    let known = leak([(own_id(), "http://127.0.0.1:1", true), (7, "SELF", true)]);
+    let known = leak([(local_id(), "http://127.0.0.1:1", true), (7, "SELF", true)]);
     for flags in ["", EXISTING] {
         let error = beside(5, known, flags).expect_err("the directory was wiped");
-        let start = format!("member {:x} has already been bootstrapped: ", own_id());
+        let start = format!("member {:x} has already been bootstrapped: ", local_id());
         assert!(error.starts_with(&start), "{error}");
     }
 }
@@ -187,9 +187,10 @@ fn a_member_does_not_create_a_second_cluster() {
     block_on(async {
         // The cluster id depends on the other member's URL, which is known only after that member
         // listens.
-        let url = serve(|own, _| {
-            let begun = plan_offline(&settings(&with_other(own))).expect("a plan");
-            let body = format!(r#"[{{"id":7,"peerURLs":["{own}"],"clientURLs":["http://c:1"]}}]"#);
+        let url = serve(|server_url, _| {
+            let begun = plan_offline(&settings(&with_other(server_url))).expect("a plan");
+            let body =
+                format!(r#"[{{"id":7,"peerURLs":["{server_url}"],"clientURLs":["http://c:1"]}}]"#);
             Some((
                 200,
                 format!("X-Etcd-Cluster-Id: {:x}", begun.cluster_id),
@@ -207,14 +208,14 @@ fn a_member_does_not_create_a_second_cluster() {
 #[test]
 fn a_member_refuses_to_join_an_etcd_cluster() {
     block_on(async {
-        let url = serve(|own, line| {
+        let url = serve(|server_url, line| {
             let body = match line {
                 "GET /raft/probing HTTP/1.1" => {
                     r#"{"OK":true,"Now":"2026-12-21T08:04:57Z"}"#.to_owned()
                 }
                 _ => format!(
                     r#"[{{"id":3,"peerURLs":["http://127.0.0.1:1"]}},
-                        {{"id":7,"peerURLs":["{own}"],"clientURLs":["http://c:1"]}}]"#
+                        {{"id":7,"peerURLs":["{server_url}"],"clientURLs":["http://c:1"]}}]"#
                 ),
             };
             Some((200, "X-Etcd-Cluster-Id: 5".to_owned(), body))

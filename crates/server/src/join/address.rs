@@ -39,7 +39,7 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
             continue;
         };
         if candidates.is_none() {
-            candidates = Some(own_addresses(&member.join_urls, &host_name).await);
+            candidates = Some(local_addresses(&member.join_urls, &host_name).await);
         }
         // Both wildcards accept both IP versions, but 0.0.0.0 prefers an IPv4 address.
         let addresses = candidates.iter().flatten();
@@ -56,7 +56,7 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
 }
 
 /// The addresses from which this machine reaches the other servers, the most likely first.
-async fn own_addresses(join_urls: &[Url], host_name: &str) -> Vec<IpAddr> {
+async fn local_addresses(join_urls: &[Url], host_name: &str) -> Vec<IpAddr> {
     let spawn = |host: &str, limit| tokio::spawn(resolve(host.to_owned(), limit));
     let mut lookups = Vec::new();
     for url in join_urls {
@@ -79,7 +79,7 @@ async fn own_addresses(join_urls: &[Url], host_name: &str) -> Vec<IpAddr> {
         .chain(ANYWHERE)
         .filter_map(source);
     sources
-        .filter(|own| own.is_loopback() == are_all_local)
+        .filter(|address| address.is_loopback() == are_all_local)
         .collect()
 }
 

@@ -55,23 +55,23 @@ impl PostError {
 /// Requests that run concurrently. Dropping it ends them.
 pub(super) struct Round {
     client: Client,
-    own: Bytes,
+    local_status: Bytes,
     tasks: JoinSet<Event>,
     /// The reason for each URL without a response.
     pub(super) failures: BTreeMap<String, PostError>,
 }
 
 impl Round {
-    /// Sends `own` to the addresses of `--join`, and to the `learned` URLs.
+    /// Sends `local_status` to the addresses of `--join`, and to the `learned` URLs.
     pub(super) fn begin(
         tls: &Arc<Tls>,
         join_urls: &[Url],
         learned: Vec<String>,
-        own: &ServerStatus,
+        local_status: &ServerStatus,
     ) -> Self {
         let mut round = Self {
             client: Client(tls.clone()),
-            own: own.encode().into(),
+            local_status: local_status.encode().into(),
             tasks: JoinSet::new(),
             failures: BTreeMap::new(),
         };
@@ -123,10 +123,10 @@ impl Round {
     }
 
     fn request(&mut self, entry: Option<usize>, url: String) {
-        let (client, own) = (self.client.clone(), self.own.clone());
+        let (client, local_status) = (self.client.clone(), self.local_status.clone());
         self.tasks.spawn(async move {
             // The limit of `post` does not include the lookup.
-            let body = timeout(TIMEOUT, post(&client, &url, STATUS, own, TIMEOUT)).await;
+            let body = timeout(TIMEOUT, post(&client, &url, STATUS, local_status, TIMEOUT)).await;
             let body =
                 body.unwrap_or_else(|_| Err(PostError::Request(RequestError::Timeout(TIMEOUT))));
             match body.and_then(|body| ServerStatus::decode(body).map_err(PostError::invalid)) {

@@ -59,29 +59,37 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
 /// recovered already, and have an address that only `--join` leads to.
 pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
     let (members, join_urls) = (node.members(), &node.config().join_urls);
-    let (own, recorded) = (members.server_status(None).await, members.peer_urls().await);
-    let mut round = Round::begin(node.peers().tls(), join_urls, recorded, &own);
+    let (local_status, recorded) = (members.server_status(None).await, members.peer_urls().await);
+    let mut round = Round::begin(node.peers().tls(), join_urls, recorded, &local_status);
     let mut others = Vec::new();
     while let Some(probe) = round.next().await {
-        // Its own response may be newer than `own`.
-        others.extend(Some(probe.status).filter(|status| status.peer_urls != own.peer_urls));
+        // Its own response may be newer than `local_status`.
+        others
+            .extend(Some(probe.status).filter(|status| status.peer_urls != local_status.peer_urls));
     }
     let mut failures = round.failures.iter();
     let other_secret = failures.find(|(_, error)| error.is_other_secret());
-    check_recovery(&own, &others, other_secret.map(|(url, _)| &url[..]))
+    check_recovery(
+        &local_status,
+        &others,
+        other_secret.map(|(url, _)| &url[..]),
+    )
 }
 
 async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), RecoveryRefusal> {
-    let own = node.members().server_status(None).await.standing;
-    let (Some(backup), Standing::Member { log_end, .. }) = (node.config().backup.clone(), own)
+    let standing = node.members().server_status(None).await.standing;
+    let (Some(backup), Standing::Member { log_end, .. }) = (node.config().backup.clone(), standing)
     else {
         return Ok(());
     };
-    let (config, own_id) = (config.clone(), node.cluster_id());
-    let own = (log_end.1, node.reader().revision().get());
+    let (config, local_cluster_id) = (config.clone(), node.cluster_id());
+    let local_end = (log_end.1, node.reader().revision().get());
     let end = blocking(move || {
-        let cluster_id = old_cluster(&config).unwrap_or(own_id);
-        backup.location.open()?.end_of_cluster(cluster_id, own)
+        let cluster_id = old_cluster(&config).unwrap_or(local_cluster_id);
+        backup
+            .location
+            .open()?
+            .end_of_cluster(cluster_id, local_end)
     });
     let end = match tokio::time::timeout(BACKUP_TIMEOUT, end).await {
         Ok(Ok(end)) => end,
@@ -90,7 +98,7 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
         Err(timeout) => return Err(RecoveryRefusal::UnreadableBackup(timeout.to_string())),
     };
     end.map_or(Ok(()), |(end, may_change_tenants)| {
-        check_backup(own, (end.index, end.revision), may_change_tenants)
+        check_backup(local_end, (end.index, end.revision), may_change_tenants)
     })
 }
 

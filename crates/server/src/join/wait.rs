@@ -116,10 +116,10 @@ impl WaitingServer {
 
     /// Probes all addresses. Also returns why some have not responded.
     async fn round(&self, config: &Config, tls: &Arc<Tls>) -> (Step, String) {
-        let own = self.joiner().status();
+        let local_status = self.joiner().status();
         let learned = self.joiner().learned_urls();
         let (mut round, mut probes) = (
-            Round::begin(tls, &config.member.join_urls, learned, &own),
+            Round::begin(tls, &config.member.join_urls, learned, &local_status),
             Vec::new(),
         );
         while let Some(probe) = round.next().await {

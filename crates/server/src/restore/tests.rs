@@ -60,9 +60,9 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     assert_eq!((end.generation, end.index), (1, 36));
     let (first_id, first_revision) = std::thread::scope(|scope| {
         let other = scope.spawn(|| found(&location, end, 7, 2));
-        let own = found(&location, end, 7, 1);
-        assert_eq!(own, other.join().unwrap());
-        own
+        let first_cluster = found(&location, end, 7, 1);
+        assert_eq!(first_cluster, other.join().unwrap());
+        first_cluster
     });
     assert!(first_revision >= 30 + REVISION_BUMP);
 

@@ -133,13 +133,13 @@ fn discovery_forms_a_cluster_of_three_without_a_late_fourth_member() {
             .into_iter()
             .map(|plan| plan.expect("a plan"))
             .collect();
-        let mut own: Vec<_> = plans.iter().map(|plan| plan.member_id).collect();
-        own.sort_unstable();
+        let mut planned_ids: Vec<_> = plans.iter().map(|plan| plan.member_id).collect();
+        planned_ids.sort_unstable();
         for plan in &plans {
             assert_eq!(plan.members, plans[0].members);
             assert_eq!(plan.cluster_id, plans[0].cluster_id);
             let ids: Vec<_> = plan.members.iter().map(|one| one.id).collect();
-            assert_eq!(ids, own);
+            assert_eq!(ids, planned_ids);
         }
         let mut members: Vec<_> = plans[0]
             .members
@@ -162,8 +162,8 @@ fn discovery_forms_a_cluster_of_three_without_a_late_fourth_member() {
         let resumed = bootstrap::plan(&member(&token, "b", 2), true, &Tls::anonymous()).await;
         // The plans are in the order in which the members finished.
         let resumed = resumed.expect("a plan");
-        let own = resumed.members.iter().find(|one| one.name == "b");
-        assert_eq!(own.map(|one| one.id), Some(resumed.member_id));
+        let local_member = resumed.members.iter().find(|one| one.name == "b");
+        assert_eq!(local_member.map(|one| one.id), Some(resumed.member_id));
         assert!(plans.contains(&resumed));
     });
 }
@@ -373,13 +373,13 @@ fn a_member_first_started_without_its_cluster_flags_does_not_serve_alone() {
         let data = directory.path().join("member").display().to_string();
         let alone =
             format!("--name m1 --data-dir {data} --initial-advertise-peer-urls http://127.0.0.1:1");
-        let three = |own: u16| {
+        let three = |port: u16| {
             format!(
-                "--name m1 --data-dir {data} --initial-advertise-peer-urls http://127.0.0.1:{own} \
-                 --initial-cluster m1=http://127.0.0.1:{own},m2=http://127.0.0.1:2,m3=http://127.0.0.1:3"
+                "--name m1 --data-dir {data} --initial-advertise-peer-urls http://127.0.0.1:{port} \
+                 --initial-cluster m1=http://127.0.0.1:{port},m2=http://127.0.0.1:2,m3=http://127.0.0.1:3"
             )
         };
-        let joining = |own| format!("{} --initial-cluster-state=existing", three(own));
+        let joining = |port| format!("{} --initial-cluster-state=existing", three(port));
         let silent = Ok(String::new());
         assert_eq!(restart(&alone, &[]).await, silent);
         assert_eq!(restart(&alone, &[]).await, silent);

@@ -18,7 +18,7 @@ pub(crate) async fn serve(
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-    let own = url.clone();
+    let server_url = url.clone();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = Vec::new();
@@ -31,7 +31,7 @@ pub(crate) async fn serve(
             }
             let request = String::from_utf8_lossy(&request);
             let line = request.lines().next().unwrap_or_default();
-            let Some((status, header, body)) = respond(&own, line) else {
+            let Some((status, header, body)) = respond(&server_url, line) else {
                 continue;
             };
             let text = format!(

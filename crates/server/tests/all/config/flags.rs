@@ -141,8 +141,8 @@ fn without(flag: &Flag) -> Option<Config> {
 fn every_flag_is_accepted_in_all_forms_and_from_its_variable() {
     for flag in config::flags().filter(|flag| flag.name != "config-file") {
         let (name, value) = (flag.name, sample(flag));
-        let serve = |own: &[&str], env: &[(&str, &str)]| {
-            let args: Vec<_> = own.iter().copied().chain(companions(flag)).collect();
+        let serve = |flag_args: &[&str], env: &[(&str, &str)]| {
+            let args: Vec<_> = flag_args.iter().copied().chain(companions(flag)).collect();
             parse(&args, env)
         };
         let first = serve(&[&format!("--{name}={value}")], &[]);
