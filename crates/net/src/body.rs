@@ -51,6 +51,7 @@ impl BodyError {
     pub fn new(error: impl Into<BoxError>) -> Self {
         let error = error.into();
         let first: &(dyn Error + 'static) = &*error;
+        // The body wraps the original error, so search the whole chain.
         let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
         match causes.any(|cause| cause.is::<OverBudget>()) {
             true => Self::OverBudget,
@@ -101,6 +102,7 @@ impl ArrivingBytes {
             let is_over = if self.charge.has_account() {
                 self.charge.try_set(bytes).is_err()
             } else {
+                // Tenants' bytes are in the total, but must not use up the operator's budget.
                 total.get().saturating_add(growth)
                     > self.counters.max_arriving_bytes() + charged.get()
             };
@@ -110,6 +112,7 @@ impl ArrivingBytes {
             }
             total.add(growth);
             if self.charge.has_account() {
+                // `try_set` may have failed for a small body that is accepted anyway.
                 self.charge.set(bytes);
                 charged.add(growth);
             }

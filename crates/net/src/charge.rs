@@ -73,6 +73,7 @@ impl MemoryCharge {
         let Some((account, connection)) = &self.connection else {
             return Ok(());
         };
+        // Check and resize under one lock, so that two threads cannot claim the same room.
         account.with(|accounts, _| {
             if bytes > self.bytes && !accounts.has_room(*connection, bytes - self.bytes) {
                 return Err(Refusal::Buffers);
@@ -99,6 +100,7 @@ impl Drop for MemoryCharge {
 
 /// Wraps work for another thread, so that its CPU time counts for this task's tenant.
 pub fn charged<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    // Look up the account now: the other thread has no task-local connection.
     let account = current_account();
     move || {
         let Some(account) = account else {

@@ -104,6 +104,7 @@ pub(crate) async fn serve<H: Handler>(
     });
     handler.connected().await;
     let stage = stream.open.stage.clone();
+    // The peer and metrics ports have few slots, so idle connections time out there too.
     let mut head_timeout = match port.role {
         Role::Client => HeadTimeout::default(),
         Role::Peer | Role::Metrics => HeadTimeout::with_silence(),
@@ -176,6 +177,8 @@ impl<H: Handler> Connection<H> {
                     panics::catch_future(&port.counters, response).await
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));
+                // A body of known size is treated as complete. A stream, such as a watch, keeps the
+                // request open until the body is dropped.
                 if response.body().size_hint().exact().is_some() {
                     stage.response_sent();
                     return Ok(response);
@@ -200,6 +203,7 @@ impl<H: Handler> Connection<H> {
         let from = self.stream.open.address;
         let (open, mut read_buffer) = (self.stream.open.clone(), ReadBuffer::default());
         let (read, write) = self.stream.split();
+        // hyper must also see the bytes that protocol detection and the fast path left unconsumed.
         let mut read = Rewind::new(self.first, read, self.stage.clone());
         let (gathered, output) = output::buffer_output(write);
         let gathered = tokio::io::join(&mut read, gathered);
@@ -217,6 +221,7 @@ impl<H: Handler> Connection<H> {
         let served = {
             let mut serving =
                 pin!(http1_builder().serve_connection(TokioIo::new(gathered), service));
+            // Fused, because it is still polled after it completes, while the last response drains.
             let mut shutdown = pin!(shutdown(&mut self.stopping).fuse());
             let served = poll_fn(|context| {
                 if shutdown.as_mut().poll(context).is_ready() {
@@ -224,12 +229,15 @@ impl<H: Handler> Connection<H> {
                 }
                 let served = serving.as_mut().poll(context);
                 if served.is_pending() && self.head_timeout.poll(&self.stage, context).is_ready() {
+                    // Send a 408 only if a request is pending. An idle connection is closed
+                    // silently.
                     if !self.stage.is_idle() {
                         output.write_if_empty(HEAD_TIMEOUT);
                     }
                     output.write_out(context);
                     return Poll::Ready(Ok(()));
                 }
+                // PACING-2: so far, hyper has only filled the buffer.
                 output.write_out(context);
                 read_buffer.update(&open);
                 unread.set(output.len());
@@ -298,6 +306,7 @@ impl<H: Handler> Connection<H> {
         let (port, mut stopping) = (self.port, self.stopping);
         let (role, from) = (port.role, self.stream.open.address);
         let open = self.stream.open.clone();
+        // Draining one connection works like a server shutdown: open requests may finish.
         let shutdown = async move {
             tokio::select! {
                 () = shutdown(&mut stopping) => {}
@@ -308,6 +317,8 @@ impl<H: Handler> Connection<H> {
         let mut serving = Serving::new(self.stream, &self.first, port, handler, client, shutdown);
         let served = poll_fn(|context| {
             let served = serving.poll(context);
+            // Clients may stay idle. On the other ports, only a new request resets the timer, so
+            // pings cannot hold a slot.
             let (waits, progress) = match role {
                 Role::Client => (serving.is_stuck(), serving.progress()),
                 Role::Peer | Role::Metrics => (!serving.is_working(), self.stage.requests.get()),

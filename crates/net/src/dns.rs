@@ -101,6 +101,7 @@ impl Resolver {
             return Ok(addresses.clone());
         }
         let mut lookup = self.join_or_start(host)?;
+        // Prefer a fresh result if it comes quickly: a restarted peer may have a new address.
         if let Some(result) = lookup.wait(SLOW).await {
             return result;
         }
@@ -117,6 +118,8 @@ impl Resolver {
     fn join_or_start(&'static self, host: &str) -> io::Result<Lookup> {
         let mut names = self.names();
         if names.len() >= MAX_NAMES && !names.contains_key(host) {
+            // Keep the entries of running lookups, or their names could get a second thread
+            // (DNS-1).
             names.retain(|_, entry| entry.in_flight.is_some());
             if names.len() >= MAX_NAMES {
                 return Err(io::Error::other("too many DNS lookups are in flight"));
@@ -128,6 +131,7 @@ impl Resolver {
         }
         let (sender, result) = watch::channel(None);
         let (began, host) = (Instant::now(), host.to_owned());
+        // Retries must not extend the deadline (DNS-3).
         entry.expires.get_or_insert(began + MAX_OUTAGE);
         let run = move || {
             let addresses = (self.query)(&host).map_err(Arc::new);
@@ -142,6 +146,7 @@ impl Resolver {
             sender.send_replace(Some(addresses));
         };
         thread::Builder::new().name("dns".to_owned()).spawn(run)?;
+        // `names` is still locked, so the thread cannot clear `in_flight` before it is set.
         Ok(entry.in_flight.insert(Lookup { began, result }).clone())
     }
 
@@ -168,9 +173,11 @@ impl Entry {
 impl Lookup {
     /// Returns `None` once the lookup has run for `limit`.
     async fn wait(&mut self, limit: Duration) -> Option<io::Result<Addresses>> {
+        // Measure from the start of the lookup, so that later callers do not each wait in full.
         let remaining = limit.saturating_sub(self.began.elapsed());
         let finished = timeout(remaining, self.result.wait_for(Option::is_some)).await;
         let result = finished.ok()?.ok()?.clone()?;
+        // `io::Error` is not `Clone`, and every waiter needs its own.
         Some(result.map_err(|error| io::Error::new(error.kind(), error.to_string())))
     }
 }

@@ -99,6 +99,7 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
         // Behind a proxy, all clients have one address, and only their accounts differ.
         let account_count = account_counts[&(open.is_unused, open.account)];
         let is_starting = count <= protected / 2 && now < open.accepted + GRACE_PERIOD;
+        // Tuples compare field by field, and the highest rank is evicted first.
         (
             open.is_unused && !is_starting,
             count.max(account_count),
@@ -114,6 +115,7 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
     let mut chosen: Vec<usize> = ranked.map(|(index, _)| index).rev().collect();
     chosen.sort_by_key(|index| connections[*index].idle_since);
     chosen.truncate(connections.len().div_ceil(CLOSED_ONE_IN));
+    // Filter by age last, so that a flood of new connections cannot push out established ones.
     chosen.retain(|index| now.duration_since(connections[*index].accepted) >= min_age);
     chosen
 }

@@ -71,6 +71,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
                     }
                 }
                 Parsed::Partial => {
+                    // Set once per request, so that trickling bytes do not extend the deadline.
                     deadline.get_or_insert_with(|| Instant::now() + REST_TIMEOUT);
                     break;
                 }
@@ -84,6 +85,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
         tokio::select! {
             biased;
             count = read(stream, input) => if count? == 0 {
+                // hyper reports the error for a truncated request.
                 return Ok(!input.is_empty());
             },
             () = &mut shutdown => return Ok(!input.is_empty()),
@@ -126,6 +128,7 @@ async fn send<S: AsyncWrite + Unpin>(
             write(stream, chunk, unread).await?;
             output.clear();
         }
+        // The empty chunk terminates the body.
         output.extend_from_slice(b"0\r\n\r\n");
     }
     write(stream, &output[..], unread).await?;
@@ -138,6 +141,7 @@ async fn write<S: AsyncWrite + Unpin>(
     mut bytes: impl Buf,
     unread: &mut Unread,
 ) -> io::Result<()> {
+    // Short writes skip the accounting and the stall timer.
     while bytes.remaining() >= LONG_BYTES {
         unread.set(bytes.remaining());
         tokio::select! {

@@ -182,6 +182,7 @@ impl<H: Handler> Serving<H> {
 
     /// Reads, polls the calls and writes as far as possible. Ready when the connection has ended.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Borrow the thread's buffers for this poll, so that idle connections need none.
         let mut buffers = BUFFERS.take();
         self.http2.output().lend(&mut buffers.output);
         let over = self.turn(context, &mut buffers.input);
@@ -191,6 +192,7 @@ impl<H: Handler> Serving<H> {
         if self.calls.is_empty() && self.http2.buffered() == 0 {
             self.stream.open.stage.response_sent();
         }
+        // These calls were already woken, so nothing else would schedule the next poll.
         if !self.woken.is_empty() {
             context.waker().wake_by_ref();
         }
@@ -216,6 +218,8 @@ impl<H: Handler> Serving<H> {
 
     fn turn(&mut self, context: &mut Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<()>> {
         self.awaits_input = false;
+        // Protocol detection has consumed the preface, and the client may send nothing more until
+        // it gets our settings.
         if !self.http2.is_open() {
             let read = std::mem::take(&mut self.partial);
             self.take(&read);
@@ -223,6 +227,7 @@ impl<H: Handler> Serving<H> {
         for _ in 0..READS {
             self.poll_woken(context);
             let written = self.write(context)?;
+            // Flush before closing, so that the client receives the GOAWAY frame.
             if let Some(fault) = self.http2.fault() {
                 ready!(written);
                 return Poll::Ready(Err(io::Error::other(fault)));
@@ -231,6 +236,7 @@ impl<H: Handler> Serving<H> {
                 ready!(written);
                 return Poll::Ready(Ok(()));
             }
+            // Stop reading until the output drains: frames such as PING would keep adding to it.
             if self.http2.is_congested() {
                 ready!(written);
             }
@@ -238,6 +244,7 @@ impl<H: Handler> Serving<H> {
             if self.backlog > 0 {
                 break;
             }
+            // Prepend the incomplete frame from the last read, so that the parser sees one slice.
             let partial = self.partial.len();
             input.resize(READ_BYTES, 0);
             input[..partial].copy_from_slice(&self.partial);
@@ -246,6 +253,7 @@ impl<H: Handler> Serving<H> {
             let read = Pin::new(&mut self.stream).poll_read(context, &mut buffer);
             self.awaits_input = read.is_pending();
             ready!(read)?;
+            // No new bytes means end of file.
             if buffer.filled().len() == partial {
                 return Poll::Ready(Ok(()));
             }
@@ -255,12 +263,14 @@ impl<H: Handler> Serving<H> {
                 break;
             }
         }
+        // The socket may have more input and has no waker registered, so reschedule explicitly.
         context.waker().wake_by_ref();
         Poll::Pending
     }
 
     /// Resumes calls that waited for the client to read responses.
     fn resume(&mut self) {
+        // Ordinary calls go first, because a long read could fill the buffer again.
         while !self.is_full()
             && let Some(stream) = self.delayed.pop_first()
         {
@@ -335,6 +345,7 @@ impl<H: Handler> Serving<H> {
                 }
             }
         }
+        // Frames that produce no event, such as PING, also count as progress.
         if input.len() < length && self.http2.is_open() && !self.http2.is_in_header_block() {
             self.progress += 1;
         }
@@ -366,11 +377,13 @@ impl<H: Handler> Serving<H> {
 
     fn receive(&mut self, stream: u32, data: &[u8], ended: bool) {
         let mut expected = self.expected.iter();
+        // Search from the back: DATA usually comes right after its HEADERS frame.
         if let Some(at) = expected.rposition(|(expected, ..)| *expected == stream) {
             let (_, method, request) = self.expected.swap_remove(at);
             if ended {
                 return self.call(stream, method, &request, data);
             }
+            // The request continues in another frame, so fall back to the streaming path.
             self.begin(stream, &request, false);
         }
         if let Some(call) = self.calls.get(&stream)
@@ -382,6 +395,7 @@ impl<H: Handler> Serving<H> {
 
     /// Starts a call whose message has arrived completely.
     fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
+        // `message` points into the thread's shared read buffer, which the call will outlive.
         let message = Bytes::copy_from_slice(message);
         let handler = &self.handler;
         let call = || -> Answering {
@@ -447,10 +461,12 @@ impl<H: Handler> Serving<H> {
     ) {
         let is_crowded = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
         if is_crowded && self.delayed.len() + self.paused.len() >= MAX_DELAYED {
+            // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }
         let call = Call::new(answering, is_grpc, self.wakers.get(stream), body);
         self.calls.insert(stream, call);
+        // Poll immediately: many reads complete without ever waiting.
         self.poll_call(stream);
     }
 
@@ -488,6 +504,7 @@ impl<H: Handler> Serving<H> {
         let may_read_long = self.next_long_read([stream]).is_some();
         let had_reader_room = !self.exceeds(self.reserve.max_reader_bytes());
         let Some(call) = self.calls.get_mut(&stream) else {
+            // A late wake-up for a call that has already ended.
             return;
         };
         if is_full && !call.is_continuous() {
@@ -501,6 +518,7 @@ impl<H: Handler> Serving<H> {
         } else {
             without_long_reads(|| call.poll(http2, stream, counters))
         };
+        // If this poll crossed a threshold, the reserve starts after its output (see `Reserve`).
         if had_room {
             self.reserve.first_start = http2.buffered();
         }

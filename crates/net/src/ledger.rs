@@ -74,6 +74,7 @@ impl Ledger {
         let result = decide(&mut state);
         let evicted = state.accounts.take_evicted().into_iter();
         let tasks: Vec<_> = evicted.filter_map(|id| state.tasks.remove(&id)).collect();
+        // Unlock first: dropping a connection releases its charges, which takes this lock.
         drop(state);
         tasks.iter().for_each(AbortHandle::abort);
         result

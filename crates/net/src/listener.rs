@@ -78,6 +78,7 @@ impl Listener {
         } else {
             let bind = |address| bind_tcp(address, reuse_port);
             let socket = bind_dual_stack(listen_url.address, all, bind)?;
+            // If the URL has port 0, report the port that the system chose.
             url.port = socket.local_addr()?.port();
             Socket::Tcp(socket)
         };
@@ -137,6 +138,7 @@ fn bind_dual_stack(
         return bind(address);
     }
     match bind((Ipv6Addr::UNSPECIFIED, address.port()).into()) {
+        // Do not fall back on a port conflict: that would hide it, and listen on IPv4 only.
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => bind(address),
         result => result,
     }

@@ -68,11 +68,13 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         if waiting.is_empty() {
             return;
         }
+        // Keep the error for hyper's next write or flush, and poll again so that hyper sees it.
         if let Poll::Ready(Err(error)) = waiting.flush(context) {
             waiting.buffer.clear();
             waiting.failed = Some(error);
             context.waker().wake_by_ref();
         }
+        // A blocked writer or body registers no waker, so both are woken from here.
         if waiting.refused > 0 && waiting.buffer.len() < MAX_BYTES {
             waiting.refused = 0;
             context.waker().wake_by_ref();
@@ -135,6 +137,7 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        // Yield once, so that hyper moves the last piece into the buffer before we check it.
         if std::mem::take(&mut self.is_given) {
             context.waker().wake_by_ref();
             return Poll::Pending;
@@ -197,6 +200,7 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
             return Poll::Ready(Err(error));
         }
         let len: usize = slices.iter().map(|slice| slice.len()).sum();
+        // Try the socket directly, to avoid copying a large response into the buffer.
         if self.buffer.len() + len >= MAX_BYTES
             && let Poll::Ready(written) = self.write_with_buffer(context, slices)
             && !matches!(written, Ok(0))
@@ -232,6 +236,7 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
             .collect();
         self.unflushed = true;
         let written = ready!(Pin::new(&mut self.write).poll_write_vectored(context, &all))?;
+        // The socket consumed the buffered bytes first. Only the remainder came from `slices`.
         self.buffer.advance(written.min(waited));
         Poll::Ready(Ok(written.saturating_sub(waited)))
     }

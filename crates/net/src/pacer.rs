@@ -41,6 +41,7 @@ impl PacedWaker {
     /// Wakes the task of `context`, after the paced wake-ups before it. Needs a runtime.
     pub fn get(&mut self, context: &Context<'_>) -> &Waker {
         let task = context.waker();
+        // Reuse the wrapper while the task is the same, to avoid an allocation per poll.
         let known = self.0.take().filter(|(known, _)| known.will_wake(task));
         let new = || {
             let paced = PacedWake {
@@ -56,6 +57,7 @@ impl PacedWaker {
 impl Pacer {
     fn of_thread() -> Arc<Self> {
         PACER.with_borrow_mut(|pacer| {
+            // Replace a pacer whose runtime has stopped.
             pacer.take_if(|pacer| pacer.waiting().is_none());
             let start = || {
                 let (waiting, notify) = (Mutex::new(Some(VecDeque::new())), Notify::new());
@@ -80,6 +82,7 @@ impl Running {
                 batch.extend(waiting.drain(..waiting.len().min(BATCH)));
                 !waiting.is_empty()
             });
+            // Wake outside the lock, which other threads need to queue their wake-ups.
             batch.drain(..).for_each(Waker::wake);
             match has_more {
                 true => yield_now().await,

@@ -48,6 +48,7 @@ pub(crate) fn catch_future<F: Future>(
 pub(crate) fn drop_unwinding<T>(state: T, panic: Panic) {
     let _ = catch_unwind(AssertUnwindSafe(move || {
         let _state = state;
+        // Unlike `panic!`, this skips the panic hook, so nothing is logged twice.
         resume_unwind(panic)
     }));
 }

@@ -136,6 +136,7 @@ impl<H: Handler> Port<H> {
     ) -> Arc<Self> {
         let limit = limits::max_connections(role, limits::max_open_files());
         let limit = limit.min(*counters.max_connections.get().unwrap_or(&usize::MAX));
+        // Only client connections are listed for operators.
         let connections = match role {
             Role::Client => {
                 counters.connections_bound.set(limit as u64);

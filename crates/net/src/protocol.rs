@@ -38,6 +38,7 @@ pub(crate) async fn detect<R: AsyncRead + Unpin>(read: &mut R) -> io::Result<(Pr
         if read.read_buf(&mut bytes).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        // Compare only what has arrived: an HTTP/1.1 request can be shorter than the preface.
         let known = bytes.len().min(PREFACE.len());
         if bytes[0] == TLS_HANDSHAKE {
             return Ok((Protocol::Tls, bytes));
@@ -81,6 +82,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Rewind<R> {
         to.put_slice(&self.first[..count]);
         self.first.advance(count);
         if self.first.is_empty() {
+            // `advance` keeps the allocation, so free it explicitly.
             self.first = BytesMut::new();
         }
         Poll::Ready(Ok(()))

@@ -31,6 +31,7 @@ pub fn redact_arguments(arguments: impl Iterator<Item = String>) -> Vec<String> 
     let mut pending = String::new();
     Vec::from_iter(arguments.map(|argument| {
         let flag = std::mem::take(&mut pending);
+        // A password may itself start with a dash.
         if flag.ends_with("-password") || !argument.starts_with('-') {
             return mask(&flag, &argument);
         }
@@ -54,6 +55,7 @@ fn push_url<'a>(mut text: &'a str, out: &mut String) -> &'a str {
     let authority = text[..length(text)].split(['/', '?', '#']).next();
     let authority = authority.unwrap_or_default();
     let host = authority.split(',').next().unwrap_or_default();
+    // Skip the colons inside a bracketed IPv6 address.
     let port = host.rsplit(']').next().and_then(|end| end.split_once(':'));
     let is_port = |port: &str| {
         port.trim_end_matches(['.', ':', ';', ')', '\''])
@@ -86,6 +88,7 @@ fn push_url<'a>(mut text: &'a str, out: &mut String) -> &'a str {
 /// Appends text outside of URLs.
 fn push_text(text: &str, out: &mut String) {
     for word in text.split_inclusive(|char| ends_url(char) || char == ',') {
+        // Split at the last `@`, because the password may contain one too.
         let user = word.rsplit_once('@');
         match user.and_then(|(user, host)| Some((user.split_once(':')?.0, host))) {
             Some((name, host)) => out.extend([name, ":", MASK, "@", host]),

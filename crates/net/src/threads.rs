@@ -89,8 +89,10 @@ impl ClientThreads {
         let Some(thread) = fewest else {
             return Ok(connections.spawn(async { serve(stream).await }));
         };
+        // Count the connection now, or a burst of accepts would all pick the same thread.
         let open = thread.connections.open();
         let home = thread.wake_ups.clone();
+        // A socket is registered with one runtime, so detach it before moving it to another.
         let stream = stream.into_std()?;
         let serving = async move {
             match TcpStream::from_std(stream) {
@@ -122,6 +124,7 @@ impl ClientThread {
                     _ = stopped => {}
                 }
             });
+            // Dropping the runtime would wait for blocking tasks, which may be stuck on the disk.
             runtime.shutdown_background();
         };
         let thread = thread::Builder::new().name(format!("clients-{number}"));
@@ -187,11 +190,13 @@ impl Wake for ConnectionWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        // A wake-up from the same thread needs no system call, so there is nothing to batch.
         if HOME.get() == Arc::as_ptr(&self.home) {
             return self.task.wake_by_ref();
         }
         let mut woken = self.home.woken();
         woken.push(self.task.clone());
+        // If the list was not empty, a notification is already on its way.
         if woken.len() == 1 {
             drop(woken);
             self.home.notify.notify_one();

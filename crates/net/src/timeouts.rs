@@ -50,6 +50,7 @@ impl Stage {
 
     /// Bytes arrived.
     pub(crate) fn received(&self) {
+        // Only from `IDLE`: bytes that arrive during a request must not start the header timeout.
         let _ = self.now.compare_exchange(IDLE, HEAD, Relaxed, Relaxed);
     }
 
@@ -132,6 +133,7 @@ impl HeadTimeout {
         if !waits {
             return Poll::Pending;
         }
+        // Created lazily: most requests arrive in one piece, and never need a timer.
         let timer = self
             .timer
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(HEAD_TIMEOUT)));

@@ -178,6 +178,7 @@ impl Tls {
         permit: impl Send + 'static,
         turn: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Accepted, HandshakeError> {
+        // Detach the socket from this runtime for the handshake thread. `join` brings it back.
         let stream = stream.into_std()?;
         let tls = self.clone();
         let work = async move {

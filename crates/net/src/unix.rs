@@ -54,6 +54,7 @@ impl Drop for Listener {
 }
 
 fn is_abandoned(path: &Path) -> bool {
+    // Connecting to a regular file can be refused too, and such a file must not be deleted.
     let is_socket = fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
     let refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     is_socket && StdUnixStream::connect(path).is_err_and(refused)

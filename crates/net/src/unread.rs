@@ -47,6 +47,7 @@ impl Unread {
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
+            // Add before subtracting, so that other threads never see too low a total.
             self.counters.buffered_response_bytes.add(bytes as u64);
             self.counters.buffered_response_bytes.take(before as u64);
             if self.charge.attach() {
@@ -57,6 +58,7 @@ impl Unread {
                 self.charge.set(bytes as u64);
             }
         }
+        // The client has read something, so restart the stall timer.
         if bytes < before {
             self.stalled = None;
         }
@@ -88,6 +90,7 @@ impl Unread {
                 .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
             ready!(stalled.as_mut().poll(context));
             self.stalled = None;
+            // A stalled client is tolerated as long as memory is not short.
             if self.is_limited() {
                 break;
             }

@@ -173,6 +173,7 @@ fn split_host_port(authority: &str) -> Option<(&str, u16)> {
         None => host,
     };
     let is_host_char = |c: char| c.is_ascii_alphanumeric() || "-._:%".contains(c);
+    // `parse` alone would accept a leading `+`.
     let port_is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
     (bare.chars().all(is_host_char) && port_is_digits).then_some(())?;
     Some((host, port.parse().ok()?))
@@ -234,6 +235,7 @@ impl ListenUrl {
             (false, false) => {
                 let (own, other) = (self.address, other.address);
                 let are_wildcards = own.ip().is_unspecified() && other.ip().is_unspecified();
+                // Port 0 never matches, because each bind gets a different port.
                 (own.ip() == other.ip() || are_wildcards)
                     && own.port() == other.port()
                     && own.port() != 0

@@ -71,6 +71,8 @@ impl Activity {
         });
         let members = names.await.into_iter().map(async |(id, name)| {
             let activity = self.of_member(id, request).await;
+            // An unreachable member stays in the list with its error, instead of failing the whole
+            // call.
             let activity = activity.unwrap_or_else(|error| MemberActivity {
                 error: error.to_string(),
                 ..MemberActivity::default()
@@ -151,12 +153,14 @@ impl Activity {
     }
 
     async fn ask(&self, member: u64, kind: RequestKind, request: &[u8]) -> Result<Bytes, NoAnswer> {
+        // A link that is down drops frames, so the request could only time out.
         if !self.links.is_up(member) {
             return Err(NoAnswer::Unreachable);
         }
         let deadline = Instant::now() + TIMEOUT;
         match self.links.request(member, kind, request, deadline).await {
             None => Err(NoAnswer::Unreachable),
+            // Members send an empty response to request kinds that they do not know.
             Some(response) if response.is_empty() => Err(NoAnswer::OlderVersion),
             Some(response) => Ok(response),
         }
@@ -194,6 +198,7 @@ impl Activity {
             member: self.process.member_id(),
             storage: self.process.storage_id(),
             leader: status.leader.map(|leader| (leader, status.term)),
+            // `is_lost` is also set on a stalled member that still has a leader.
             is_leader_lost: self.cluster.status().leader.is_none()
                 && *self.cluster.leadership.is_lost.borrow(),
             members: state.members().clone(),

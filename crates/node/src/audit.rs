@@ -50,6 +50,7 @@ pub struct AuditLog {
 impl AuditLog {
     /// Opens the file, and starts the thread that writes it.
     pub(crate) fn open(config: &AuditConfig) -> io::Result<Self> {
+        // Open the file on this thread, so that a bad path fails the startup.
         let mut file = RotatedFile::open(config.path.clone(), config.max_bytes)?;
         let queue = Arc::<Queue>::default();
         let (end, ended) = watch::channel(());
@@ -70,6 +71,7 @@ impl AuditLog {
     pub async fn close(&self) {
         self.queue.close();
         let mut ended = self.ended.clone();
+        // Nothing is ever sent: `changed` returns when the thread drops the sender.
         if timeout(CLOSE_TIMEOUT, ended.changed()).await.is_err() {
             tracing::error!("the file of the audit log blocks: its last lines are lost");
         }
@@ -146,6 +148,7 @@ impl PendingWrite {
                 Ok(_) => log.push(write, Some(outcome), Verdict::Done),
                 Err(refusal) => log.push(write, None, Verdict::Refused(&refusal.to_string())),
             },
+            // The entry may already be in the log, so the write can still take effect.
             Err(error @ (Unavailable::TimedOut(_) | Unavailable::Stopped)) => {
                 log.push(write, None, Verdict::Unknown(&error.to_string()));
             }

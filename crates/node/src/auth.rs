@@ -150,6 +150,7 @@ impl Identities {
     pub(crate) fn for_tenant(&self, tenant: u64, instance: u64) -> Self {
         let tokens = match &self.tokens {
             Tokens::None | Tokens::Operator(..) => Tokens::None,
+            // Simple tokens are isolated by a separate table, JWTs by their `tenant` claim.
             Tokens::Simple(tokens) => Tokens::Simple(tokens.for_tenant()),
             Tokens::Jwt(jwt) => Tokens::Jwt(jwt.clone()),
         };
@@ -199,6 +200,8 @@ impl Identities {
 
     /// The user that a certificate names in this store, with `--client-cert-auth` (ISSUER-1).
     pub fn user_of<'a>(&self, certificate: &'a ClientCertificate) -> Option<&'a Arc<str>> {
+        // A certificate without a tenant URI belongs to the default store. One with a malformed URI
+        // belongs to no store.
         let is_own = certificate.tenant.map(Option::unwrap_or_default) == Ok(self.tenant);
         let name = &certificate.common_name;
         (self.takes_certificates && is_own && !name.is_empty()).then_some(name)
@@ -222,6 +225,7 @@ impl Identities {
     /// Updates the flag from the applied state. Called before the write lock of that state is
     /// released.
     pub(crate) fn follow(&self, auth: &Auth) {
+        // Every request reads this flag, so avoid invalidating its cache line needlessly.
         if self.is_enabled() != auth.is_enabled() {
             self.enabled.store(auth.is_enabled(), Ordering::Relaxed);
         }
@@ -247,6 +251,7 @@ impl Identities {
         if caller.identity.is_some() {
             return caller.identity.clone();
         }
+        // As in etcd, a token takes precedence over the certificate, even if the token is invalid.
         let Some(token) = &caller.token else {
             let certificate = caller.certificate.as_ref();
             return Some(match certificate.and_then(|it| self.user_of(it)) {

@@ -69,6 +69,7 @@ impl Backups {
     pub fn verify_backup(&self, location: &Location) -> Result<Verified, BackupError> {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
+        // Read this before listing the backup, or a concurrent upload would look like missing data.
         let uploaded = self
             .progress
             .lock()
@@ -99,6 +100,8 @@ impl Backups {
         let own = state_machine.membership().members().get(&id);
         let storage = own.map(|own| own.storage);
         drop(state_machine);
+        // Once the state records this start, everything committed before the restart has been
+        // applied.
         let is_published = storage == Some(self.process.storage_id());
         if self.state.admit().is_err() {
             MemberRole::Quarantined

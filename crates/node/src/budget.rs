@@ -42,6 +42,7 @@ impl MemoryBudget {
     /// For the keys and the history of all stores, in bytes.
     pub(crate) fn state_bytes(self) -> u64 {
         let rest = (self.bytes - self.bytes / 4).saturating_sub(PROCESS_BYTES);
+        // With a very low limit, the fixed overhead would leave nothing for the state.
         (rest / 2).max(self.bytes / 8)
     }
 

@@ -33,6 +33,7 @@ impl Clients {
         self.for_each_watch(&mut |watch| *watches.entry(watch.client).or_default() += 1);
         let mut clients = self.process.metrics().network.connections.all();
         let count = clients.len() as i64;
+        // Cache the keys: the counters keep changing, and sorting requires a consistent order.
         clients.sort_by_cached_key(|open| Reverse(open.requests()));
         let clients = clients.iter().take(limit);
         let clients = clients.map(|open| client(open, watches.get(&open.id).copied().unwrap_or(0)));
@@ -46,6 +47,7 @@ impl Clients {
         let mut count = 0;
         self.for_each_watch(&mut |watch| {
             count += 1;
+            // A watch can start at a future revision, or advance after `latest` was read.
             let read = watch.next.map_or(latest, Revision::previous).min(latest);
             let behind = latest.get() - read.get();
             furthest.add(behind, || self::watch(watch, read, behind));
@@ -70,6 +72,7 @@ fn client(open: &OpenConnection, watches: i64) -> Client {
     Client {
         id: open.id,
         address: match open.address.port() {
+            // Clients on a Unix socket have no address.
             0 => String::new(),
             port => SocketAddr::new(open.address.ip().to_canonical(), port).to_string(),
         },

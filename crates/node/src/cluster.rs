@@ -126,6 +126,7 @@ impl Handover<'_> {
     /// Transfers leadership if this member is the leader and another one can take over, so that the
     /// cluster need not wait for an election timeout when this member stops.
     pub async fn hand_over(self) {
+        // With no successor, waiting would only delay the shutdown.
         if !self
             .0
             .with_member(|member, now| member.consensus().successors(now).is_empty())

@@ -158,6 +158,7 @@ pub(crate) fn move_aside(path: &Path, member: u64) -> io::Result<PathBuf> {
     let name = names
         .find(|name| !path.join(name).exists())
         .unwrap_or_default();
+    // This directory records the intent: after a crash, the next start completes the move.
     fs::create_dir(path.join(format!("{name}{MOVING}")))?;
     sync(path)?;
     finish_interrupted(path)?;
@@ -183,6 +184,7 @@ pub(crate) fn finish_interrupted(path: &Path) -> io::Result<()> {
         for name in files {
             fs::rename(path.join(&name), moving.join(&name))?;
         }
+        // The moves must be durable before the rename removes the in-progress suffix.
         sync(&moving)?;
         sync(path)?;
         fs::rename(moving, moved)?;
@@ -191,6 +193,7 @@ pub(crate) fn finish_interrupted(path: &Path) -> io::Result<()> {
         for name in files {
             fs::remove_file(path.join(name))?;
         }
+        // Remove the marker last, so that the cleanup is repeated after another crash.
         sync(path)?;
         fs::remove_dir_all(path.join(UNFINISHED))?;
     }
@@ -236,6 +239,7 @@ pub fn create<T, E: From<CreateError>>(
         // Ignore further errors: the caller reports the first one, and the operator can remove
         // leftovers.
         let _ = fs::remove_dir_all(&unfinished);
+        // Keep a directory that existed before: it may be a mount point.
         if is_new {
             let _ = fs::remove_dir_all(path);
         }
@@ -248,6 +252,7 @@ fn begin(path: &Path, unfinished: &Path) -> Result<DirLock, CreateError> {
     builder.recursive(true).mode(0o700);
     builder.create(path).map_err(failed(path))?;
     let lock = DirLock::take(&FsDisk::open(path)?)?;
+    // We hold the lock, so these are leftovers, not the files of a running import.
     if unfinished.exists() {
         fs::remove_dir_all(unfinished).map_err(failed(unfinished))?;
     }
@@ -263,10 +268,12 @@ fn put_in_place(unfinished: &Path, path: &Path) -> io::Result<()> {
             fs::rename(unfinished.join(&name), path.join(&name))?;
         }
     }
+    // Without this sync, a crash could persist the identity file but not the data.
     sync(path)?;
     fs::rename(unfinished.join(IDENTITY), path.join(IDENTITY))?;
     fs::remove_dir(unfinished)?;
     sync(path)?;
+    // The data directory may be new, so its entry in the parent needs a sync too.
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => sync(parent),
         _ => sync(Path::new(".")),

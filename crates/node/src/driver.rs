@@ -85,6 +85,7 @@ pub(crate) struct TurnState {
 impl EventLoop {
     /// Runs until the member stops, then syncs the log and ends its thread.
     pub(super) async fn run(mut self, mut driver: Driver, mut stop: oneshot::Receiver<()>) {
+        // A corrupt log can put the member in quarantine from the start.
         let quarantine = self
             .cluster
             .with_member(|member, _| member.consensus().quarantine());
@@ -92,6 +93,8 @@ impl EventLoop {
         unlocked(|unlocked| self.link(unlocked)).await;
         let inbox = self.inbox.clone();
         let mut tick = tokio::time::interval(self.process.config().heartbeat_interval);
+        // After a pause, a burst of catch-up ticks could expire the election timeout before any
+        // heartbeat is read.
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let is_tick = tokio::select! {
@@ -124,6 +127,7 @@ impl EventLoop {
             break;
         }
         inbox.close();
+        // This cancels the jobs and closes their connections, so it must precede the join below.
         drop((driver, self.sockets));
         for scope in self.state.scopes.all() {
             scope.hubs.tree.close();
@@ -131,6 +135,7 @@ impl EventLoop {
         // If the disk hangs, the main thread must still start the deadline of the shutdown.
         let (jobs, log) = (self.jobs, self.log);
         let joined = spawn_blocking(move |_| {
+            // Jobs go first: they may be waiting for the log thread.
             jobs.join();
             log.stop()
         });
@@ -141,6 +146,7 @@ impl EventLoop {
 
     fn halt(&self, halt: &Halt) {
         match halt {
+            // With --join, an expelled server can come back as a new member.
             Halt::Removed | Halt::LostEntries { .. } => {
                 self.peers.admission.expel(halt.to_string())
             }
@@ -167,6 +173,7 @@ impl EventLoop {
         let is_due = self.drive(driver, unlocked, turn)? && !self.turns.loader.is_running();
         let is_purged = self.cluster.member.with(|member| member.is_purged());
         self.state.publish_purge(is_purged);
+        // The writes that completed in this turn may have made room for queued tenant writes.
         self.proposer.release_lanes();
         if is_tick {
             self.cluster.note_leader();
@@ -197,9 +204,11 @@ impl EventLoop {
             let expired = is_tick.then(|| inbox.waiters.expire(Instant::now()));
             (arrived, expired.flatten())
         };
+        // The frame queue is empty now, so throttled peer connections can read again.
         self.inbox.room.notify_waiters();
         let mut persisted = Vec::new();
         for batch in arrived.persisted {
+            // A failed log write is fatal: we no longer know what is on disk.
             persisted.extend(batch?);
         }
         if self.process.tracer().is_some() {
@@ -239,6 +248,7 @@ impl EventLoop {
             let role = membership.members().get(&own).map(|own| own.role);
             (handshake.peers(view), role, others)
         });
+        // A new member is not in its own state until it has caught up.
         self.state
             .role
             .store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
@@ -259,17 +269,23 @@ impl EventLoop {
         self.process.metrics().applied.long.ended(began, took);
         report::applied(&self.process, batch, took);
         let times = self.write_times(batch, (began, took));
+        // The batch is timed as a whole, so each command is recorded with the average.
         let share = took / batch.len().max(1) as u32;
         let metrics = &self.process.metrics().applied;
         let mut inbox = self.inbox.lock();
+        // Empty entries, such as a new leader's no-op, have no outcome.
         let commands = batch.iter().filter(|entry| !entry.data.is_empty());
         for ((id, outcome), entry) in outcomes.into_iter().zip(commands) {
             metrics.add(&entry.data, &id, &outcome, share);
+            // Every member stores the token, and does so before responding, so the client can use
+            // it immediately.
             if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result
                 && let Some(scope) = self.state.scopes.get(Command::store_of(&entry.data))
             {
                 scope.identities.logged_in(login);
             }
+            // Counters restart with the process. An entry from an earlier run must not complete a
+            // new request that has the same counter.
             if id.member == self.process.member_id() && id.incarnation == self.process.incarnation()
             {
                 let response = Ok((outcome, times.clone()));

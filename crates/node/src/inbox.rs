@@ -103,6 +103,7 @@ impl Inbox {
 
     /// Makes the driver take a turn.
     pub(crate) fn wake(&self) {
+        // `notify_one` stores a permit, so a wake-up during a turn is not lost.
         self.wake.notify_one();
     }
 
@@ -155,12 +156,15 @@ impl Inbox {
                 if queue.closed {
                     return;
                 }
+                // The frame's own size is not checked, so even one that exceeds the limit gets
+                // through.
                 if queue.arrived.frame_bytes < self.max_frame_bytes {
                     queue.arrived.frame_bytes += frame.len();
                     queue.arrived.inputs.push(Input::Peer { from, frame });
                     break;
                 }
             }
+            // The timeout covers a notification that fires between the unlock and this wait.
             let _ = tokio::time::timeout(retry_interval, self.room.notified()).await;
         }
         self.wake();

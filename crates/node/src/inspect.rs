@@ -82,6 +82,7 @@ impl DiskUsage {
                 let (directory_bytes, free_bytes) = measure();
                 *self.directory_bytes.lock() = directory_bytes;
                 *self.free_bytes.lock() = free_bytes;
+                // The thread owns the guard, so the lock stays held after the caller times out.
                 drop(guard);
             });
             updated.await
@@ -155,6 +156,7 @@ impl Inspector {
             .links
             .request(member, RequestKind::Status, &request, deadline)
             .await?;
+        // An empty response means "unsupported", but would decode as a status of all zeros.
         let status = (!response.is_empty()).then(|| MemberStatus::decode(response).ok());
         let status = status.flatten();
         let clock = status.as_ref().map_or(0, |status| status.clock);
@@ -227,6 +229,7 @@ impl Inspector {
         let tenants: Vec<_> = tenants.filter(|tenant| tenant.is_listed()).collect();
         let capacity = |total, used, limit| {
             let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
+            // Without tenants, there is no capacity to report.
             let limit_sum = limits.reduce(u64::saturating_add)?;
             Some(Capacity {
                 total,
@@ -264,6 +267,7 @@ impl Inspector {
             flag: own.flag,
             file: own.path.display().to_string(),
             expires_at_s: own.expires_at_s,
+            // Round down, so that a certificate that expired an hour ago shows -1 days, not 0.
             days_left: (own.expires_at_s - now_s).div_euclid(DAY_S),
         });
         certificates.collect()
@@ -283,9 +287,11 @@ fn work_problem(problem: Problem) -> WorkProblem {
 /// By how much a clock is ahead that was read between two times of this member's clock, all in
 /// milliseconds.
 fn clock_ahead(theirs: u64, sent_ms: u64, received_ms: u64) -> i64 {
+    // Any time within the round trip is consistent with synchronized clocks.
     if theirs == 0 || (sent_ms..=received_ms).contains(&theirs) {
         return 0;
     }
+    // Assume that the request and the response took equally long.
     let middle = sent_ms.midpoint(received_ms);
     theirs.wrapping_sub(middle) as i64
 }

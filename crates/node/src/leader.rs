@@ -42,6 +42,7 @@ impl Leadership {
     pub(super) fn note(&self, status: Status, now: Instant, election: Duration) -> bool {
         let (mut seen, leader) = (self.seen.lock(), status.leader);
         let is_other = leader != seen.leader;
+        // A member that starts without a leader counts from its first tick.
         if is_other || seen.since.is_none() {
             seen.since = Some(now);
         }
@@ -62,6 +63,7 @@ impl Leadership {
             (true, false) => tracing::info!("this member applies the cluster's changes again"),
             _ => {}
         }
+        // Waiters choose their error by the cause, so wake them even if `is_lost` stays true.
         let has_new_cause = was_stalled != status.is_stalled;
         (self.is_lost)
             .send_if_modified(|was| std::mem::replace(was, is_lost) != is_lost || has_new_cause);

@@ -77,6 +77,8 @@ impl Leases {
                     self.ask(&mut call)
                 }
                 LeaseStep::Forward(leader, timeout) => {
+                    // The default store uses the request kinds without a store ID, which all
+                    // versions know.
                     let store = self.store().to_wire();
                     let kind = match (query, store) {
                         (LeaseQuery::Renew, None) => RequestKind::RenewLeases,
@@ -88,6 +90,8 @@ impl Leases {
                     store.into_iter().for_each(|store| request.u64(store));
                     leases.iter().for_each(|lease| request.i64(*lease));
                     let response = self.links.request(leader, kind, &request, deadline).await;
+                    // Treat a timeout like the empty response of a member that is no longer the
+                    // leader.
                     call.receive(response.unwrap_or_default())
                 }
                 LeaseStep::LookUp => self.state.view(|state| call.look_up(state)).await,

@@ -80,6 +80,7 @@ impl Links {
                 member,
                 ..Outbox::default()
             };
+            // Reuse existing outboxes: their connection tasks hold references to them.
             links.insert(member, old.remove(&member).unwrap_or_else(|| new().into()));
         }
     }
@@ -110,6 +111,7 @@ impl Links {
         request: &[u8],
         deadline: Instant,
     ) -> Option<Bytes> {
+        // Register before sending, so that a fast response finds its waiter.
         let (pending, response) = self.requests.begin();
         let mut frame = Vec::new();
         frame.u64(pending.number);
@@ -175,6 +177,7 @@ impl Outbox {
     }
 
     pub(crate) fn down(&self) {
+        // Discard the queued frames too. Raft retransmits what the peer still needs.
         *self.queue() = Queue::default();
     }
 

@@ -11,6 +11,7 @@ pub const MAX_LIST_BYTES: usize = 2 << 20;
 pub fn truncate_list(items: &mut Vec<impl Message>) -> bool {
     let (count, mut bytes) = (items.len(), 0);
     items.retain(|item| {
+        // Check before adding, so that even an oversized first item is returned.
         let has_room = bytes < MAX_LIST_BYTES;
         bytes += item.encoded_len();
         has_room
@@ -42,6 +43,7 @@ impl<T> Largest<T> {
             return;
         }
         self.items.push((weight, item()));
+        // Trimming at twice the limit spreads the cost of a sort over many additions.
         if self.items.len() >= 2 * self.limit {
             self.cut();
         }

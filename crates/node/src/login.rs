@@ -99,6 +99,7 @@ impl Logins {
                 (user.and_then(|user| user.password.clone()), auth.revision())
             });
             let (hash, revision) = found.await;
+            // Catching up did not change the hash, so the password really is wrong.
             if refused.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
             }
@@ -146,6 +147,7 @@ impl Logins {
         };
         let token = match &self.identities.tokens {
             Tokens::None | Tokens::Operator(..) => return Err(failed),
+            // Any member can verify a JWT, so this login needs no log entry.
             Tokens::Jwt(jwt) => {
                 let tenant = (self.identities.tenant, self.identities.instance);
                 return jwt.make(&name, revision, tenant).ok_or(failed);
@@ -157,6 +159,7 @@ impl Logins {
             token,
             revision,
         };
+        // Replicate the token, so that the client can use it on every member.
         let operation = Operation::Auth(Change::Login(login));
         let done = self.proposer.propose(&Requester::Member, operation).await;
         match done.map_err(LoginError::Unavailable)?.result {

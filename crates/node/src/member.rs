@@ -31,6 +31,7 @@ impl SharedMember {
             is_stalled: AtomicBool::default(),
             _not_in_closures: PhantomData,
         };
+        // Initializes the atomics from the member.
         this.with(|_| ());
         this
     }

@@ -68,15 +68,19 @@ impl Members {
             admission.decide(|handshake, view| join::note_status(handshake, view, theirs, url));
         match is_removed.await {
             true => admission.expel(quorate_member::Halt::Removed.to_string()),
+            // The status may have revealed a peer's new address.
             false => admission.inbox.peer_input(PeerInput::Relink),
         }
     }
 
     /// Adds an empty server to the cluster, if a quorum agrees.
     pub async fn admit(&self, application: &Application) -> Verdict {
+        // Decide on the current membership: another member may have admitted this server already.
         if let Err(error) = self.reader.read_index().await {
             return Verdict::Refused(error.to_string());
         }
+        // Each successful proposal changes the membership, so decide again until there is a
+        // verdict.
         loop {
             let decision = self
                 .admission
@@ -122,6 +126,7 @@ impl Members {
 
     /// An id for a new member. Ids of removed members are never reused.
     pub fn new_member_id(&self) -> u64 {
+        // 0 means "no member".
         u64::from_ne_bytes(random()).max(1)
     }
 

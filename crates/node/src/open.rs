@@ -88,6 +88,7 @@ impl Running {
             others,
         } = dir;
         let mut identity = identity.expect("the caller has created a member");
+        // Check this before replaying or contacting peers: a member that lost data must not vote.
         if is_outdated(&disk)? {
             let marker = config.data_dir.join(OUTDATED_MARKER).display().to_string();
             return Err(OpenError::Outdated(
@@ -100,6 +101,7 @@ impl Running {
             AuditLog::open(audit).map_err(|error| OpenError::AuditLog { path, error })
         });
         let audit_log = audit_log.transpose()?.map(Arc::new);
+        // Map the segments before the replay, because replayed commands may read values.
         let segments = Segments::open(&disk).map_err(LogError::from)?;
 
         let directory = identity.directory;
@@ -108,6 +110,7 @@ impl Running {
         let budget = MemoryBudget::of(&config);
         let backlog = Backlog::new(BACKLOG_ENTRIES.min(budget.backlog_entries()));
         let opened = unlocked(|unlocked| {
+            // The backup may not have received the last entries before the restart.
             let mut seen = |applied: &[_]| {
                 if config.backup.is_some() {
                     backlog.add(applied);
@@ -123,6 +126,7 @@ impl Running {
             }
             other => OpenError::Read(other),
         })?;
+        // Recovery may have removed or replaced some of the files that were mapped above.
         segments.unmap_removed();
         for corrupt in &opened.rejected {
             tracing::warn!(%corrupt, "ignored corrupt data that this member can start without");
@@ -137,11 +141,14 @@ impl Running {
                 write"
             );
         }
+        // After reading the log, because an unapplied entry may add a member.
         choose_syncs(&config, &disk, stays_alone(&opened, identity.member))?;
         let flag = ForceFlag::check(&disk, config.force_new_cluster, has_state)?;
         let is_forced = force::acts(&config, flag);
         if is_forced {
             let force = Force::new(&opened, identity.member, config.force_despite_leader)?;
+            // This changes the cluster ID, so it must precede the handshake, which announces that
+            // ID.
             force::leave_cluster(&config, &tls, force, &disk, &mut identity).await?;
         }
         let process_id = u64::from_le_bytes(random());
@@ -207,6 +214,7 @@ impl Running {
         let (disk_size, measured) = watch::channel(None);
         let room = ReserveOptions {
             checkpoint_bytes: longest_checkpoint(&disk)? + sizes.checkpoint_growth,
+            // Only an alarm that the member raised itself says anything about its disk.
             is_low_on_space: alarms.get(&own) == Some(&AlarmBy::Member),
             reserve_state: reserve,
             disk_size,
@@ -224,6 +232,7 @@ impl Running {
         let network = &process.metrics().network;
         network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
         network.limit_connections(budget.connections());
+        // The queue is created ahead of its thread, because `State` needs the sending end.
         let (queue, requests) = LogQueue::new();
         let state = Arc::new(State::new(
             state_machine,
@@ -313,6 +322,8 @@ impl Running {
                     startup.applied(state.segments.disk())?;
                 }
                 Err(Unavailable::Stopped) => return Err(Unavailable::Stopped.into()),
+                // Expected until a quorum is up, so keep retrying, and log only when the error
+                // changes.
                 Err(error) => {
                     if last_error.replace(error.to_string()) != Some(error.to_string()) {
                         tracing::warn!(%error, "could not publish this member's name and client \
@@ -349,12 +360,14 @@ impl Running {
         if let Err(error) = self.driver.await {
             tracing::error!(%error, "the driver task failed");
         }
+        // After the driver, so that the final upload includes every applied entry.
         if let Some(backup) = self.backup {
             backup.stop().await;
         }
         let (state, admission) = (self.node.state(), &self.node.peers().admission);
         let disk = state.segments.disk();
         let is_final = state.view(|it| admission.handshake().is_refused_for_good(it.membership()));
+        // Persist the rejection: at the next start, the members that know about it may be down.
         if self.node.members().is_expelled()
             && is_final.await
             && let Err(error) = mark_outdated(disk)
@@ -382,6 +395,7 @@ fn choose_syncs(config: &Config, disk: &FsDisk, is_alone: bool) -> Result<(), Lo
 
 fn settings(config: &Config, identity: &Identity, budget: MemoryBudget) -> Settings {
     let tick = config.heartbeat_interval.as_millis().max(1);
+    // Round up, so that the effective timeout is never shorter than the configured one.
     let ticks = config.election_timeout.as_millis().div_ceil(tick);
     Settings {
         member: identity.member,

@@ -51,6 +51,7 @@ pub async fn accept(
 ) -> Result<Response<Body>, PeerRefusal> {
     let headers = request.headers();
     let theirs = hello::read(headers);
+    // A valid hello without an upgrade usually means that a proxy rewrote the request.
     if let Some(theirs) = &theirs
         && (!headers.contains_key(UPGRADE) || request.version() != Version::HTTP_11)
     {
@@ -64,12 +65,14 @@ pub async fn accept(
         .accept(theirs.as_ref(), hello::read_urls(headers))
         .await?;
     let theirs = theirs.expect("an invalid hello is refused");
+    // The paths are named from the caller's side, so the direction is reversed here.
     let purpose = match request.uri().path() {
         STATE => Purpose::ReceiveState,
         PULL_STATE => Purpose::SendState,
         _ => Purpose::Link,
     };
     let (upgraded, inbox) = (hyper::upgrade::on(&mut request), peers.inbox.clone());
+    // The upgrade completes only after the response is sent, so it cannot be awaited here.
     tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connected = TokioIo::new(upgraded);

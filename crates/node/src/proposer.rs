@@ -157,6 +157,7 @@ impl Proposer {
             receiver: None,
         };
         let pending = audited.pending.as_mut().expect("it was set above");
+        // Collect the keys now: after the revocation, the lease is gone.
         if let Operation::LeaseRevoke { id } = pending.write.operation {
             pending.write.lease_keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
         }
@@ -169,6 +170,8 @@ impl Proposer {
         );
         let result = match submitted.await {
             Ok(Submitted::Queued(receiver, deadline)) => {
+                // Await the receiver inside `audited`, so that its `Drop` can take over on
+                // cancellation.
                 let result = audited.receiver.insert(receiver).await;
                 audited.receiver = None;
                 self.conclude(result.unwrap_or(Err(TIMED_OUT)), deadline)
@@ -302,17 +305,24 @@ impl Proposer {
     ) -> Result<Submitted, Unavailable> {
         let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
         let (responder, receiver) = Responder::new(client);
+        // Hold the lock from numbering the proposal to adding its waiter, so that the counter
+        // matches the waiter's slot.
         let mut inbox = self.inbox.lock();
         let proposal = self.proposal(&inbox, store, requester, operation)?;
         let mut lane = None;
         if let Room::Lane(cost, free_bytes) = &room {
+            // The member's own commands use a separate lane, so a tenant's backlog cannot block
+            // them.
             let is_upkeep = *requester == Requester::Member;
             let id = self.reader.scope.meter.lane(is_upkeep);
             let bytes = proposal.len() as u64 + cost.operations * OPERATION_BYTES;
             let weight = Weight::new(bytes, cost.response_bytes, cost.work, cost.memory_bytes);
+            // Writes in flight are not in the store yet, but will need their memory too.
             if cost.memory_bytes > free_bytes.saturating_sub(inbox.waiters.lanes.growth_bytes(id)) {
                 return Err(self.too_many_requests());
             } else if self.enter_lane(&mut inbox, id, weight, &proposal)? == Decision::Wait {
+                // Store the operation, not `proposal`: it gets a new counter when it leaves the
+                // lane.
                 let write = WaitingWrite {
                     scope: self.reader.scope.clone(),
                     requester: requester.clone(),
@@ -329,6 +339,7 @@ impl Proposer {
         if let Room::Response(Some(room)) = room {
             inbox.waiters.reserve_for_last(room);
         }
+        // Only the first request of a turn needs to wake the driver.
         let is_first = !inbox.arrived.has_requests();
         inbox.arrived.proposals.push(proposal);
         drop(inbox);
@@ -422,6 +433,7 @@ impl Proposer {
             let Some((lane, weight, write, admitted)) = next else {
                 break;
             };
+            // Nothing was proposed yet, so an abandoned write can simply be dropped.
             let proposal = if write.deadline <= now || !write.responder.has_client() {
                 Err(TIMED_OUT)
             } else if let Err(refusal) = admitted {
@@ -443,6 +455,7 @@ impl Proposer {
                     inbox.arrived.proposals.push(proposal);
                 }
                 Err(error) => {
+                    // `next` counted the write as in flight, and no waiter will release it.
                     inbox.waiters.lanes.end(lane, weight);
                     write.responder.send(Err(error));
                 }
@@ -529,10 +542,14 @@ impl Proposer {
                     let _ = timeout(limit, self.reader.purged()).await;
                 }
                 SpaceStep::AwaitAlarm(refusal, limit) => {
+                    // Disk alarms live in the default store, quota alarms in the store that is
+                    // full.
                     let scope = match refusal.refused_for_disk {
                         true => &self.state.scopes.default,
                         false => &self.reader.scope,
                     };
+                    // Have the driver raise the alarm, and wait for it, so that a client that gets
+                    // the error also sees the alarm.
                     let mut no_space = scope.no_space.subscribe();
                     space.refuse(self.reader.scope.store(), refusal);
                     self.inbox.wake();
@@ -603,6 +620,7 @@ impl Proposer {
                 }
             }
         };
+        // The event loop calls this, and would deadlock if it waited for its own proposal.
         tokio::spawn(task.instrument(span));
     }
 
@@ -613,6 +631,7 @@ impl Proposer {
             return TimeoutCause::LeaderLost;
         }
         let own = self.process.member_id();
+        // A link that reconnected in the meantime may have dropped the request.
         let is_connected = |member: u64| member == own || self.links.is_up_since(member, began);
         let is_cut_off = match self.cluster.status().leader {
             None => false,

@@ -37,6 +37,7 @@ impl Gate {
             return false;
         }
         let mut state = self.state.lock();
+        // Check again under the lock: if the gate just opened, nobody would wake this task.
         let is_shut = state.reason.is_some();
         let waker = context.waker();
         if is_shut && !state.waiting.iter().any(|known| known.will_wake(waker)) {

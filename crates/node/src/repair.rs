@@ -44,6 +44,7 @@ impl Repairer {
             stores.find(is_referenced).map(|(id, _)| id)
         };
         let Some(store) = self.state.view(owner).await else {
+            // The value was relocated or purged, so a retry will not read the corrupt bytes.
             return true;
         };
         let CorruptValue { key, revision, at } = corrupt;
@@ -63,6 +64,7 @@ impl Repairer {
             return false;
         };
         let (repairer, corrupt) = (self.clone(), corrupt.clone());
+        // Storing the copy blocks until the log is synced.
         let put =
             spawn_blocking(move |thread| repairer.store_copy(thread, store, &corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());

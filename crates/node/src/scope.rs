@@ -165,6 +165,7 @@ impl Scope {
     /// Waits until the store is deleted or, unless `only_deleted`, ceases to be active.
     pub(crate) fn closed(&self, only_deleted: bool) -> impl Future<Output = ()> + Send + use<> {
         let mut closings = self.closings.subscribe();
+        // Compare counts, so that a quick suspend and resume still ends the request.
         let (before, was_active) = (*closings.borrow(), self.is_active());
         let is_closed = move |count: &u64| {
             *count == u64::MAX || !only_deleted && (*count != before || !was_active)
@@ -203,6 +204,7 @@ impl Scope {
             in_store: store.is_raised(AlarmKind::NoSpace),
             in_cluster: store.is_raised_except_quota(AlarmKind::NoSpace),
         };
+        // This runs after every batch, and `send_replace` would wake all waiters each time.
         if *self.no_space.borrow() != no_space {
             self.no_space.send_replace(no_space);
         }
@@ -231,6 +233,7 @@ impl Scope {
         *tenant = store.tenant().cloned().map(Arc::new);
         self.meter.set_limits(*store.limits());
         let is_active = tenant.as_ref().is_none_or(|tenant| tenant.is_served());
+        // Only a change from active to inactive ends open requests.
         if self.is_active.swap(is_active, Ordering::AcqRel) && !is_active {
             self.closings.send_modify(|count| *count += 1);
         }
@@ -283,8 +286,11 @@ impl Scopes {
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
     pub(crate) fn follow_tenants(&self, state: &ReplicatedState) {
         self.default.follow_logins(state.default_store());
+        // Once tenants exist, their clients can reach this port, so the default store is no longer
+        // open.
         (self.default.identities).set_open(state.tenant_count() == 0);
         let mut scopes = self.tenants.lock();
+        // Delete first: a store with a new owner keeps its ID, but needs a new scope.
         scopes.retain(|_, scope| {
             let store = scope.find(state);
             store.map_or_else(|| scope.delete(), |store| scope.follow_tenant(store));

@@ -50,6 +50,7 @@ impl SlowRequests {
     fn cause_since(&self, began: Instant, took: Duration) -> String {
         let has_leader = self.cluster.status().leader.is_some();
         let led = has_leader.then(|| self.cluster.leader_known_for());
+        // Count everything before the current leader was found as time without a leader.
         let leaderless = took.saturating_sub(led.unwrap_or_default());
         let steps = [
             ("there was no leader", leaderless),

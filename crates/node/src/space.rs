@@ -82,6 +82,7 @@ impl Space {
     /// Whether the disk is short of space, or more than half of the quota is used.
     pub(super) fn is_low(&self, store: &Store) -> bool {
         self.is_low_on_space()
+            // Counting the live data a second time tests against half of the quota.
             || self
                 .limits
                 .of(store)
@@ -105,6 +106,7 @@ impl Space {
 
     /// See [`quorate_driver::Host::take_refusals`]. A full disk concerns the default store.
     pub(super) fn take(&self) -> Option<(quorate_member::Space, BTreeMap<StoreId, u64>)> {
+        // Until the reserve is known, leave the rejections for a later call.
         let reserve = self.reserve()?;
         let mut refusals = std::mem::take(&mut *self.refusals.lock());
         let mut space = refusals.remove(&StoreId::DEFAULT).unwrap_or_default();

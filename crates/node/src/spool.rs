@@ -104,6 +104,7 @@ impl Spool {
             // A walk that is already running ahead does not wait.
             let wait = POLL_INTERVAL * u32::from(self.queue.chunks.is_empty());
             if self.is_receiver_ready(wait, progress)? {
+                // Preserve the order: chunks in the file go before the new one.
                 match self.queue.pop()? {
                     Some(earlier) => self.deliver(earlier)?,
                     None => return self.deliver(chunk),
@@ -131,6 +132,7 @@ impl Spool {
                 Action::Abort => return Err(no_space()),
                 Action::Wait => std::thread::sleep(POLL_INTERVAL - wait),
             }
+            // A slow receiver is harmless while there is nothing to purge.
             if is_purge_due {
                 self.purge_delay += began.elapsed();
             }
@@ -157,6 +159,7 @@ impl Spool {
 
     /// `progress` is when the receiver last accepted a chunk.
     fn is_receiver_ready(&self, wait: Duration, progress: Instant) -> io::Result<bool> {
+        // A closed channel counts as ready, so that `deliver` reports the disconnect.
         if self.sender.is_closed() || self.sender.capacity() > 0 {
             return Ok(true);
         }
@@ -198,6 +201,7 @@ fn decide(
         true => MAX_WRITE_DELAY,
         false => MAX_PURGE_DELAY,
     };
+    // Aborting deletes the file, which returns its space to the log.
     if file_bytes > 0 && free_bytes < MIN_FREE_BYTES {
         Action::Abort
     } else if !is_purge_due {
@@ -244,6 +248,7 @@ impl FileQueue {
                 "a temporary file is corrupt: check the disk",
             ));
         }
+        // The receiver has caught up, so release the disk space.
         if self.chunks.is_empty() {
             self.bytes = 0;
             file.set_len(0)?;

@@ -103,6 +103,7 @@ impl State {
     }
 
     fn lock_shared(&self) -> RwLockReadGuard<'_, StateMachine> {
+        // Pass through the turnstile: this blocks only while a writer is waiting.
         drop(self.writer_waits.lock());
         self.state_machine.read().expect(NEVER_POISONED)
     }
@@ -123,6 +124,7 @@ impl State {
         let copy = value.with(data);
         let (relocation, request) = Relocation::begin(&mut self.write(thread), vec![(value, copy)]);
         self.log.request(request);
+        // The state is unlocked during the sync, so commands continue to be applied.
         let locations = relocation.locations.recv().ok()?;
         relocation.finish(&mut self.write(thread), locations);
         Some(())

@@ -112,6 +112,7 @@ impl Tracer {
         });
         let span = SpanBuilder::from_name(name).with_kind(SpanKind::Server);
         let mut span = self.0.build_with_context(span, &context);
+        // Build the attributes only for sampled requests.
         span.is_recording().then(|| {
             span.set_attributes(attributes());
             RequestSpan(context.with_span(span))
@@ -126,6 +127,7 @@ impl Tracer {
     /// Adds the steps of a write that was proposed at `began`.
     pub(crate) fn write(&self, began: Instant, times: &WriteTimes) {
         let (began_apply, applied) = (times.apply_began, times.applied);
+        // The batch's sync time can lie outside this write's interval. Avoid negative spans.
         let synced = times.synced.unwrap_or(began).clamp(began, began_apply);
         self.steps([
             ("log sync", began, synced),
@@ -139,6 +141,7 @@ impl Tracer {
         if !request.span().is_recording() {
             return;
         }
+        // Spans need wall-clock times, so convert all instants from one reference point.
         let (now, time) = (Instant::now(), SystemTime::now());
         for (name, began, ended) in steps {
             let span = SpanBuilder::from_name(name).with_start_time(time - (now - began));
@@ -219,6 +222,7 @@ impl SyncTimes {
     /// Returns when the log had synced the entry at `index`, and forgets the entries before.
     pub(crate) fn take(&mut self, index: u64) -> Option<Instant> {
         while self.0.pop_front_if(|(last, _)| *last < index).is_some() {}
+        // Keep this record: the same sync may also cover the next batch.
         self.0.front().map(|(_, at)| *at)
     }
 }

@@ -132,6 +132,7 @@ impl Waiters {
 
     pub(super) fn complete(&mut self, counter: u64, result: ProposalResult) {
         let Some(at) = counter.checked_sub(self.first) else {
+            // The request has already completed or timed out.
             return;
         };
         if let Some(slot) = self.slots.get_mut(at as usize)
@@ -160,6 +161,7 @@ impl Waiters {
     /// if it changed.
     pub(super) fn expire(&mut self, now: Instant) -> Option<u64> {
         let first = self.first;
+        // `complete` pops the front slot, so each iteration makes progress.
         while let Some(slot) = self.slots.front()
             && slot.deadline <= now
         {
@@ -180,12 +182,14 @@ impl Waiters {
         while !self.slots.is_empty() {
             self.complete(self.first, Err(Unavailable::Stopped));
         }
+        // Writes that are still in a lane have no slot yet.
         for write in self.lanes.clear() {
             write.responder.send(Err(Unavailable::Stopped));
         }
     }
 
     fn forget_completed(&mut self) {
+        // Pop only from the front: removing a slot in the middle would shift the later counters.
         while self
             .slots
             .front()

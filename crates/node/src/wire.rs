@@ -50,6 +50,7 @@ pub(crate) struct TrafficCounters {
 
 impl TrafficCounters {
     pub(crate) fn read(&self) -> Traffic {
+        // Advance the counter while paused, so that the driver does not time out the connection.
         let paused = u64::from(self.is_paused.load(Relaxed));
         Traffic {
             heard: self.heard.fetch_add(paused, Relaxed) + paused,
@@ -85,6 +86,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 }
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+            // Count reads, not frames: a large frame on a slow link still shows that the peer is
+            // alive.
             self.traffic.heard.fetch_add(1, Relaxed);
             // A keepalive is an empty frame, whose length and checksum are zero.
             if self.gathered.iter().any(|byte| *byte != 0) {
@@ -107,6 +110,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             // ARRIVING-1: the buffer grows as the bytes arrive.
             return Ok(None);
         }
+        // Copy, because a slice would keep the whole read buffer alive as long as the frame.
         let frame = Bytes::copy_from_slice(&self.gathered[HEAD..HEAD + length]);
         if self::head(&[&frame])[4..] != crc {
             let reason = "a frame has a wrong checksum";

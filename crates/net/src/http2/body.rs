@@ -65,6 +65,7 @@ pub(super) fn channel(counters: &Arc<Counters>) -> (BodySender, BodyReceiver) {
 impl BodySender {
     pub(super) fn send(&self, data: &[u8], ended: bool) {
         let mut pipe = lock(&self.0);
+        // Some data was already dropped, so accepting more would leave a hole in the body.
         if pipe.end == End::OverBudget {
             return;
         }
@@ -85,6 +86,7 @@ impl BodySender {
 impl Drop for BodySender {
     fn drop(&mut self) {
         let mut pipe = lock(&self.0);
+        // The handler must not mistake a truncated body for a complete one.
         if pipe.end == End::Pending {
             pipe.end = End::Cancelled;
             pipe.wake_reader();

@@ -132,6 +132,7 @@ impl Call {
         let work = std::mem::replace(&mut self.work, failed);
         let has_begun = matches!(work, Work::Sending(_));
         panics::drop_unwinding(work, panic);
+        // The status was already sent, so resetting the stream is the only way to signal failure.
         if has_begun {
             http2.reset(stream, Reason::Internal);
             return Poll::Ready(());
@@ -155,6 +156,8 @@ impl Call {
                     http2.head(stream, &head, body.is_none());
                     match body {
                         Some(sending) => {
+                            // A watch may never end, so it must not hold the oldest call's
+                            // exemption (CALLS-2).
                             if sending.is_continuous {
                                 http2.set_uncounted(stream);
                             }
@@ -168,6 +171,7 @@ impl Call {
         if let Work::Sending(sending) = &mut self.work {
             polled = sending.poll(http2, stream, &mut context);
         }
+        // Reopen the flow-control window only by what the handler has consumed.
         if let Some(body) = &self.body {
             http2.release(stream, body.take_read());
         }
@@ -180,6 +184,8 @@ impl Sending {
     fn poll(&mut self, http2: &mut Connection, stream: u32, context: &mut Context<'_>) -> Poll<()> {
         for _ in 0..PIECES {
             if std::mem::replace(&mut self.has_begun, true) && !http2.has_room(stream) {
+                // No waker is needed: the connection polls this call again when the stream has
+                // room.
                 return Poll::Pending;
             }
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
@@ -212,6 +218,7 @@ impl Sending {
                 return Poll::Pending;
             }
         }
+        // The body may have more, but other calls get a turn first.
         context.waker().wake_by_ref();
         Poll::Pending
     }

@@ -86,6 +86,7 @@ impl Wake for CallWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        // Queue the stream only once between two polls.
         if self.is_woken.swap(true, SeqCst) {
             return;
         }

@@ -29,6 +29,7 @@ pub(super) enum AddressError {
 }
 
 pub(super) async fn check(subjects: &Subjects, from: IpAddr) -> Result<(), AddressError> {
+    // A dual-stack listener reports IPv4 peers as IPv4-mapped IPv6 addresses.
     let from = from.to_canonical();
     let Subjects { names, addresses } = subjects;
     if names.is_empty() && addresses.is_empty() {
@@ -67,6 +68,7 @@ async fn has_address(names: &[String], address: IpAddr) -> bool {
         let hosts = host_names(resolver, address).await;
         hosts.iter().any(|host| names_host(&patterns, host))
     });
+    // A wildcard cannot be resolved, so only the reverse lookup can match it.
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
         let name = name.clone();
         lookups.spawn(async move {
@@ -76,6 +78,7 @@ async fn has_address(names: &[String], address: IpAddr) -> bool {
     }
     while let Some(is_match) = lookups.join_next().await {
         if matches!(is_match, Ok(true)) {
+            // Dropping the set cancels the remaining tasks.
             return true;
         }
     }

@@ -172,11 +172,14 @@ impl SecretHandshake {
             if certificate.subject_public_key_info() != key {
                 continue;
             }
+            // Record every shared secret, so that the connection survives the removal of one of
+            // them.
             for Authority { id, root, .. } in self.authorities.iter() {
                 // The certificates have no key usage, so this check also serves for clients.
                 let verify = verify_server_cert_signed_by_trust_anchor;
                 match verify(&certificate, root, &[], self.now, algorithms) {
                     Ok(()) => shared.push(*id),
+                    // Certificates are issued for each handshake, so either error means clock skew.
                     Err(Error::InvalidCertificate(
                         CertificateError::ExpiredContext { .. }
                         | CertificateError::NotValidYetContext { .. },

@@ -180,6 +180,7 @@ fn tenant(der: &CertificateDer<'_>) -> Result<Option<u64>, InvalidTenantUri> {
     };
     let certificate = read(der);
     let Some(Ok(extension)) = certificate.as_ref().map(|it| it.subject_alternative_name()) else {
+        // The names cannot be parsed. Fail closed if the raw bytes look like a tenant URI.
         return match mentions_scheme(der) {
             true => Err(InvalidTenantUri),
             false => Ok(None),
@@ -205,6 +206,7 @@ fn tenant(der: &CertificateDer<'_>) -> Result<Option<u64>, InvalidTenantUri> {
 fn tenant_id(uri: &str) -> Option<u64> {
     let digits = uri.strip_prefix(TENANT_URI)?;
     let id = u64::from_str_radix(digits, 16).ok()?;
+    // 0 is the ID of the default store.
     (id != 0 && format!("{id:x}") == digits).then_some(id)
 }
 

@@ -74,6 +74,7 @@ impl Endpoint {
             (flag("client-key-file"), &transport.client_key_file),
         ];
         let authorities = [(flag("trusted-ca-file"), &transport.trusted_ca_file)];
+        // etcd's flags are irregular here: --client-crl-file, but --peer-crl-file.
         let crl_flag = match prefix {
             "" => "client-crl-file".to_owned(),
             _ => flag("crl-file"),
@@ -93,6 +94,8 @@ impl Endpoint {
             provider: Arc::new(provider(settings)),
             state: Mutex::new(state),
         };
+        // Build the configuration now, so that bad settings fail at startup, not at the first
+        // handshake.
         if endpoint.state().identity.is_some() {
             endpoint.server()?;
         }
@@ -213,6 +216,7 @@ impl Endpoint {
     /// Reads the files of a field if they have changed, and then drops the configurations. Blocks.
     /// Only one thread may call this for each field.
     fn refresh<T>(&self, field: Field<T>) {
+        // Work on a copy, so that handshakes can take the lock while the volume hangs (CERTFILE-3).
         let files = field(&mut self.state()).clone();
         let Some(mut files) = files else {
             return;
@@ -282,6 +286,7 @@ impl Endpoint {
     }
 
     fn rules(&self, state: &mut State) -> Result<Rules, TlsError> {
+        // Load the system's CAs only on demand: minimal container images have none.
         if state.authorities.is_none() {
             let file = files::system_file().ok_or(TlsError::NoAuthorities)?;
             let files = vec![FlagFile::new("trusted-ca-file".to_owned(), &file)];
@@ -329,6 +334,7 @@ fn provider(settings: &Settings) -> CryptoProvider {
         return provider;
     }
     let all = std::mem::take(&mut provider.cipher_suites);
+    // As in Go, the TLS 1.3 suites are not configurable.
     provider.cipher_suites = all
         .iter()
         .filter(|suite| suite.tls13().is_some())

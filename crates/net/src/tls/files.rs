@@ -110,6 +110,7 @@ impl<T> Reloading<T> {
     /// # Errors
     /// [`TlsError`].
     pub(super) fn open(files: Vec<FlagFile>, read: Read<T>) -> Result<Self, TlsError> {
+        // Take the stamps first, so that a change during the read is noticed by the next check.
         let stamps = stamps(&files);
         let value = Arc::new(read(&files)?);
         Ok(Self {
@@ -190,6 +191,7 @@ fn stamps(files: &[FlagFile]) -> Option<Vec<Stamp>> {
         .iter()
         .map(|file| {
             let data = fs::metadata(&file.path).ok()?;
+            // Use ctime: unlike mtime, it cannot be preserved by tools such as `cp -p`.
             let changed = SystemTime::UNIX_EPOCH
                 .checked_add(Duration::from_secs(u64::try_from(data.ctime()).ok()?))?;
             let settled = now.duration_since(changed).ok()? > SETTLED;

@@ -131,6 +131,7 @@ impl Thread {
             Some(running) => running,
             None => {
                 let started = start()?;
+                // If two callers race, the loser's sender is dropped, which stops its thread.
                 self.0.get_or_init(|| started)
             }
         };
@@ -190,6 +191,7 @@ pub(super) async fn accept(
     let stream = TcpStream::from_std(stream)?;
     let steps = async {
         let mut first = [0];
+        // Peek, so that rustls still gets the whole record.
         match stream.peek(&mut first).await {
             Ok(0) | Err(_) => return Err(HandshakeError::Closed),
             Ok(_) if first[0] != TLS_HANDSHAKE => {
@@ -204,6 +206,7 @@ pub(super) async fn accept(
                 return accept_with_secret(secrets, endpoint, stream, from).await;
             }
         };
+        // Read the ClientHello before queuing, so that a silent client does not use up a turn.
         let start = LazyConfigAcceptor::new(Acceptor::default(), Socket::new(stream)).await?;
         // Members do not wait behind clients. Connections to the peer port are limited by
         // `limits::max_connections`.
@@ -227,6 +230,7 @@ async fn accept_with_secret(
     from: SocketAddr,
 ) -> Result<Established, HandshakeError> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), Socket::new(stream)).await?;
+    // ALPN is in the ClientHello, so we can choose the configuration before responding.
     let is_offered =
         (start.client_hello().alpn().into_iter().flatten()).any(|name| name == PROTOCOL);
     if is_offered {
@@ -238,6 +242,7 @@ async fn accept_with_secret(
         return Ok((stream, socket, None));
     }
     let Some(endpoint) = endpoint else {
+        // Send an alert, so that the peer sees a rejection instead of a bare disconnect.
         close_with(start.io, ACCESS_DENIED).await;
         return Err(SecretError::NotPresented.into());
     };
@@ -256,6 +261,7 @@ async fn check_client(
 ) -> Result<Option<ClientCertificate>, HandshakeError> {
     let (_, session) = stream.get_ref();
     let Some(cert) = session.peer_certificates().and_then(<[_]>::first) else {
+        // If a certificate were required, rustls would already have failed the handshake.
         return Ok(None);
     };
     if role == Role::Peer && checks_address {

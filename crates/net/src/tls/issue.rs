@@ -54,6 +54,7 @@ impl Authority {
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|error| named(cert, error))?;
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| named(cert, error))?;
+        // With the wrong key, signing would succeed, but nobody could verify the certificates.
         if parsed.public_key().subject_public_key.data != pair.der_bytes() {
             return Err(named(key, format!("is not the key of {}", cert.display())));
         }
@@ -134,6 +135,7 @@ impl Authority {
                 params.extended_key_usages.push(server);
             }
         }
+        // Check both files up front, to avoid leaving a new key next to an old certificate.
         if let Some(file) = [cert, key].into_iter().find(|file| file.exists()) {
             let error = "exists already. To create a new certificate, delete it first";
             return Err(named(file, error));
@@ -165,6 +167,7 @@ fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<Certificat
 /// If the file exists, or cannot be written.
 pub fn write_new(path: &Path, mode: u32, text: &str) -> Result<()> {
     let mut options = OpenOptions::new();
+    // Pass the mode at creation too, so that a key is never briefly readable by others.
     let file = options.write(true).create_new(true).mode(mode).open(path);
     let written = file.and_then(|mut file| {
         file.set_permissions(Permissions::from_mode(mode))?;

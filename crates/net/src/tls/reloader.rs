@@ -71,7 +71,9 @@ impl Reloader {
     /// Waits for a check that starts after this call, unless the files are stalled.
     pub(super) async fn check(&self) {
         let progress = &self.progress;
+        // A check that is already running may have read the files before they changed.
         let next = progress.started_checks.load(SeqCst) + 1;
+        // If the channel is full, the queued request serves this caller too.
         let _ = self.requests.try_send(());
         if progress.is_stalled.load(SeqCst) {
             return;

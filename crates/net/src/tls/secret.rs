@@ -106,6 +106,7 @@ impl JoinSecrets {
 
     /// Reads the file again if it has changed. Blocks. Only one thread may call this.
     pub(super) fn refresh(&self) {
+        // Work on a copy, so that handshakes can take the lock while the volume hangs (CERTFILE-3).
         let mut authorities = self.state().authorities.clone();
         authorities.refresh();
         let mut state = self.state();
@@ -135,6 +136,7 @@ impl JoinSecrets {
             is_revoked: AtomicBool::new(false),
         });
         let mut state = self.state();
+        // Weak, because the proof holds a descriptor that would keep a dropped connection open.
         state.connections.push(Arc::downgrade(&proof));
         // The secret may have been removed during the handshake.
         state.revoke_connections();

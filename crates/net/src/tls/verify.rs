@@ -62,6 +62,7 @@ impl Rules {
     ) -> Result<(), Error> {
         let valid = self.authorities.iter();
         let valid = roots(valid.filter(|one| one.validity.check(now).is_ok()));
+        // webpki cannot build a verifier without roots.
         let result = match valid.is_empty() {
             true => Err(CertificateError::UnknownIssuer.into()),
             false => verify(valid),
@@ -168,6 +169,7 @@ impl ClientCertVerifier for ClientVerifier {
                 webpki.verify_client_cert(cert, chain, now).map(drop)
             })?;
         }
+        // Revocation and the name allowlists also apply to directly trusted certificates.
         self.rules.check(cert, chain)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -242,6 +244,7 @@ impl ServerCertVerifier for ServerVerifier {
             return Ok(ServerCertVerified::assertion());
         };
         if rules.is_trusted_itself(cert, now)? {
+            // This branch bypasses webpki, which would otherwise check the host name.
             if !certificate::is_for(cert, &name.to_str()) {
                 return Err(CertificateError::NotValidForName.into());
             }

@@ -64,6 +64,7 @@ impl EventLog {
             now.backup.copied_at = last.backup.copied_at;
         }
         let mut found = Vec::new();
+        // True only for the first observation, when `last` is still the default.
         if last.storage != now.storage {
             found.push(start(now.member, now.storage));
         }
@@ -80,6 +81,7 @@ impl EventLog {
             if event.at == 0 {
                 event.at = now.at.0;
             }
+            // A member that was just removed appears only in the previous observation.
             let member = [&now, &last].map(|seen| seen.members.get(&event.member_id));
             event.member_name = member[0].or(member[1]).map(name_of).unwrap_or_default();
             if self.events.len() == MAX_EVENTS {
@@ -98,6 +100,7 @@ impl EventLog {
 
     fn connections(&mut self, last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
         let mut found = Vec::new();
+        // Forget removed members: they will never be reachable again.
         self.lost_peers.retain(|peer| now.links.contains_key(peer));
         for (peer, is_up) in &now.links {
             if *is_up && self.lost_peers.remove(peer) {

@@ -15,6 +15,7 @@ pub(super) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<C
     for (observer, member) in members.iter_mut().enumerate() {
         sightings.extend(member.events.drain(..).map(|event| (observer, event)));
     }
+    // In time order, so that a merged event keeps the time of its earliest sighting.
     sightings.sort_by_key(|(_, event)| event.at);
     let mut merged: Vec<(ClusterEvent, Vec<usize>)> = Vec::new();
     // For each subject and text, the positions in `merged`.
@@ -24,6 +25,8 @@ pub(super) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<C
         let equal = positions.entry(key).or_default();
         let is_recent = |at: &usize| event.at - merged[*at].0.at <= SAME_EVENT_MS;
         let recent = equal.iter().copied().rev().take_while(is_recent);
+        // A member reports each occurrence once. If it already saw the earlier one, this is a
+        // repeat.
         let same = match event.is_unique {
             true => equal.first().copied(),
             false => (recent.filter(|at| !merged[*at].1.contains(&observer))).min(),

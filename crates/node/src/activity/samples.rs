@@ -73,6 +73,7 @@ impl Samples {
 /// The 99th percentile of the durations that a histogram has gained; 0 if there are none. It is
 /// interpolated within its bucket, as by Prometheus.
 fn p99_us(before: &[Bucket], now: &[Bucket]) -> u32 {
+    // `before` is empty until the first request.
     let gained = |at: usize| now[at].count - before.get(at).map_or(0, |bucket| bucket.count);
     let rank = 0.99 * (0..now.len()).map(gained).sum::<u64>() as f64;
     let (mut lower_us, mut below) = (0.0, 0.0);

@@ -24,6 +24,7 @@ impl RotatedFile {
     /// Opens a file to append to it, or creates one that only its owner may read.
     pub(super) fn open(path: PathBuf, max_bytes: Option<u64>) -> io::Result<Self> {
         let file = open(&path)?;
+        // Do not follow links: `/dev/stdout` may point to a regular file, and must not be renamed.
         let is_regular = path.symlink_metadata()?.is_file();
         Ok(Self {
             path,
@@ -67,6 +68,7 @@ impl RotatedFile {
 
     /// Returns the size of the file.
     fn reopen_if_moved(&mut self) -> io::Result<u64> {
+        // Compare inodes: after logrotate has run, the path exists but refers to another file.
         let own = self.file.metadata()?;
         let is_own = |named: fs::Metadata| (named.dev(), named.ino()) == (own.dev(), own.ino());
         if self.path.metadata().is_ok_and(is_own) {
@@ -82,6 +84,7 @@ impl RotatedFile {
         // not delete one more file at each retry.
         let is_missing = |number: &u32| !self.numbered(*number).exists();
         let last = (1..OLD_FILES).find(is_missing).unwrap_or(OLD_FILES);
+        // Oldest first, so that each rename frees the name for the next one.
         for number in (1..last).rev() {
             fs::rename(self.numbered(number), self.numbered(number + 1))?;
         }

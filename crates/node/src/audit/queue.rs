@@ -83,6 +83,7 @@ impl Queue {
         loop {
             let is_last = self.take(&mut batch);
             let result = self.write(&batch, &mut gap_lines, &mut append);
+            // Log only transitions. A full disk would otherwise produce an error for every batch.
             match (&result, is_failing) {
                 (Err(error), false) => {
                     tracing::error!(%error, "cannot write the audit log: lines are lost");
@@ -111,10 +112,12 @@ impl Queue {
         let is_idle = |it: &mut Waiting| it.batch.lines == 0 && !it.is_closed;
         let waiting = self.changed.wait_while(self.waiting.lock(), is_idle);
         let waiting = waiting.unwrap_or_else(PoisonError::into_inner);
+        // Let more lines accumulate, so that one system call writes them all.
         let waited = self
             .changed
             .wait_timeout_while(waiting, BATCH_INTERVAL, |it| !it.is_closed);
         let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        // Swapping reuses both buffers, and lets the caller write without holding the lock.
         std::mem::swap(&mut waiting.batch, batch);
         waiting.is_closed
     }
@@ -127,6 +130,7 @@ impl Queue {
         gap_lines: &mut u64,
         append: &mut impl FnMut(&[u8]) -> Result<(), WriteError>,
     ) -> io::Result<()> {
+        // The gap marker goes first. If it cannot be written, the batch joins the gap (AUDITLOG-2).
         let reported = match *gap_lines {
             0 => Ok(()),
             count => append(&Line::gap(count)),

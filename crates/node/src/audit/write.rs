@@ -61,6 +61,7 @@ impl Write {
             (Operation::DeleteRange(delete), _) => keys.delete(delete, reply),
             (Operation::Txn(txn), Some(Reply::Txn(reply))) => {
                 keys.executed(txn, reply);
+                // A failed compare-and-swap wrote nothing. Log the keys that it tried to write.
                 if keys.examined == 0 {
                     verdict = Verdict::Refused("the comparisons selected no write");
                     keys.requested(txn);
@@ -180,6 +181,7 @@ impl<'a> Keys<'a> {
             match end {
                 KeyEnd::Point => {}
                 KeyEnd::Before(end) => self.line.key("range_end", end),
+                // The v3 API encodes "to the end of the key space" as a zero byte.
                 KeyEnd::Open => self.line.key("range_end", b"\0"),
             }
             if let Some(Reply::Deleted { count, .. }) = reply {
@@ -232,6 +234,7 @@ impl<'a> Keys<'a> {
             | tree::Op::Update { .. }
             | tree::Op::CompareAndSwap { .. } => "put",
         };
+        // Require the slash: `/ab` is not below `/a`.
         let is_below = |key: &[u8]| {
             key.strip_prefix(path)
                 .is_some_and(|it| it.starts_with(b"/"))
@@ -260,6 +263,7 @@ impl<'a> Keys<'a> {
     fn begin(&mut self, op: &str, key: &[u8], covers: impl Fn(&[u8]) -> bool) -> bool {
         self.examined += 1;
         let mut prefixes = self.prefixes.iter().map(String::as_bytes);
+        // A range that starts before a prefix can still reach into it.
         if !self.prefixes.is_empty() && !prefixes.any(|it| key.starts_with(it) || covers(it)) {
             return false;
         }

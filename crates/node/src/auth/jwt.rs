@@ -42,6 +42,7 @@ pub(crate) struct Jwt {
 impl Jwt {
     pub(super) fn load(keys: &JwtKeys) -> Result<Self, KeyError> {
         let mut rules = Validation::new(keys.method);
+        // By default, the library accepts a token for another minute after it expires.
         rules.leeway = 0;
         rules.validate_aud = false;
         let private = match &keys.private {
@@ -49,6 +50,7 @@ impl Jwt {
             None => None,
         };
         let public = match (&keys.public, &private) {
+            // HMAC has no public key: the same secret signs and verifies.
             (Some(file), _) if !is_secret(keys.method) => {
                 public_key(keys.method, &read(file)?).map_err(|reason| wrong(file, reason))?
             }
@@ -86,6 +88,7 @@ impl Jwt {
     /// The user of a token, and the auth revision of the login.
     pub(super) fn user(&self, token: &str, tenant: (u64, u64)) -> Option<(Arc<str>, u64)> {
         let claims: Value = decode(token, &self.public, &self.rules).ok()?.claims;
+        // All stores share the signing key, so only this claim keeps their tokens apart (ISSUER-1).
         if claims["tenant"] != tenant_claim(tenant) {
             return None;
         }

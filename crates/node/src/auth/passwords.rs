@@ -83,10 +83,12 @@ impl Passwords {
         let (cost, new) = (self.cost, password.to_owned());
         let permit = self.hashing.clone().acquire_owned().await;
         let hashed = spawn_blocking(quorate_net::charged(move || {
+            // The thread holds the permit, because bcrypt keeps running if the client disconnects.
             let _permit = permit;
             bcrypt::non_truncating_hash(new, cost)
         }));
         let hash = hashed.await.ok().and_then(Result::ok).ok_or(TooLong)?;
+        // Seed the cache, so that the user's first login on this member skips bcrypt.
         self.queue
             .lock()
             .finish(self.fingerprint(user, &hash, password), true);
@@ -130,6 +132,7 @@ impl Passwords {
                 password: password.bytes().take(MAX_BYTES).collect(),
                 hash,
             });
+            // Workers drain the whole queue, so at the limit one of them will pick up this attempt.
             if queue.running() < self.max_running
                 && let Some(next) = queue.next()
             {
@@ -139,6 +142,7 @@ impl Passwords {
             result
         };
         let is_right = result.wait_for(Option::is_some).await;
+        // A password that happens to match the dummy hash must not log anyone in.
         Ok(is_user && *is_right.map_err(|_| TooMany)? == Some(true))
     }
 
@@ -166,6 +170,8 @@ fn compare(queue: &Mutex<Queue>, mut attempt: Attempt, compared: &Counter) {
     loop {
         compared.increment();
         let is_right = matches!(bcrypt::verify(&attempt.password, &attempt.hash), Ok(true));
+        // Finish and dequeue under one lock. Otherwise `verify` could see a free slot in between,
+        // and start one worker too many.
         let mut queue = queue.lock();
         queue.finish(attempt.fingerprint, is_right);
         match queue.next() {

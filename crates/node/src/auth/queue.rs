@@ -63,6 +63,7 @@ impl Queue {
 
     /// Queues an attempt. The receiver's channel closes without a result if the queue is full.
     pub(super) fn add(&mut self, attempt: Attempt) -> Receiver<Option<bool>> {
+        // Clients that reconnect together with the same credentials share one comparison.
         let mut pending = self.running.iter().chain(&self.waiting);
         let same = pending.find(|other| other.attempt.fingerprint == attempt.fingerprint);
         if let Some(same) = same {
@@ -85,6 +86,7 @@ impl Queue {
 
     /// Takes the next attempt; the caller then calls [`Self::finish`].
     pub(super) fn next(&mut self) -> Option<Attempt> {
+        // Do not spend CPU time on clients that have disconnected.
         self.waiting.retain(|pending| !pending.result.is_closed());
         let all_ranks: Vec<_> = self.ranks().collect();
         let position = loop {
@@ -97,6 +99,7 @@ impl Queue {
             } else {
                 ranks.min()
             };
+            // A tenant with no waiting attempts drops out of the rotation until its next `add`.
             if let Some(&(.., Reverse(position))) = rank {
                 self.turns.push_back((tenant, !takes_oldest));
                 break position;
@@ -128,6 +131,7 @@ impl Queue {
         sorted.sort_unstable();
         let median = sorted[sorted.len() / 2];
         let mut ranks = ranks.into_iter();
+        // Dropping an attempt closes its channel, which its clients see as `TooMany`.
         self.waiting.retain(|_| ranks.next() < Some(median));
     }
 

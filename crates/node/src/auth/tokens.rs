@@ -75,6 +75,7 @@ impl SimpleTokens {
             let oldest = known
                 .tokens
                 .extract_if(|_, token| token.used <= *last_evicted);
+            // Many tokens can share the cutoff time, so cap the count too.
             oldest.take(evicted).for_each(drop);
         }
         let token = Token {
@@ -90,6 +91,7 @@ impl SimpleTokens {
         let now = Instant::now();
         let mut known = self.known.lock();
         let token = known.tokens.get_mut(text);
+        // Expired tokens stay in the map until a later login sweeps them.
         let token = token.filter(|token| now - token.used < self.ttl)?;
         token.used = now;
         Some((token.user.clone(), token.revision))
@@ -99,6 +101,7 @@ impl SimpleTokens {
 /// A token that cannot be guessed: 32 random letters from an alphabet of 32.
 pub fn random() -> Arc<str> {
     let bytes: [u8; 32] = crate::random();
+    // 32 divides 256, so the modulo is unbiased: a token has 160 bits of entropy.
     let letters = bytes.map(|byte| b"abcdefghijkmnpqrstuvwxyzABCDEFGH"[usize::from(byte % 32)]);
     std::str::from_utf8(&letters).expect("ASCII").into()
 }

@@ -41,6 +41,7 @@ pub(super) fn take_full_copy(
         .proposer
         .propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(member_error)?;
+    // Under one lock, so that the position, the digest and the walk describe the same state.
     let mut state_machine = backups.state.write(unlocked);
     let point = Point::of(&state_machine, wall_clock());
     let digest = state_machine.state().digest();
@@ -63,6 +64,7 @@ pub(super) fn take_full_copy(
     });
     // After an error, this stops the reader.
     drop(frames);
+    // Report the upload's error first: the reader's may be just a consequence of it.
     added.and(reader.join().expect("reading the state does not panic"))?;
     let throttle = RequestThrottle::new(backups.process.metrics());
     let copy = upload.finish(&|| throttle.pause())?;
@@ -98,6 +100,7 @@ fn read_state(
                 sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
             });
         has_more = read.map_err(member_error)?;
+        // Only the leader writes the backup, and a long copy can outlast its term.
         if backups.role(unlocked) != MemberRole::Leader {
             return Err(BackupError::NotLeader);
         }

@@ -63,6 +63,7 @@ impl BackupThread {
             runtime: Handle::current(),
         };
         let thread = spawn_thread("backup", move |unlocked| {
+            // The member keeps serving after a panic here. The backup status reports the failure.
             if catch_unwind(AssertUnwindSafe(|| driver.run(&inputs, unlocked))).is_err() {
                 let error = "backups have stopped until the next start: see the panic in the log";
                 driver.backups.progress.lock().error = error.to_owned();
@@ -101,6 +102,7 @@ impl BackupDriver {
         let (mut input, mut key_check) = (Input::Tick, KeyCheck::default());
         loop {
             let effect = self.step(&mut writer, input, unlocked);
+            // Publish before performing the effect, which may hang on the object store.
             self.backups.progress.lock().clone_from(writer.progress());
             input = match effect {
                 Effect::Store(request) => Input::Response(self.execute(&mut repository, request)),
@@ -126,6 +128,7 @@ impl BackupDriver {
         let members = state_machine.membership().members().values();
         let directories = members.map(|member| member.storage.directory).collect();
         let (now, cluster_time) = (backups.started.elapsed(), state_machine.time());
+        // `role` locks the state again (LOCKS-1).
         drop(state_machine);
         let member = MemberView {
             now,

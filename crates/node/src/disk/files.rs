@@ -85,6 +85,7 @@ impl Files {
             reserve_state,
             thread: Some(thread.expect("a process that starts gets its first few threads")),
         };
+        // Running a first job publishes the reserve's state and the disk size.
         files.send(FileJob::Reserve(0));
         files
     }
@@ -113,6 +114,7 @@ impl SegmentFiles for Files {
         match &job {
             FileJob::Prepare(..) => {}
             FileJob::Recycle(freed) if freed.is_empty() => return,
+            // Unmap first: recycling reuses the files, and readers may still hold slices of them.
             FileJob::Recycle(freed) => self.segments.unmap(freed),
             FileJob::Reserve(_) => self.filled = Instant::now(),
         }
@@ -141,6 +143,7 @@ impl SegmentFiles for Files {
     }
 
     fn written(&mut self, segment: u32) {
+        // Checking the mapping costs system calls, so do it once per segment, not once per batch.
         if segment != self.mapped {
             self.segments.ensure_mapped(segment);
             self.mapped = segment;
@@ -160,6 +163,7 @@ fn work(
     reserve_state: &watch::Sender<Option<ReserveState>>,
 ) -> Option<u32> {
     let done = job.run(reserve);
+    // Publish the state even if the job failed: the cause may be a full disk.
     match reserve.state() {
         Ok(now) => {
             reserve_state.send_replace(Some(now));
@@ -182,6 +186,7 @@ fn measure(disk: &FsDisk) -> Option<DiskSize> {
 
 impl Drop for Files {
     fn drop(&mut self) {
+        // Closing the channel ends the thread's loop after the queued jobs.
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
             // A panic there was already logged.

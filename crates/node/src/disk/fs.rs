@@ -116,6 +116,7 @@ impl FsDisk {
     pub fn free_bytes(&self) -> Result<Option<u64>, DiskError> {
         let stats = rustix::fs::fstatvfs(&self.shared.directory);
         let stats = stats.map_err(|error| refused("read the metadata of", ".", &error.into()))?;
+        // `f_bavail` excludes the blocks that are reserved for root.
         Ok((stats.f_blocks > 0).then_some(stats.f_bavail * stats.f_frsize))
     }
 
@@ -140,6 +141,7 @@ impl FsDisk {
         } = &*self.shared;
         let id = |found: io::Result<std::fs::Metadata>| found.map(|it| (it.dev(), it.ino())).ok();
         let leads_here = |path: &Path| id(std::fs::metadata(path)) == id(directory.metadata());
+        // A deletion is reported by `sync` instead.
         let is_deleted = directory.metadata().is_ok_and(|it| it.nlink() == 0);
         let has_logged = &self.shared.has_logged_move;
         if leads_here(path) || is_deleted || has_logged.swap(true, Ordering::Relaxed) {
@@ -201,6 +203,7 @@ impl FsDisk {
             Use::Writing => (open.is_dirty, open.hole_bytes) = (true, 0),
             Use::Syncing => open.is_dirty = false,
         }
+        // The caller does its I/O on this clone, so a slow sync does not hold the list's lock.
         let file = Arc::clone(&open.file);
         keep(&mut files, open);
         Ok(file)
@@ -246,6 +249,7 @@ fn read_aligned(file: &File, offset: u64, into: &mut [u8]) -> Option<usize> {
     let count = left.min(into.len() as u64) as usize;
     let skipped = (offset % BLOCK_BYTES as u64) as usize;
     let len = (skipped + count).next_multiple_of(BLOCK_BYTES);
+    // Direct I/O also needs an aligned address. Over-allocate, and start at a block boundary.
     let mut buffer = vec![0_u8; len + BLOCK_BYTES];
     let start = BLOCK_BYTES - buffer.as_ptr().addr() % BLOCK_BYTES;
     let blocks = &mut buffer[start..start + len];
@@ -309,6 +313,8 @@ impl Disk for FsDisk {
         self.note_if_moved();
         let mut files = self.files();
         let create = || -> io::Result<File> {
+            // Unlink instead of truncating: the old file may be mapped, and reading a mapping
+            // beyond the end of its file raises SIGBUS.
             match unlinkat(&self.shared.directory, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(error) => return Err(error.into()),
@@ -316,6 +322,7 @@ impl Disk for FsDisk {
             self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
         };
         let file = create().map_err(|error| refused("create", name, &error))?;
+        // A cached descriptor would still refer to the unlinked file.
         take(&mut files, name);
         keep(&mut files, OpenFile::new(name, file));
         Ok(())
@@ -344,6 +351,7 @@ impl Disk for FsDisk {
         let start = Instant::now();
         let sync = || {
             let file = self.file(name, Use::Syncing)?;
+            // Syncing a deleted file succeeds, but its data would be gone after a restart.
             if quorate_os::is_deleted(&file)? {
                 return Err(io::Error::other("the file was deleted"));
             }
@@ -366,6 +374,7 @@ impl Disk for FsDisk {
         let directory = &self.shared.directory;
         renameat(directory, from, directory, to)
             .map_err(|error| refused("rename", from, &error.into()))?;
+        // Descriptors are cached by name, so mirror the rename in the cache.
         take(&mut files, to);
         if let Some(open) = files.iter_mut().find(|open| open.name == from) {
             to.clone_into(&mut open.name);
@@ -377,6 +386,7 @@ impl Disk for FsDisk {
         let mut files = self.files();
         unlinkat(&self.shared.directory, name, AtFlags::empty())
             .map_err(|error| refused("remove", name, &error.into()))?;
+        // The file's space is not freed while a descriptor is open.
         take(&mut files, name);
         Ok(())
     }

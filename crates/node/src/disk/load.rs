@@ -15,6 +15,7 @@ pub(crate) async fn spawn_load<T: Send + 'static>(
     load: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let mut thread = spawn_blocking(load);
+    // The timeout only triggers the warning. The read cannot be canceled, so keep waiting.
     if let Ok(result) = timeout(SLOW_LOAD, &mut thread).await {
         return result.ok();
     }

@@ -42,6 +42,7 @@ impl DirLock {
     /// # Errors
     /// [`LockError::InUse`] while another process holds the lock.
     pub fn take(disk: &FsDisk) -> Result<Self, LockError> {
+        // The lock is on the open file, so a file left by a crashed process blocks nobody.
         let file = disk.open_file(NAME, OFlags::RDWR | OFlags::CREATE);
         let file = file.map_err(|source| failed(disk, source))?;
         Self::lock(disk, file, File::try_lock)

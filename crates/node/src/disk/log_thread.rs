@@ -114,10 +114,12 @@ fn run(
     let mut stops = false;
     while !stops {
         let retry = writer.files_mut().retry_if_low_on_space();
+        // Once the idle mark is written, only a disk that is low on space needs a timer.
         let idle = if writer.is_marked() { retry } else { IDLE };
         match requests.recv_timeout(idle) {
             Ok(Some(first)) => {
                 let mut adds_member = needs_syncs(&first);
+                // Group commit: requests that queued up during the last sync join this batch.
                 let next = || {
                     let message = requests.try_recv().ok()?;
                     stops = message.is_none();
@@ -125,6 +127,7 @@ fn run(
                     message
                 };
                 let persisted = writer.run(first, next)?;
+                // NOFSYNC-1: this must happen before `on_done` reports the entry as durable.
                 if adds_member && disk.skips_syncs() {
                     tracing::warn!("--unsafe-no-fsync is ignored from now on: a member is added");
                     disk.resume_syncs()?;

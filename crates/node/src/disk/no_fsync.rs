@@ -25,11 +25,13 @@ pub(super) fn needs_syncs(request: &LogRequest) -> bool {
 }
 
 fn adds_member(entry: &Entry) -> bool {
+    // Check the kind first, to avoid decoding every ordinary write.
     if !Command::changes_members(&entry.data) {
         return false;
     }
     let operation = Command::decode(&entry.data).map(|command| command.operation);
     let Ok(Operation::Member { change, .. }) = operation else {
+        // When in doubt, sync.
         return true;
     };
     match change {

@@ -53,10 +53,13 @@ impl Residency {
         while page <= last {
             let (index, first) = (page / GROUP_PAGES, page % GROUP_PAGES);
             let count = (last + 1 - page).min(GROUP_PAGES - first);
+            // A mask of `count` bits, starting at bit `first`.
             let needed = (u64::MAX >> (GROUP_PAGES - count)) << first;
             let group = &self.groups[index];
             let is_trusted = now_ms < group.expires_ms.load(Ordering::Acquire)
                 && (group.pages.load(Ordering::Relaxed) & needed) == needed;
+            // Only hits are trusted. A page that was missing may have been loaded since, so ask
+            // again.
             if !is_trusted && (group.check(map, index, now_ms) & needed) != needed {
                 return false;
             }
@@ -81,6 +84,7 @@ impl Group {
             let address = map.as_mut_ptr().add(start);
             libc::mincore(address.cast(), len, flags.as_mut_ptr().cast())
         };
+        // Only the lowest bit of each byte reports residency.
         let add_page = |pages: u64, flag: &u8| (pages << 1) | u64::from(flag & 1);
         let pages = if status == 0 {
             flags.iter().rfold(0, add_page)
@@ -88,6 +92,7 @@ impl Group {
             u64::MAX
         };
         self.pages.store(pages, Ordering::Relaxed);
+        // Stored last, so that a reader that sees the new expiry also sees the new pages.
         self.expires_ms.store(now_ms + TRUST_MS, Ordering::Release);
         pages
     }

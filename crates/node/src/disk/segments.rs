@@ -137,6 +137,8 @@ impl Segments {
         };
         let mut unqueued = announced.iter();
         spans.iter().enumerate().map(move |(position, span)| {
+            // Keep a sliding window of read-ahead requests, so that the disk works on several in
+            // parallel.
             let count = if position == 0 { QUEUED_READS } else { 1 };
             for span in unqueued.by_ref().take(count) {
                 if let Some(map) = self.mapping_if_cold(*span) {
@@ -176,6 +178,7 @@ impl Segments {
     /// Copies a span. Unlike a blocking reader, it holds no lock while it waits for the disk: the
     /// log thread would wait for that lock, and all other readers behind the log thread.
     pub(crate) fn copy(&self, thread: &mut Unlocked, span: ValueAt) -> Result<Vec<u8>, BytesError> {
+        // The reader is a temporary, so the table is unlocked again after this statement.
         let resident = self.reader(thread).bytes(span).map(<[u8]>::to_vec);
         match resident {
             Err(BytesError::NotResident) => Ok(self.read(span, FETCH_BYTES)),
@@ -195,6 +198,7 @@ impl Segments {
             tracing::error!(%error, offset = cold.offset, "cannot read a value");
             0
         });
+        // The extra bytes were read only to warm the page cache.
         bytes.truncate(count.min(len));
         bytes.shrink_to_fit();
         bytes
@@ -246,9 +250,11 @@ impl Segments {
     /// Unmaps the files that the journal has removed or replaced, which frees their disk space.
     pub(crate) fn unmap_removed(&self) {
         let identify = |mapping: &Mapping| (mapping.number, mapping.inode);
+        // Copy the list, so that the table is not locked during the system calls below.
         let mapped: Vec<(u32, u64)> = self.table().mappings.iter().map(identify).collect();
         let is_removed = |(number, inode): &(u32, u64)| match self.inode(*number) {
             Ok(current) => current != *inode,
+            // After any other error the file may still exist, and readers may need it.
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
         let removed = mapped.into_iter().filter(is_removed);
@@ -329,6 +335,7 @@ impl Reader<'_> {
         if offset + len > map.len() {
             return Err(BytesError::Missing);
         }
+        // Prefer a fetched copy. Its pages may already be evicted again, and the read must finish.
         if let Some(bytes) = self.fetched.and_then(|fetched| fetched.get(&span)) {
             return Ok(bytes);
         }

@@ -47,6 +47,7 @@ pub(super) fn watch(start: usize, len: usize, number: u32) -> Option<Watched> {
         claimed.is_ok()
     })?;
     MAPPED[free].number.store(number, Ordering::Relaxed);
+    // The length goes last: the handler matches no address while it is zero.
     MAPPED[free].len.store(len, Ordering::Release);
     Some(Watched(free))
 }
@@ -110,6 +111,7 @@ extern "C" fn report_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
 fn message(address: usize) -> ([u8; 160], usize) {
     let hit = MAPPED.iter().find_map(|slot| {
         let len = slot.len.load(Ordering::Acquire);
+        // An address below the mapping wraps around, and so fails the length check too.
         let offset = address.wrapping_sub(slot.start.load(Ordering::Relaxed));
         (offset < len).then(|| (slot.number.load(Ordering::Relaxed), offset))
     });

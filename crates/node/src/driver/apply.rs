@@ -69,6 +69,7 @@ impl EventLoop {
         let result = apply_batch(&mut applying);
         let (entries, outcomes) = (take(&mut applying.entries), take(&mut applying.outcomes));
         let (timing, has_new_members) = (applying.timing, applying.has_new_members);
+        // Ends the borrows of `self` and `unlocked`, which the steps below need.
         drop(applying);
         stopwatch.charge(&entries, &self.state.scopes, &self.inbox);
         self.turns.stopwatch = stopwatch;
@@ -88,6 +89,7 @@ impl Applier for Applying<'_> {
         let state_machine = self.state_machine.as_mut().expect("DRIVER-1");
         let loader = &self.event_loop.turns.loader;
         let values = loader.values(self.values.as_ref().expect("DRIVER-1"));
+        // No budget while values are loading: the paused command has to stay paused.
         let max_keys = if loader.is_running() { 0 } else { SLICE_KEYS };
         let batch = take(&mut self.batch);
         let begin = &mut |store| self.stopwatch.switch_to(store);
@@ -97,6 +99,7 @@ impl Applier for Applying<'_> {
         let cold = values.into_cold();
         let mut applied = applied.inspect_err(|_| loader.clear())?;
         applied.notice.has_loaded_values = loader.take_progress();
+        // Keep the loaded values only while the same command is still paused.
         if !applied.notice.is_paused || !applied.entries.is_empty() {
             loader.clear();
         }
@@ -133,6 +136,8 @@ impl Applier for Applying<'_> {
         let (stepped, is_purged) = event_loop
             .cluster
             .with_member(|member, now| (member.step(now, input, effects), member.is_purged()));
+        // Publish now, not at the end of the turn. Otherwise a client that waits for its compaction
+        // to be purged could see a stale `true`.
         event_loop.state.publish_purge(is_purged);
         stepped
     }

@@ -52,6 +52,8 @@ impl Shared for Server<'_> {
     }
 
     fn log(&mut self, request: LogRequest) {
+        // The backlog points into segments, and must not refer to files that are about to be
+        // reused.
         if let LogRequest::Free(checkpoints) = &request {
             let segment = quorate_member::last_freed_segment(checkpoints);
             self.parts.backups.backlog.forget_segment(segment);
@@ -83,6 +85,7 @@ impl Host for Server<'_> {
         let old = {
             let mut current = parts.state.write(self.unlocked);
             let old = current.replace(state_machine);
+            // Under the write lock, so that a multi-step read notices the swap at its next step.
             parts.state.installs.fetch_add(1, Ordering::Relaxed);
             parts.publish_replacement(current.state());
             old
@@ -117,6 +120,7 @@ impl Host for Server<'_> {
 
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
         let (segments, inbox) = (self.parts.state.segments.clone(), self.parts.inbox.clone());
+        // Old entries may not be in the page cache, and the event loop must not wait for the disk.
         spawn_blocking(move |thread| {
             let read = |at| segments.copy(thread, at).ok().map(Bytes::from);
             let entries = locations.into_iter().map(read).collect();

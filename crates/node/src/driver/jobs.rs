@@ -59,10 +59,12 @@ impl Jobs {
         };
         let (reader, disk, runtime) = (self.reader.clone(), disk.clone(), Handle::current());
         let run = move |thread: &mut Unlocked| {
+            // Jobs spawn tasks and block on futures, both of which need a runtime context.
             let _runtime = runtime.enter();
             let run = || JobThread::new(&reader, thread, disk, pipe).run(job);
             match catch_unwind(AssertUnwindSafe(run)) {
                 Ok(finished) => reader.inbox.finished(finished),
+                // The driver would otherwise wait forever for the job's result.
                 Err(_) => (reader.inbox).halt(format!("the {work} job panicked; see the log")),
             }
         };
@@ -195,6 +197,7 @@ impl Worker for JobThread<'_> {
     }
 
     fn repair(&mut self, value: &LiveValue) -> Option<bool> {
+        // The job calls this until it gets a result. Only the first call starts the repair.
         let result = self.repair.take().unwrap_or_else(|| {
             let (key, revision, at) = (value.key.clone(), value.revision, value.at);
             let (corrupt, repairer) = (
@@ -240,6 +243,7 @@ impl Worker for JobThread<'_> {
         if !is_compressed(&frame) {
             return Ok(Some(frame));
         }
+        // Bound the output: a small frame could otherwise expand without limit.
         let content = decompress(&frame, wire::MAX_BYTES as u64);
         let content = content.map_err(|error| TransferError::Invalid(error.to_string()))?;
         Ok(Some(content.into()))

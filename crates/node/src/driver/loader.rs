@@ -71,6 +71,7 @@ impl Loader {
             // After a panic, the command reads the values itself.
             spawn_load("a write", count, move || loader.load(&segments, &spans)).await;
             self.has_loaded.store(true, Ordering::Relaxed);
+            // Clear the flag before waking the driver, or its turn would leave the command paused.
             self.is_running.store(false, Ordering::Release);
             wake();
         });
@@ -84,6 +85,7 @@ impl Loader {
     fn load(&self, segments: &Segments, spans: &[ValueAt]) {
         let (mut fetched, mut free_bytes) = (Fetched::new(), MAX_FETCHED_BYTES);
         for (span, bytes) in spans.iter().zip(segments.read_all(spans)) {
+            // A slow disk counts as progress, but a failed read does not.
             if bytes.len() == span.len as usize {
                 self.has_progressed.store(true, Ordering::Relaxed);
             }

@@ -22,14 +22,17 @@ impl EventLoop {
         notice: &Notice,
         stopwatch: &mut Stopwatch,
     ) {
+        // First, so that a tenant created in this batch has a scope in the loop below.
         if notice.has_changed_tenants {
             self.state.scopes.follow_tenants(state);
         }
         for (id, changed) in &notice.stores {
             let Some((store, scope)) = state.get(*id).zip(self.state.scopes.get(*id)) else {
+                // The store was deleted later in the same batch.
                 continue;
             };
             stopwatch.resume(*id);
+            // Read this before `follow` advances the scope's revision.
             let changes_from = scope.revision().next();
             scope
                 .hubs

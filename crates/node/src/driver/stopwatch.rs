@@ -25,6 +25,7 @@ impl Stopwatch {
     pub(super) fn switch_to(&mut self, store: StoreId) {
         let next = (store != StoreId::DEFAULT).then_some(store);
         if next != self.running.map(|(store, _)| store) {
+            // CPU time, so that a tenant is not charged while the thread is descheduled.
             let now = thread_cpu_time();
             if let Some((previous, began)) = self.running {
                 *self.times.entry(previous).or_default() += now - began;

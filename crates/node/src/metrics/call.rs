@@ -42,6 +42,7 @@ impl<M: Deref<Target = Metrics>> Call<M> {
 
     /// The same call, with metrics that outlive the handler.
     pub fn handed_to<N: Deref<Target = Metrics>>(mut self, metrics: N) -> Call<N> {
+        // The new value takes over, so dropping this one must not count a cancellation.
         self.ended = true;
         Call {
             metrics,

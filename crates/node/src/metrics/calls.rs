@@ -139,6 +139,7 @@ impl Calls {
 
 /// The sum of histograms, as the API has it.
 pub(crate) fn buckets<B: Bounds>(histograms: &[Histogram<B>]) -> Vec<Bucket> {
+    // A bound of 0 marks the overflow bucket.
     let bounds = B::US.iter().copied().chain([0]);
     let mut buckets = Vec::from_iter(bounds.map(|bound_us| Bucket { bound_us, count: 0 }));
     for histogram in histograms {

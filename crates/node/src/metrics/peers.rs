@@ -64,6 +64,7 @@ impl RoundTrips {
 
     pub fn deviation_s(&self) -> f64 {
         let mean_of_squares = self.sum_of_squares / self.count.max(1) as f64;
+        // Rounding can make the variance slightly negative.
         (mean_of_squares - self.average_s().powi(2)).max(0.0).sqrt()
     }
 

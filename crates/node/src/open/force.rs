@@ -45,6 +45,7 @@ async fn find_leader(config: &Config, tls: &Arc<Tls>, peer_urls: &[String]) -> O
     if !peer_urls.is_empty() {
         tracing::info!("checking whether the other members have a leader");
     }
+    // Probe in parallel: each lost peer can take a full timeout.
     let mut probes = JoinSet::new();
     for url in peer_urls {
         let (tls, url, election_timeout) = (tls.clone(), url.clone(), config.election_timeout);

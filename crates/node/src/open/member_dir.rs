@@ -73,6 +73,7 @@ impl MemberDir {
     /// [`OpenError`].
     pub fn open(config: &Config) -> Result<Self, OpenError> {
         let path = &config.data_dir;
+        // Check first, so that not even a lock file is written to etcd's directory.
         if data_dir::is_of_etcd(path) {
             return Err(OpenError::Etcd {
                 path: path.display().to_string(),
@@ -89,6 +90,7 @@ impl MemberDir {
         })?;
         let disk = FsDisk::open(path).map_err(LogError::from)?;
         let lock = DirLock::take(&disk)?;
+        // Only under the lock, because this moves and deletes files.
         data_dir::finish_interrupted(path).map_err(|error| OpenError::Directory {
             path: path.display().to_string(),
             error,
@@ -99,6 +101,8 @@ impl MemberDir {
             other => other.into(),
         })?;
         let has_state = identity.is_some() && !has_no_state(&disk)?;
+        // Counting starts lets the cluster detect an old copy of this directory, and keeps request
+        // IDs unique across restarts.
         if let Some(identity) = &mut identity {
             identity.increase_incarnation(&disk)?;
         }
@@ -192,6 +196,7 @@ impl MemberDir {
                     advice: WipeAdvice::new(&config.data_dir),
                 });
             }
+            // An earlier start was interrupted after it wrote the identity.
             Some(identity) => identity,
             None => {
                 let mut journal = self.journal;
@@ -202,6 +207,7 @@ impl MemberDir {
                 Identity::create(&self.disk, journal, random(), cluster, member).map_err(no_room)?
             }
         };
+        // A joining member gets its state from the cluster instead.
         if !plan.joining {
             let members = plan.first_members();
             write_genesis(self.disk.clone(), identity.directory, members).map_err(no_room)?;

@@ -103,6 +103,8 @@ impl Admission {
         let own = self
             .state
             .view(|state_machine| state_machine.membership().members().get(&id).cloned());
+        // With --join, addresses can change between starts, so the flags override the recorded
+        // URLs.
         match own.await {
             Some(own) if self.process.config().join_urls.is_empty() => own.peer_urls,
             Some(_) | None => {
@@ -115,6 +117,7 @@ impl Admission {
     /// Stops this member, because its cluster will never accept its data directory again.
     pub(crate) fn expel(&self, reason: String) {
         let config = self.process.config();
+        // Set before halting, so that a task that sees the halt also sees its cause.
         self.is_expelled.store(true, Relaxed);
         self.inbox.halt(match config.join_urls.is_empty() {
             true => format!("{reason}. {}", WipeAdvice::new(&config.data_dir)),

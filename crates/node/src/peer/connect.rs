@@ -116,6 +116,7 @@ pub(crate) async fn has_leader(
             }),
         }
     };
+    // Add the time for which the peer waits in `confirm_leader`.
     let timeout = CONNECT_TIMEOUT + LEADER_WAIT_ELECTIONS * election_timeout;
     let result = tokio::time::timeout(timeout, probe).await;
     result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
@@ -160,6 +161,7 @@ fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
 async fn open(tls: &Arc<Tls>, url: &Url) -> Result<http1::SendRequest<Empty<Bytes>>, LinkError> {
     let stream = tls.connect(url).await?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // hyper does no I/O unless the connection future is polled.
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
 }
@@ -185,6 +187,7 @@ async fn exchange_hellos(
         let advice = WipeAdvice::new(&admission.process.config().data_dir);
         LinkError::OtherCluster(Box::new(error), advice)
     };
+    // Members serve this path, so some other server has answered.
     if response.status() == StatusCode::NOT_FOUND {
         return Err(LinkError::NotQuorate);
     }
@@ -206,6 +209,7 @@ async fn exchange_hellos(
     }
     let theirs =
         hello::read(response.headers()).ok_or(LinkError::WrongMember(PeerRefusal::InvalidHello))?;
+    // The check is mutual: this address may now belong to another member or cluster.
     admission
         .decide(|handshake, view| handshake.check_response(view, dial, &theirs))
         .await

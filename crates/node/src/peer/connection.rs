@@ -83,6 +83,7 @@ impl Connection {
         let (peers, mut frames) = (&self.peers, Frames::new(read, self.traffic.clone()));
         while let Some(frame) = frames.next().await? {
             match self.purpose {
+                // A keepalive. `Frames` has already counted it as traffic.
                 _ if frame.is_empty() => {}
                 Purpose::Link => {
                     let metrics = peers.process.metrics();
@@ -95,6 +96,8 @@ impl Connection {
                     break;
                 }
                 Purpose::ReceiveState => {
+                    // While the job applies backpressure, nothing is read. The driver must not
+                    // mistake that for a silent peer.
                     self.traffic.is_paused.store(true, Relaxed);
                     // Once the job has ended, the rest of the state is skipped.
                     let _ = self.frames.send(frame).await;
@@ -132,6 +135,7 @@ impl Writer {
                 }
             }
         }
+        // Returning would cancel the reading half, which must run until the peer closes.
         pending().await
     }
 
@@ -180,6 +184,7 @@ impl Writer {
                     continue;
                 }
             };
+            // On a fast network, compression would become the bottleneck.
             if may_compress && is_slow(bytes, waited) {
                 // The compressed frame is freed where it was allocated (see `Spool::in_flight`).
                 let mut buffer = std::mem::take(&mut self.buffer);
@@ -207,6 +212,7 @@ impl Writer {
     async fn flush(&mut self) -> io::Result<()> {
         self.write.write_all(&self.buffer).await?;
         self.buffer.clear();
+        // Do not hold on to the memory of one huge frame for the life of the connection.
         if self.buffer.capacity() > 2 * WRITE_BYTES {
             self.buffer = BytesMut::new();
         }

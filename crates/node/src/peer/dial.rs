@@ -39,6 +39,7 @@ impl Peers {
         if purpose == Purpose::Link
             && let Some(reason) = self.stop_reason(&dial, url, &error).await
         {
+            // Otherwise the peer runs etcd, which says nothing about this member's data.
             if matches!(error, LinkError::Refused { .. }) {
                 admission.expel(reason);
             } else {
@@ -58,6 +59,7 @@ impl Peers {
                 let (url, flags) = (url.to_owned(), config.import_flags.clone());
                 (PeerRefusal::UNKNOWN, EtcdMember { url, flags }.to_string())
             }
+            // Network errors and unexpected peers never stop this member.
             _ => return None,
         };
         let (admission, mut probe) = (&self.admission, None);
@@ -70,6 +72,7 @@ impl Peers {
                 Reaction::ProbeEtcd => is_etcd(&self.tls, url, PROBE_TIMEOUT).await,
                 Reaction::ProbeLeader => {
                     let result = has_leader(&self.tls, url, config.election_timeout).await;
+                    // An unreachable peer is no evidence of a leader.
                     result.unwrap_or(false)
                 }
             });

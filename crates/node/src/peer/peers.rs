@@ -66,6 +66,8 @@ impl Peers {
             PING => {
                 let now = self.process.now().monotonic;
                 self.admission.handshake().note_alive(member, Some(now));
+                // Echo the peer's timestamp for the round trip, and append our clock for its drift
+                // check.
                 let mut pong = frame.to_vec();
                 pong.u64(wall_clock().0);
                 self.links.send(member, PONG, pong.into());
@@ -114,6 +116,7 @@ impl Peers {
 
     fn handle_pong(&self, member: u64, frame: Bytes) {
         let mut read = Read::new(frame);
+        // This is our own uptime from the ping, so the peer's clock does not affect the round trip.
         let Ok(sent) = read.u64() else {
             return;
         };
@@ -156,6 +159,8 @@ fn clock_drift(theirs: UnixMs, ours: UnixMs, took: Duration) -> Option<i64> {
     let took_ms = i64::try_from(took.as_millis()).ok()?;
     let ahead_ms = theirs.0.wrapping_sub(ours.0) as i64;
     let is_high = |drift_ms: i64| drift_ms.unsigned_abs() > MAX_DRIFT.as_millis() as u64;
+    // The true offset lies between these bounds. Report it only if the whole interval is out of
+    // tolerance, so that a slow network raises no false alarm.
     let (min, max) = (ahead_ms, ahead_ms.saturating_add(took_ms));
     let is_sure = is_high(min) && is_high(max) && (min > 0) == (max > 0);
     is_sure.then_some(ahead_ms.saturating_add(took_ms / 2))

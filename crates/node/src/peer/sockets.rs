@@ -96,6 +96,7 @@ impl Sockets {
     }
 
     pub(crate) fn signal(&self, id: ConnectionId, frame: Bytes) {
+        // Drop the signal if the task is backed up, to leave room for orders that must not be lost.
         if self.open[&id].orders.capacity() > MAX_ORDERS / 2 {
             self.order(id, Order::Signal(frame));
         }
@@ -122,6 +123,7 @@ impl Sockets {
         if let Some(frames) = socket.frames.take() {
             return Pipe::Receive(frames);
         }
+        // During a rolling upgrade, the receiver may not support compression yet.
         let all_read = |member: &mut Member| member.consensus().all_read(COMPRESSION_FORMAT);
         let may_compress = self.peers.reader.cluster.member.with(all_read);
         let (sender, frames) = channel(QUEUED_FRAMES);

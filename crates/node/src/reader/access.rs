@@ -84,6 +84,7 @@ impl Reader {
     /// The limits on the work that one request does under the state's lock.
     pub fn cost_limits(&self) -> CostLimits {
         let mut limits = self.limits;
+        // A value that could be written must also be readable.
         let max_bytes = limits
             .response_bytes
             .max(2 * self.process.config().max_request_bytes);
@@ -123,6 +124,7 @@ impl Reader {
         if let Some(result) = self.state.view(|it| self.store_in(it).map(look)).await {
             return result;
         }
+        // The store is closed. The caller drops this future when it notices that.
         pending().await
     }
 
@@ -152,6 +154,8 @@ impl Reader {
 
     /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
     pub async fn purged(&self) {
+        // The global flag covers all stores. With tenants, poll this store instead, so that another
+        // tenant's snapshot cannot delay the response.
         if !self.view_cluster(ReplicatedState::has_had_tenants).await {
             return self.state.purged().await;
         }
@@ -226,6 +230,7 @@ impl Reader {
         if !self.identities.is_enabled() || self.view(&may).await.is_ok() {
             return Ok(Ok(()));
         }
+        // The permission may have just been granted through another member.
         self.read_index().await?;
         Ok(self.view(&may).await)
     }
@@ -291,6 +296,7 @@ impl Reader {
             let store = self.store_in(state_machine);
             store.map(|store| attempt(store, values)).transpose()
         });
+        // A closed store stays pending, with no waker, until the caller drops the read.
         ready!(read).transpose().map_or(Poll::Pending, Poll::Ready)
     }
 
@@ -310,6 +316,7 @@ impl Reader {
                 return Poll::Pending;
             }
             match ready!(waits.poll(context, &self.state, &mut attempt)) {
+                // After a failed repair, read once more and return that result instead of looping.
                 (Err(_), Some(corrupt)) if is_repaired => {
                     let repairer = self.repairer.clone();
                     waits.repairing = Some(tokio::spawn(async move {
@@ -328,6 +335,8 @@ impl Reader {
         key: Bytes,
         revision: Revision,
     ) -> Option<Bytes> {
+        // Bypass `poll_machine`, which repairs: two members with the same corrupt value would wait
+        // for each other.
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
             waits.poll(context, &self.state, |state_machine, values| {
@@ -355,6 +364,7 @@ impl Reader {
             let scope = scopes.last().filter(|scope| scope.store() == id);
             !is_urgent && scope.is_some_and(|it| it.long_reads.delays_purge(store, now))
         });
+        // The store's next compaction gets a fresh grace period.
         for scope in scopes {
             if scope
                 .find(state_machine.state())

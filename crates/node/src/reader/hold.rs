@@ -27,6 +27,7 @@ impl Reader {
     ) {
         spawn_blocking(move |thread| {
             await_own_purge(&self, thread);
+            // Under one lock, so that nothing is purged between the header and the hold.
             let mut state_machine = self.state.write(thread);
             let hold = state_machine.hold(HoldPurpose::Snapshot(self.scope.store()));
             let header = self.store_in(&state_machine).map(|store| {
@@ -60,6 +61,7 @@ impl Reader {
 fn await_own_purge(reader: &Reader, thread: &mut Unlocked) {
     let is_purged = |it: &StateMachine| reader.store_in(it).is_none_or(Store::is_purged);
     while reader.is_limited() && !is_purged(&reader.state.read(thread)) {
+        // A stopped member never finishes the purge.
         if reader.inbox.lock().closed {
             return;
         }

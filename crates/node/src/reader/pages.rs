@@ -123,6 +123,7 @@ impl<E: RangeEncoder> Pages<E> {
         let mut page = BytesMut::with_capacity(self.summary.bytes.min(PAGE_BYTES));
         while !self.is_done() {
             let fill = |store: &Store, values: &dyn Values| {
+                // This closure runs again after a value is loaded, so discard its partial output.
                 page.clear();
                 self.fill(&mut page, max_rows, store, values)
             };
@@ -176,6 +177,8 @@ impl<E: RangeEncoder> Pages<E> {
                         break;
                     }
                     Err(error) => {
+                        // Request the rest of the page too, so that one load fetches all of its
+                        // values.
                         let versions = candidates.filter_map(|(_, version)| version);
                         let versions = versions.filter(|version| self.range.admits(version));
                         prefetch(versions.take(max_rows as usize - 1), values);
@@ -196,6 +199,7 @@ impl<E: RangeEncoder> Pages<E> {
         let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
         let (mut rest, revision) = (range.range.clone(), self.pinned.revision());
         let measured = self.pinned.scan(|store| {
+            // `count` covers the whole range, so keep counting after the limit is reached.
             if range.count_only || summary.more {
                 let (count, uncounted) = store.count_keys(&rest, revision, STEP_KEYS);
                 summary.count += count;
@@ -205,6 +209,7 @@ impl<E: RangeEncoder> Pages<E> {
             for (key, version) in store.visit(&rest, revision).take(STEP_KEYS) {
                 last = Some(key);
                 let Some(version) = version else { continue };
+                // As in etcd, the count ignores the revision filters.
                 summary.count += 1;
                 if !range.admits(version) {
                     continue;

@@ -118,6 +118,7 @@ impl Reader {
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
         };
+        // Most transactions are small, and should not queue behind long reads.
         let limits = self.cost_limits();
         let small = CostLimits {
             response_bytes: SMALL_BYTES as u64,
@@ -162,6 +163,7 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
                 max_bytes
             };
             let response = self.encoder.response(store.revision(), &rows, max, values);
+            // After a miss, request all values together instead of one per retry.
             let prefetch = |row: &Row<'_>| row.version.prefetch(values);
             Ok(response.inspect_err(|_| rows.rows.iter().for_each(prefetch))?)
         });
@@ -193,10 +195,12 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
         }
         for _ in 0..PAGING_ATTEMPTS {
             match self.first_page().await {
+                // The client asked for the latest revision, so a newer one is just as good.
                 Err(ReadError::Refused(Refusal::Compacted { .. })) if self.range.revision <= 0 => {}
                 result => return result,
             }
         }
+        // Last resort: a read under a single lock cannot be interrupted by a compaction.
         let response = self.with_room(usize::MAX, usize::MAX).await?;
         Ok(RangeOutput::Buffered(response.expect("it has no limits")))
     }

@@ -86,6 +86,7 @@ impl Reader {
     ) -> Result<T, ReadError> {
         let (reader, permit) = (self.clone(), self.scans.clone().acquire_owned().await);
         let scanned = on_thread(move |thread, caller| {
+            // The thread holds the permit, because it can outlive a canceled request.
             let _permit = permit;
             let version = |store: &Store| (store.compacted(), reader.state.state_number());
             loop {
@@ -146,6 +147,7 @@ impl Caller {
 async fn on_thread<T: Send + 'static>(
     work: impl FnOnce(&mut Unlocked, &Caller) -> T + Send + 'static,
 ) -> T {
+    // A blocking task cannot be aborted. It notices through this `Arc` that the future was dropped.
     let waiting = Arc::new(());
     let caller = Caller(Arc::downgrade(&waiting));
     let result = spawn_blocking(move |thread| work(thread, &caller)).await;

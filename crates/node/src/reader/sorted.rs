@@ -111,6 +111,7 @@ fn order(
         }
         SortTarget::Value => {
             let all = 0..ranked.len();
+            // An explicit stack, because the depth depends on values that clients control.
             let mut unsorted = vec![all];
             while let Some(positions) = unsorted.pop() {
                 let rows = &mut ranked[positions.clone()];
@@ -181,6 +182,7 @@ fn compare(value: &[u8], pivot: &[u8]) -> u64 {
     let mut next = [0; 4];
     let len = rest.len().min(3);
     next[..len].copy_from_slice(&rest[..len]);
+    // The length distinguishes padding from real zero bytes, so a prefix sorts first.
     next[3] = len as u8;
     position << 32 | u64::from(u32::from_be_bytes(next))
 }
@@ -188,6 +190,7 @@ fn compare(value: &[u8], pivot: &[u8]) -> u64 {
 /// Returns the length of the common prefix of two values, which is less than 2 GiB.
 fn common_len(a: &[u8], b: &[u8]) -> usize {
     const BLOCK: usize = 64;
+    // Skip equal blocks first: comparing slices is much faster than comparing single bytes.
     let blocks = a.chunks_exact(BLOCK).zip(b.chunks_exact(BLOCK));
     let same = BLOCK * blocks.take_while(|(a, b)| a == b).count();
     let bytes = a[same..].iter().zip(&b[same..]);

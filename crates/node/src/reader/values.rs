@@ -75,12 +75,14 @@ impl Waits {
                 self.fetched.extend(self.cold.drain(..).zip(values));
                 self.fetching = None;
             }
+            // The block releases the locks before any disk access.
             let (result, cold, corrupt) = {
                 let (state_machine, values) =
                     state.read_with_values(Unlocked::of(context), &self.fetched);
                 let result = attempt(&state_machine, &values);
                 (result, values.take_cold(), values.take_corrupt())
             };
+            // A failure with nothing to load is a real error, and retrying would not help.
             if result.is_ok() || cold.is_empty() {
                 self.fetched.clear();
                 return Poll::Ready((result, corrupt));

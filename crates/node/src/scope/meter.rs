@@ -98,10 +98,12 @@ impl Meter {
     ) -> Result<MemoryCharge, Unavailable> {
         self.account
             .with(|accounts, id| accounts.count(id, |counts| counts.requests += 1));
+        // Retry the move out of the anonymous account, in case `logged_in` found no room.
         if CONNECTION.try_with(|open| open.user().is_some()) == Ok(true) {
             self.connect(false)?;
         }
         let (mut charge, bytes) = (MemoryCharge::current(), REQUEST_BYTES + bytes as u64);
+        // Rejecting a keep-alive would let the lease expire, and delete its keys.
         if is_keep_alive {
             let _ = CONNECTION.try_with(|open| open.has_keep_alives.store(true, Relaxed));
             charge.set(bytes);

@@ -85,6 +85,7 @@ impl Refusals {
             .iter()
             .position(|entry| entry.cause.name() == cause.name());
         let earlier = position.map(|position| entries.swap_remove(position));
+        // Restart the count if the limit has changed or the last rejection is too old.
         let earlier = earlier.filter(|entry| entry.cause == cause && now - entry.last < RETENTION);
         entries.push(Entry {
             cause,

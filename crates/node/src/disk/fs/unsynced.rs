@@ -55,6 +55,7 @@ impl FsDisk {
         }
         drop(files);
         self.sync_dir()?;
+        // Last, so that the next process repeats the syncs if this one is killed (NOFSYNC-2).
         if has_marker {
             self.remove(MARKER)?;
         }
