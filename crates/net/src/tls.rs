@@ -115,12 +115,12 @@ impl Tls {
                 .then(|| self_signed::ensure(&directory, urls, settings.self_signed_years))
                 .transpose()
         };
-        let own = generate(&settings.clients, "client", client_urls)?;
-        let has_certificate = own.is_some() || settings.clients.cert_file.is_some();
+        let generated = generate(&settings.clients, "client", client_urls)?;
+        let has_certificate = generated.is_some() || settings.clients.cert_file.is_some();
         let clients = has_certificate
-            .then(|| Endpoint::open("", &settings.clients, settings, own))
+            .then(|| Endpoint::open("", &settings.clients, settings, generated))
             .transpose()?;
-        let own = generate(&settings.peers, "peer", peer_urls)?;
+        let generated = generate(&settings.peers, "peer", peer_urls)?;
         let secret_file = settings.join_secret_file.as_deref();
         if secret_file.is_some() && settings.max_version < TlsVersion::Tls13 {
             tracing::warn!(
@@ -129,7 +129,12 @@ impl Tls {
         }
         let mut tls = Self {
             clients: clients.map(Arc::new),
-            peers: Arc::new(Endpoint::open("peer-", &settings.peers, settings, own)?),
+            peers: Arc::new(Endpoint::open(
+                "peer-",
+                &settings.peers,
+                settings,
+                generated,
+            )?),
             secrets: secret_file.map(JoinSecrets::open).transpose()?,
             reloaders: Vec::new(),
             thread: Thread::default(),

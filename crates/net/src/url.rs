@@ -233,12 +233,12 @@ impl ListenUrl {
         match (self.url.scheme.is_unix(), other.url.scheme.is_unix()) {
             (true, true) => self.url.host == other.url.host,
             (false, false) => {
-                let (own, other) = (self.address, other.address);
-                let are_wildcards = own.ip().is_unspecified() && other.ip().is_unspecified();
+                let (address, other) = (self.address, other.address);
+                let are_wildcards = address.ip().is_unspecified() && other.ip().is_unspecified();
                 // Port 0 never matches, because each bind gets a different port.
-                (own.ip() == other.ip() || are_wildcards)
-                    && own.port() == other.port()
-                    && own.port() != 0
+                (address.ip() == other.ip() || are_wildcards)
+                    && address.port() == other.port()
+                    && address.port() != 0
             }
             _ => false,
         }

@@ -117,7 +117,7 @@ impl Activity {
     /// Serves [`Self::of_cluster`] of another member; `None` if the request is malformed.
     pub(crate) fn respond(&self, request: Bytes) -> Option<Bytes> {
         let request = ActivityRequest::decode(request).ok()?;
-        Some(self.own(request).encode_to_vec().into())
+        Some(self.local_activity(request).encode_to_vec().into())
     }
 
     /// Records events and samples until the member is `closed`.
@@ -145,7 +145,7 @@ impl Activity {
         request: ActivityRequest,
     ) -> Result<MemberActivity, NoAnswer> {
         if member == self.process.member_id() {
-            return Ok(self.own(request));
+            return Ok(self.local_activity(request));
         }
         let request = request.encode_to_vec();
         let response = self.ask(member, RequestKind::Activity, &request).await?;
@@ -166,27 +166,27 @@ impl Activity {
         }
     }
 
-    fn own(&self, request: ActivityRequest) -> MemberActivity {
-        let mut own = MemberActivity {
+    fn local_activity(&self, request: ActivityRequest) -> MemberActivity {
+        let mut activity = MemberActivity {
             // Never 0, so the message is not empty like the response of an older version.
             id: self.process.member_id(),
             uptime_ms: self.process.now().monotonic.0,
             ..MemberActivity::default()
         };
-        own.samples = self.samples.lock().newest(request.samples as usize);
-        own.events = self.events.lock().newest(request.events as usize);
+        activity.samples = self.samples.lock().newest(request.samples as usize);
+        activity.events = self.events.lock().newest(request.events as usize);
         if let limit @ 1.. = limit(request.clients.into(), 0) {
-            (own.clients, own.client_count) = self.clients.connections(limit);
+            (activity.clients, activity.client_count) = self.clients.connections(limit);
         }
         if let limit @ 1.. = limit(request.watches.into(), 0) {
-            (own.watches, own.watch_count) = self.clients.watches(limit);
+            (activity.watches, activity.watch_count) = self.clients.watches(limit);
         }
         if request.methods {
             let metrics = self.process.metrics();
             let v3 = metrics.calls.called().map(|(_, calls)| calls);
-            own.methods = v3.chain(metrics.tree.called()).collect();
+            activity.methods = v3.chain(metrics.tree.called()).collect();
         }
-        own
+        activity
     }
 
     fn observe(&self, state_machine: &StateMachine) -> Observation {

@@ -202,9 +202,9 @@ impl Identities {
     pub fn user_of<'a>(&self, certificate: &'a ClientCertificate) -> Option<&'a Arc<str>> {
         // A certificate without a tenant URI belongs to the default store. One with a malformed URI
         // belongs to no store.
-        let is_own = certificate.tenant.map(Option::unwrap_or_default) == Ok(self.tenant);
+        let is_for_store = certificate.tenant.map(Option::unwrap_or_default) == Ok(self.tenant);
         let name = &certificate.common_name;
-        (self.takes_certificates && is_own && !name.is_empty()).then_some(name)
+        (self.takes_certificates && is_for_store && !name.is_empty()).then_some(name)
     }
 
     /// `Some` if the caller is the operator in a tenant: with its user, if it has one.
@@ -254,13 +254,15 @@ impl Identities {
         // As in etcd, a token takes precedence over the certificate, even if the token is invalid.
         let Some(token) = &caller.token else {
             let certificate = caller.certificate.as_ref();
-            return Some(match certificate.and_then(|it| self.user_of(it)) {
-                Some(name) => Requester::User {
-                    name: name.clone(),
-                    revision: auth.revision(),
+            return Some(
+                match certificate.and_then(|certificate| self.user_of(certificate)) {
+                    Some(name) => Requester::User {
+                        name: name.clone(),
+                        revision: auth.revision(),
+                    },
+                    None => Requester::Anonymous,
                 },
-                None => Requester::Anonymous,
-            });
+            );
         };
         let found = match &self.tokens {
             Tokens::None | Tokens::Operator(..) => None,

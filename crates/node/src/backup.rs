@@ -97,8 +97,8 @@ impl Backups {
 
     fn role(&self, unlocked: &mut Unlocked) -> MemberRole {
         let (id, state_machine) = (self.process.member_id(), self.state.read(unlocked));
-        let own = state_machine.membership().members().get(&id);
-        let storage = own.map(|own| own.storage);
+        let local_member = state_machine.membership().members().get(&id);
+        let storage = local_member.map(|member| member.storage);
         drop(state_machine);
         // Once the state records this start, everything committed before the restart has been
         // applied.

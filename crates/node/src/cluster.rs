@@ -132,8 +132,8 @@ impl Handover<'_> {
             .with_member(|member, now| member.consensus().successors(now).is_empty())
         {
             self.0.inbox.step(Input::HandOver);
-            let own = self.0.process.member_id();
-            let is_over = |leader| leader != Some(own);
+            let local_id = self.0.process.member_id();
+            let is_over = |leader| leader != Some(local_id);
             self.wait_for_leader(is_over, self.0.process.config().election_timeout)
                 .await;
         }
@@ -147,11 +147,15 @@ impl Handover<'_> {
             .await
     }
 
-    async fn wait_for_leader(&self, is_it: impl Fn(Option<u64>) -> bool, within: Duration) -> bool {
+    async fn wait_for_leader(
+        &self,
+        is_expected: impl Fn(Option<u64>) -> bool,
+        within: Duration,
+    ) -> bool {
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(2)).await;
-            if is_it(self.0.status().leader) {
+            if is_expected(self.0.status().leader) {
                 // Count the change before the client learns of it, not at the next tick.
                 self.0.note_leader();
                 return true;

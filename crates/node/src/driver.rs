@@ -240,12 +240,19 @@ impl EventLoop {
 
     /// Updates the links, and what else depends on the members.
     fn link(&mut self, unlocked: &mut Unlocked) {
-        let own = self.process.member_id();
+        let local_id = self.process.member_id();
         let admission = &self.peers.admission;
         let (peers, role, others) = admission.decide_with(unlocked, |handshake, view| {
             let membership = view.state_machine.membership();
-            let others = membership.members().keys().filter(|id| **id != own).count();
-            let role = membership.members().get(&own).map(|own| own.role);
+            let others = membership
+                .members()
+                .keys()
+                .filter(|id| **id != local_id)
+                .count();
+            let role = membership
+                .members()
+                .get(&local_id)
+                .map(|member| member.role);
             (handshake.peers(view), role, others)
         });
         // A new member is not in its own state until it has caught up.

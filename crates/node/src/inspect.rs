@@ -129,7 +129,7 @@ impl Inspector {
     }
 
     /// This member's status.
-    pub async fn own_status(self: &Arc<Self>) -> MemberStatus {
+    pub async fn local_status(self: &Arc<Self>) -> MemberStatus {
         self.measure_disk().await;
         let inspector = self.clone();
         // This parses certificates, which may take long.
@@ -141,7 +141,7 @@ impl Inspector {
     pub async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
         if member == self.process.member_id() {
             return Some(PeerStatus {
-                status: Some(self.own_status().await),
+                status: Some(self.local_status().await),
                 clock_ahead_ms: 0,
             });
         }
@@ -167,7 +167,7 @@ impl Inspector {
     }
 
     pub(crate) async fn encoded_status(self: &Arc<Self>) -> Option<Bytes> {
-        Some(self.own_status().await.encode_to_vec().into())
+        Some(self.local_status().await.encode_to_vec().into())
     }
 
     fn read_status(&self, thread: &mut Unlocked) -> MemberStatus {
@@ -263,12 +263,12 @@ impl Inspector {
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {
         let now_s = i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX);
         let certificates = self.tls.certificates().into_iter();
-        let certificates = certificates.map(|own| Certificate {
-            flag: own.flag,
-            file: own.path.display().to_string(),
-            expires_at_s: own.expires_at_s,
+        let certificates = certificates.map(|certificate| Certificate {
+            flag: certificate.flag,
+            file: certificate.path.display().to_string(),
+            expires_at_s: certificate.expires_at_s,
             // Round down, so that a certificate that expired an hour ago shows -1 days, not 0.
-            days_left: (own.expires_at_s - now_s).div_euclid(DAY_S),
+            days_left: (certificate.expires_at_s - now_s).div_euclid(DAY_S),
         });
         certificates.collect()
     }

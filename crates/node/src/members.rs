@@ -37,12 +37,12 @@ impl Members {
     /// This member's status for other servers with `--join`: for the response to `caller`, or for
     /// a request.
     pub async fn server_status(&self, caller: Option<&ServerStatus>) -> ServerStatus {
-        let own = (
+        let name_and_urls = (
             self.process.config().name.clone(),
             self.admission.peer_urls().await,
         );
         self.admission
-            .decide(|handshake, view| join::member_status(handshake, view, own, caller))
+            .decide(|handshake, view| join::member_status(handshake, view, name_and_urls, caller))
             .await
     }
 

@@ -195,7 +195,7 @@ impl Running {
             reclaim_bytes: segment_bytes.into(),
             purge_changes: PURGE_CHANGES,
         };
-        let own_member = Member::new(boot, sizes, schedule)?;
+        let local_member = Member::new(boot, sizes, schedule)?;
         let Opened {
             journal,
             state_machine,
@@ -205,7 +205,7 @@ impl Running {
             log: log_times,
             checkpoints: checkpoint_times,
         };
-        let own = Alarm {
+        let local_alarm = Alarm {
             member: identity.member,
             kind: AlarmKind::NoSpace,
         };
@@ -215,7 +215,7 @@ impl Running {
         let room = ReserveOptions {
             checkpoint_bytes: longest_checkpoint(&disk)? + sizes.checkpoint_growth,
             // Only an alarm that the member raised itself says anything about its disk.
-            is_low_on_space: alarms.get(&own) == Some(&AlarmBy::Member),
+            is_low_on_space: alarms.get(&local_alarm) == Some(&AlarmBy::Member),
             reserve_state: reserve,
             disk_size,
         };
@@ -247,7 +247,7 @@ impl Running {
             state: state.clone(),
             space: space.clone(),
             tls,
-            member: own_member,
+            member: local_member,
             backlog,
             handshake,
         });
@@ -366,7 +366,11 @@ impl Running {
         }
         let (state, admission) = (self.node.state(), &self.node.peers().admission);
         let disk = state.segments.disk();
-        let is_final = state.view(|it| admission.handshake().is_refused_for_good(it.membership()));
+        let is_final = state.view(|state_machine| {
+            admission
+                .handshake()
+                .is_refused_for_good(state_machine.membership())
+        });
         // Persist the rejection: at the next start, the members that know about it may be down.
         if self.node.members().is_expelled()
             && is_final.await

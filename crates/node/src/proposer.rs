@@ -192,7 +192,7 @@ impl Proposer {
             return client;
         };
         let tenant = self.reader.scope.tenant();
-        client.in_tenant(tenant.as_ref().map_or("", |it| &it.name), user)
+        client.in_tenant(tenant.as_ref().map_or("", |tenant| &tenant.name), user)
     }
 
     /// Checks a write, and queues it for the driver.
@@ -519,12 +519,12 @@ impl Proposer {
         let Some(mut check) = SpaceCheck::of(operation) else {
             return Ok(None);
         };
-        let (space, own_id) = (&self.space, self.process.member_id());
+        let (space, local_id) = (&self.space, self.process.member_id());
         loop {
             let advanced = self.state.view(|state_machine| {
                 let (state, store) = (state_machine.state(), self.reader.store_in(state_machine)?);
                 let step = check.advance(
-                    own_id,
+                    local_id,
                     &space.limits,
                     (state, store),
                     space.is_low_on_space() || space.shortages.is_memory_full(),
@@ -553,8 +553,9 @@ impl Proposer {
                     let mut no_space = scope.no_space.subscribe();
                     space.refuse(self.reader.scope.store(), refusal);
                     self.inbox.wake();
-                    let is_raised =
-                        |it: &NoSpace| it.in_cluster || it.in_store && !refusal.refused_for_disk;
+                    let is_raised = |alarm: &NoSpace| {
+                        alarm.in_cluster || alarm.in_store && !refusal.refused_for_disk
+                    };
                     let raised = async { no_space.wait_for(is_raised).await.is_ok() };
                     let _ = timeout(limit, raised).await;
                 }
@@ -589,7 +590,7 @@ impl Proposer {
     }
 
     /// Proposes a command that this member has decided on.
-    pub(super) fn propose_own(self: &Arc<Self>, operation: Operation) {
+    pub(super) fn propose_upkeep(self: &Arc<Self>, operation: Operation) {
         let proposer = self.clone();
         let span = match self.reader.scope.tenant() {
             Some(tenant) => tracing::info_span!("tenant", name = tenant.name),
@@ -630,15 +631,16 @@ impl Proposer {
         if self.cluster.leadership.was_between(began, election) {
             return TimeoutCause::LeaderLost;
         }
-        let own = self.process.member_id();
+        let local_id = self.process.member_id();
         // A link that reconnected in the meantime may have dropped the request.
-        let is_connected = |member: u64| member == own || self.links.is_up_since(member, began);
+        let is_connected =
+            |member: u64| member == local_id || self.links.is_up_since(member, began);
         let is_cut_off = match self.cluster.status().leader {
             None => false,
-            Some(leader) if leader == own => {
+            Some(leader) if leader == local_id => {
                 let voters = self
                     .reader
-                    .view_cluster(|it| Vec::from_iter(it.membership().voters()));
+                    .view_cluster(|state| Vec::from_iter(state.membership().voters()));
                 let voters = voters.await;
                 voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }

@@ -179,7 +179,10 @@ fn tenant(der: &CertificateDer<'_>) -> Result<Option<u64>, InvalidTenantUri> {
         parts.any(|part| part.eq_ignore_ascii_case(URI_SCHEME))
     };
     let certificate = read(der);
-    let Some(Ok(extension)) = certificate.as_ref().map(|it| it.subject_alternative_name()) else {
+    let Some(Ok(extension)) = certificate
+        .as_ref()
+        .map(|parsed| parsed.subject_alternative_name())
+    else {
         // The names cannot be parsed. Fail closed if the raw bytes look like a tenant URI.
         return match mentions_scheme(der) {
             true => Err(InvalidTenantUri),

@@ -264,13 +264,13 @@ fn an_authority_expires_without_a_change_of_its_file() {
 #[tokio::test]
 async fn a_certificate_must_have_an_allowed_name() {
     let ours = Authority::new("ours");
-    let own = ours.sign("m1", &["127.0.0.1"], 1);
+    let transport = ours.sign("m1", &["127.0.0.1"], 1);
     let allowing = |cns: &[&str], hosts: &[&str]| {
         let all = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         member(Transport {
             allowed_cns: all(cns),
             allowed_hostnames: all(hosts),
-            ..own.clone()
+            ..transport.clone()
         })
     };
     let (good, bad) = (
@@ -289,11 +289,11 @@ async fn a_certificate_must_have_an_allowed_name() {
 #[tokio::test]
 async fn a_peer_is_refused_if_its_certificate_lacks_its_address() {
     let ours = Authority::new("ours");
-    let own = ours.sign("m1", &["127.0.0.1"], 1);
-    let server = member(own.clone());
+    let transport = ours.sign("m1", &["127.0.0.1"], 1);
+    let server = member(transport.clone());
     let lax = member(Transport {
         skip_client_san: true,
-        ..own
+        ..transport
     });
     let elsewhere = member(ours.sign("m2", &["10.9.8.7"], 2));
     assert_refused(
@@ -554,9 +554,9 @@ fn errors_for_invalid_files_name_the_flag_and_the_file() {
 #[test]
 fn a_member_reports_when_its_certificates_expire() {
     let ours = Authority::new("ours");
-    let own = ours.sign("m1", &["127.0.0.1"], 1);
-    let path = own.cert_file.clone().unwrap();
-    let reported = member(own.clone()).certificates();
+    let transport = ours.sign("m1", &["127.0.0.1"], 1);
+    let path = transport.cert_file.clone().unwrap();
+    let reported = member(transport.clone()).certificates();
     let default = rcgen::date_time_ymd(4096, 1, 1).unix_timestamp();
     let expected = |expires_at_s| {
         let file = |flag: &str, path, expires_at_s| CertificateFile {
@@ -578,7 +578,7 @@ fn a_member_reports_when_its_certificates_expire() {
     let intermediate = params.signed_by(&key, &ours.issuer).unwrap().pem();
     let chain = std::fs::read_to_string(&path).unwrap() + &intermediate;
     std::fs::write(&path, chain).unwrap();
-    let reported = member(own).certificates();
+    let reported = member(transport).certificates();
     assert_eq!(reported, expected(1_893_456_000));
     assert_eq!(Tls::anonymous().certificates(), []);
 }

@@ -41,8 +41,8 @@ pub(super) struct Observation {
 impl Observation {
     /// Whether the state contains this member's start, and thus everything before it.
     fn has_caught_up(&self) -> bool {
-        let own = self.members.get(&self.member);
-        own.is_some_and(|own| own.storage == self.storage)
+        let local_member = self.members.get(&self.member);
+        local_member.is_some_and(|member| member.storage == self.storage)
     }
 }
 
@@ -223,35 +223,39 @@ fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 }
 
 fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-    let (own, mut found) = (now.member, Vec::new());
+    let (local_id, mut found) = (now.member, Vec::new());
     if let (None, Some(reason)) = (last.quarantine, now.quarantine) {
         let text = format!("stopped serving clients: {}", describe(reason));
-        found.push(problem("repair", own, &text));
+        found.push(problem("repair", local_id, &text));
     }
     if now.states_received > last.states_received {
-        found.push(event("repair", own, "received the state of another member"));
+        found.push(event(
+            "repair",
+            local_id,
+            "received the state of another member",
+        ));
     }
     if last.quarantine.is_some() && now.quarantine.is_none() {
-        found.push(event("repair", own, "serves clients again"));
+        found.push(event("repair", local_id, "serves clients again"));
     }
     if let count @ 1.. = now.values_repaired - last.values_repaired {
         let values = if count == 1 { "value" } else { "values" };
         let text = format!("repaired {count} corrupt {values} from another member");
-        found.push(problem("repair", own, &text));
+        found.push(problem("repair", local_id, &text));
     }
     found
 }
 
 fn backup(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-    let (own, mut found) = (now.member, Vec::new());
+    let (local_id, mut found) = (now.member, Vec::new());
     let (before, backup) = (&last.backup, &now.backup);
     // A member that no longer leads forgets its error.
-    let leads = now.leader.is_some_and(|(leader, _)| leader == own);
+    let leads = now.leader.is_some_and(|(leader, _)| leader == local_id);
     if before.error.is_empty() && !backup.error.is_empty() {
         let text = format!("cannot write the backup: {}", backup.error);
-        found.push(problem("backup", own, &text));
+        found.push(problem("backup", local_id, &text));
     } else if leads && !before.error.is_empty() && backup.error.is_empty() {
-        found.push(event("backup", own, "writes the backup again"));
+        found.push(event("backup", local_id, "writes the backup again"));
     }
     // A new leader finds the last copy of the old one, which has the same time.
     if backup.copied_at != before.copied_at {

@@ -69,10 +69,11 @@ impl RotatedFile {
     /// Returns the size of the file.
     fn reopen_if_moved(&mut self) -> io::Result<u64> {
         // Compare inodes: after logrotate has run, the path exists but refers to another file.
-        let own = self.file.metadata()?;
-        let is_own = |named: fs::Metadata| (named.dev(), named.ino()) == (own.dev(), own.ino());
-        if self.path.metadata().is_ok_and(is_own) {
-            return Ok(own.len());
+        let opened = self.file.metadata()?;
+        let is_same_file =
+            |named: fs::Metadata| (named.dev(), named.ino()) == (opened.dev(), opened.ino());
+        if self.path.metadata().is_ok_and(is_same_file) {
+            return Ok(opened.len());
         }
         self.file = open(&self.path)?;
         Ok(self.file.metadata()?.len())

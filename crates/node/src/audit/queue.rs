@@ -109,13 +109,13 @@ impl Queue {
         batch.bytes.clear();
         batch.bytes.shrink_to(RETAINED_BYTES);
         (batch.lines, batch.dropped_lines) = (0, 0);
-        let is_idle = |it: &mut Waiting| it.batch.lines == 0 && !it.is_closed;
+        let is_idle = |state: &mut Waiting| state.batch.lines == 0 && !state.is_closed;
         let waiting = self.changed.wait_while(self.waiting.lock(), is_idle);
         let waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         // Let more lines accumulate, so that one system call writes them all.
         let waited = self
             .changed
-            .wait_timeout_while(waiting, BATCH_INTERVAL, |it| !it.is_closed);
+            .wait_timeout_while(waiting, BATCH_INTERVAL, |state| !state.is_closed);
         let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
         // Swapping reuses both buffers, and lets the caller write without holding the lock.
         std::mem::swap(&mut waiting.batch, batch);

@@ -237,7 +237,7 @@ impl<'a> Keys<'a> {
         // Require the slash: `/ab` is not below `/a`.
         let is_below = |key: &[u8]| {
             key.strip_prefix(path)
-                .is_some_and(|it| it.starts_with(b"/"))
+                .is_some_and(|rest| rest.starts_with(b"/"))
         };
         if self.begin(op, path, is_below) {
             if let tree::Op::Delete { recursive, .. } = request.op
@@ -264,7 +264,9 @@ impl<'a> Keys<'a> {
         self.examined += 1;
         let mut prefixes = self.prefixes.iter().map(String::as_bytes);
         // A range that starts before a prefix can still reach into it.
-        if !self.prefixes.is_empty() && !prefixes.any(|it| key.starts_with(it) || covers(it)) {
+        if !self.prefixes.is_empty()
+            && !prefixes.any(|prefix| key.starts_with(prefix) || covers(prefix))
+        {
             return false;
         }
         if self.line.len() >= MAX_LINE_BYTES {

@@ -55,8 +55,8 @@ impl Jwt {
                 public_key(keys.method, &read(file)?).map_err(|reason| wrong(file, reason))?
             }
             (_, Some((file, text))) => {
-                let own = own_public_key(keys.method, text);
-                own.map_err(|reason| wrong(file, reason))?
+                let derived = derive_public_key(keys.method, text);
+                derived.map_err(|reason| wrong(file, reason))?
             }
             (_, None) => unreachable!("the flag needs one of them"),
         };
@@ -92,7 +92,9 @@ impl Jwt {
         if claims["tenant"] != tenant_claim(tenant) {
             return None;
         }
-        let name = claims["username"].as_str().filter(|it| !it.is_empty())?;
+        let name = claims["username"]
+            .as_str()
+            .filter(|name| !name.is_empty())?;
         Some((name.into(), claims["revision"].as_u64()?))
     }
 }
@@ -148,7 +150,7 @@ fn public_key(method: Algorithm, text: &[u8]) -> Read<DecodingKey> {
 }
 
 /// The public part of a private key.
-fn own_public_key(method: Algorithm, text: &[u8]) -> Read<DecodingKey> {
+fn derive_public_key(method: Algorithm, text: &[u8]) -> Read<DecodingKey> {
     if is_secret(method) {
         return public_key(method, text);
     }
@@ -204,13 +206,13 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         let secret = file("secret", "long enough to be one");
         let other = Jwt::load(&keys(Algorithm::HS256, None, Some(secret), 60)).unwrap();
         assert_eq!(other.user(&token, (0, 0)), None);
-        let own = other.make("al", 8, (0, 0)).unwrap();
-        assert_eq!(other.user(&own, (0, 0)), Some(("al".into(), 8)));
-        assert_eq!(maker.user(&own, (0, 0)), None);
+        let hmac_token = other.make("al", 8, (0, 0)).unwrap();
+        assert_eq!(other.user(&hmac_token, (0, 0)), Some(("al".into(), 8)));
+        assert_eq!(maker.user(&hmac_token, (0, 0)), None);
         let of_tenant = other.make("al", 8, (5, 0)).unwrap();
         let is_valid = |token, tenant| other.user(token, tenant).is_some();
         assert!(is_valid(&of_tenant, (5, 0)) && !is_valid(&of_tenant, (6, 0)));
-        assert!(!is_valid(&of_tenant, (0, 0)) && !is_valid(&own, (5, 0)));
+        assert!(!is_valid(&of_tenant, (0, 0)) && !is_valid(&hmac_token, (5, 0)));
         assert!(!is_valid(&of_tenant, (5, 1)));
         let wrong = Jwt::load(&keys(
             es,

@@ -97,7 +97,9 @@ impl Passwords {
 
     /// Whether comparing a password with `hash` would take too long.
     pub fn is_expensive(&self, hash: &str) -> bool {
-        let cost = hash.parse::<bcrypt::HashParts>().map(|it| it.get_cost());
+        let cost = hash
+            .parse::<bcrypt::HashParts>()
+            .map(|parts| parts.get_cost());
         cost.is_ok_and(|cost| cost > self.max_cost)
     }
 
@@ -223,9 +225,9 @@ mod tests {
         assert_eq!(verify(Some(&new), "right").await, (false, 5));
         assert_eq!(verify(Some(&new), "new").await, (true, 6));
         assert_eq!(verify(Some(&new), "new").await, (true, 6));
-        let own = passwords.hash("al", "own").await.unwrap();
+        let local_hash = passwords.hash("al", "own").await.unwrap();
         assert_eq!(
-            verify(Some(&own), "own").await,
+            verify(Some(&local_hash), "own").await,
             (true, 6),
             "it was set here"
         );

@@ -117,8 +117,8 @@ impl Queue {
             self.results.clear();
         }
         self.results.insert(fingerprint, is_right);
-        let is_it = |pending: &mut Pending| pending.attempt.fingerprint == fingerprint;
-        for pending in self.running.extract_if(.., is_it) {
+        let is_match = |pending: &mut Pending| pending.attempt.fingerprint == fingerprint;
+        for pending in self.running.extract_if(.., is_match) {
             pending.result.send_replace(Some(is_right));
         }
     }

@@ -151,7 +151,7 @@ impl BackupDriver {
         let may_compress = move || {
             cluster
                 .member
-                .with(|it| it.consensus().all_read(COMPRESSION_FORMAT))
+                .with(|member| member.consensus().all_read(COMPRESSION_FORMAT))
         };
         self.location.create_compressed(may_compress)
     }

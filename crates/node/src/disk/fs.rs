@@ -139,10 +139,14 @@ impl FsDisk {
         let Shared {
             path, directory, ..
         } = &*self.shared;
-        let id = |found: io::Result<std::fs::Metadata>| found.map(|it| (it.dev(), it.ino())).ok();
+        let id = |found: io::Result<std::fs::Metadata>| {
+            found.map(|metadata| (metadata.dev(), metadata.ino())).ok()
+        };
         let leads_here = |path: &Path| id(std::fs::metadata(path)) == id(directory.metadata());
         // A deletion is reported by `sync` instead.
-        let is_deleted = directory.metadata().is_ok_and(|it| it.nlink() == 0);
+        let is_deleted = directory
+            .metadata()
+            .is_ok_and(|metadata| metadata.nlink() == 0);
         let has_logged = &self.shared.has_logged_move;
         if leads_here(path) || is_deleted || has_logged.swap(true, Ordering::Relaxed) {
             return;

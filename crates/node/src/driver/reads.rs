@@ -42,6 +42,10 @@ impl Reads {
     /// Drops the reads that timed out, which makes their tasks fail.
     pub(super) fn expire(&mut self, now: Instant) {
         // All reads have the same timeout, so the queue is sorted by deadline.
-        while self.waiting.pop_front_if(|it| it.deadline <= now).is_some() {}
+        while self
+            .waiting
+            .pop_front_if(|batch| batch.deadline <= now)
+            .is_some()
+        {}
     }
 }

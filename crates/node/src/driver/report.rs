@@ -42,7 +42,7 @@ impl EventLoop {
             Event::Propose(store, operation) => {
                 let scope = self.state.scopes.get(store).expect("SCOPE-1");
                 let identities = scope.identities.clone();
-                (self.proposer.for_scope(scope, identities, false)).propose_own(operation);
+                (self.proposer.for_scope(scope, identities, false)).propose_upkeep(operation);
             }
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.cluster, to),

@@ -100,13 +100,13 @@ impl Admission {
 
     pub(crate) async fn peer_urls(&self) -> Vec<String> {
         let id = self.process.member_id();
-        let own = self
+        let local_member = self
             .state
             .view(|state_machine| state_machine.membership().members().get(&id).cloned());
         // With --join, addresses can change between starts, so the flags override the recorded
         // URLs.
-        match own.await {
-            Some(own) if self.process.config().join_urls.is_empty() => own.peer_urls,
+        match local_member.await {
+            Some(member) if self.process.config().join_urls.is_empty() => member.peer_urls,
             Some(_) | None => {
                 let urls = self.process.config().advertise_peer_urls.iter();
                 urls.map(ToString::to_string).collect()

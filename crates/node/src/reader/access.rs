@@ -121,7 +121,11 @@ impl Reader {
 
     /// Looks at the store, without its values. Does not wait, not even during a quarantine.
     pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        if let Some(result) = self.state.view(|it| self.store_in(it).map(look)).await {
+        if let Some(result) = self
+            .state
+            .view(|state_machine| self.store_in(state_machine).map(look))
+            .await
+        {
             return result;
         }
         // The store is closed. The caller drops this future when it notices that.
@@ -130,7 +134,9 @@ impl Reader {
 
     /// Looks at the members, the jobs and all stores. Not public (HANDLE-1).
     pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
-        self.state.view(|it| look(it.state())).await
+        self.state
+            .view(|state_machine| look(state_machine.state()))
+            .await
     }
 
     /// [`Self::view`] for a `poll` function; `None` if the store is closed.
@@ -341,7 +347,7 @@ impl Reader {
         let read = poll_fn(|context| {
             waits.poll(context, &self.state, |state_machine, values| {
                 let store = state_machine.state().get(store);
-                let version = store.and_then(|it| it.version_written_at(&key, revision));
+                let version = store.and_then(|store| store.version_written_at(&key, revision));
                 let value = version
                     .map(|version| version.read(&key, values))
                     .transpose();
@@ -362,7 +368,7 @@ impl Reader {
             let is_urgent = is_awaited && id == StoreId::DEFAULT || self.space.is_low(store);
             scopes.extend(self.state.scopes.get(id));
             let scope = scopes.last().filter(|scope| scope.store() == id);
-            !is_urgent && scope.is_some_and(|it| it.long_reads.delays_purge(store, now))
+            !is_urgent && scope.is_some_and(|scope| scope.long_reads.delays_purge(store, now))
         });
         // The store's next compaction gets a fresh grace period.
         for scope in scopes {

@@ -26,7 +26,7 @@ impl Reader {
         write: impl FnOnce(SnapshotHeader, SnapshotSource<'_>) + Send + 'static,
     ) {
         spawn_blocking(move |thread| {
-            await_own_purge(&self, thread);
+            await_store_purge(&self, thread);
             // Under one lock, so that nothing is purged between the header and the hold.
             let mut state_machine = self.state.write(thread);
             let hold = state_machine.hold(HoldPurpose::Snapshot(self.scope.store()));
@@ -58,8 +58,9 @@ impl Reader {
 }
 
 /// With overlapping snapshots, a tenant could otherwise keep its history beyond its limit.
-fn await_own_purge(reader: &Reader, thread: &mut Unlocked) {
-    let is_purged = |it: &StateMachine| reader.store_in(it).is_none_or(Store::is_purged);
+fn await_store_purge(reader: &Reader, thread: &mut Unlocked) {
+    let is_purged =
+        |state_machine: &StateMachine| reader.store_in(state_machine).is_none_or(Store::is_purged);
     while reader.is_limited() && !is_purged(&reader.state.read(thread)) {
         // A stopped member never finishes the purge.
         if reader.inbox.lock().closed {

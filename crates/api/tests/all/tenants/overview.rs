@@ -145,7 +145,7 @@ fn a_member_reports_each_limit_that_has_refused_a_client_until_it_is_raised() {
         let _ = a.call("Watch/Watch", create).await;
 
         let reported = async || {
-            let status = member.node.inspector().own_status().await;
+            let status = member.node.inspector().local_status().await;
             let refusals = status.refusals.into_iter();
             let mut names: Vec<_> = refusals
                 .map(|refusals| (refusals.tenant, refusals.limit))
@@ -157,7 +157,7 @@ fn a_member_reports_each_limit_that_has_refused_a_client_until_it_is_raised() {
         assert_eq!(reported().await, expected);
         set(&member, Limit::Connections, 2).await;
         assert_eq!(reported().await, expected[1..]);
-        let connections = member.node.inspector().own_status().await.connections;
+        let connections = member.node.inspector().local_status().await.connections;
         let default = Limits::default().get(Limit::Connections);
         assert_eq!(connections.unwrap().limit_sum, 2 + default);
         drop((a, second, watch));
@@ -180,7 +180,7 @@ fn a_status_has_only_the_most_frequent_refusals_of_a_thousand_tenants() {
                 .meter
                 .refuse(Unavailable::TooManyRequests);
         }
-        let refusals = member.node.inspector().own_status().await.refusals;
+        let refusals = member.node.inspector().local_status().await.refusals;
         assert_eq!((refusals.len(), &*refusals[0].tenant), (100, "t777"));
         member.stop().await;
     });

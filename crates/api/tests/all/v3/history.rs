@@ -32,7 +32,7 @@ fn keys_that_exceed_the_memory_are_refused_until_some_are_deleted() {
             refusal.message().contains("space exceeded") && number > 25,
             "{refusal} at {number}"
         );
-        assert!(inspector.own_status().await.is_memory_short);
+        assert!(inspector.local_status().await.is_memory_short);
         let all = DeleteRangeRequest {
             key: "0".into(),
             range_end: "1".into(),
