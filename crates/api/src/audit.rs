@@ -230,7 +230,7 @@ impl AuditEntry {
             };
         }
         match (is_done, self.source) {
-            (true, Source::ConsoleChange) => log_line!(info, "change by the console"),
+            (true, Source::ConsoleChange) => log_line!(info, "console change"),
             (true, _) => log_line!(info, "security event"),
             (false, _) => log_line!(warn, "security event"),
         }

@@ -121,13 +121,13 @@ fn refusal(
         )),
         Console::ReadLocally if !is_local(client, request) => Some((
             StatusCode::FORBIDDEN,
-            "only clients on this member's machine may use the console, \
-             at localhost and without a proxy: \
-             start the member with --console=read or --console=write to serve all clients\n",
+            "the console is only available on this member's machine, via localhost and without a \
+             proxy: start the member with --console=read or --console=write to allow remote \
+             access\n",
         )),
         _ if is_foreign => Some((
             StatusCode::FORBIDDEN,
-            "pages of other origins may not use the console\n",
+            "cross-origin requests to the console are not allowed\n",
         )),
         Console::ReadLocally | Console::Read | Console::Write => None,
     }
@@ -172,7 +172,7 @@ async fn call(
     let is_read = gateway::only_reads(path);
     if !is_read && console != Console::Write {
         let reason =
-            "the console only reads: start this member with --console=write to allow changes\n";
+            "the console is read-only: start this member with --console=write to allow changes\n";
         return refuse_call(gateway, path, StatusCode::FORBIDDEN, reason);
     }
     let source = match is_read {

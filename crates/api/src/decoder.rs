@@ -66,7 +66,7 @@ impl Decoder {
 
     /// Admits a call, or refuses it if [`MAX_CALLS`] are in progress.
     pub(crate) fn admit(&self) -> Result<Permit<'_>, Status> {
-        let reason = "this member is decoding too many values: try again in a moment";
+        let reason = "this member is decoding too many values: try again shortly";
         let call = self.calls.try_acquire();
         Ok(Permit {
             running: &self.running,
@@ -114,7 +114,7 @@ pub(crate) async fn run_in_turn<T: Send + 'static>(
         decoded.await
     });
     let decoded = task.join_next().await.expect("it was spawned").flatten();
-    decoded.map_err(|error| Status::internal(format!("decoding has failed: {error}")))
+    decoded.map_err(|error| Status::internal(format!("decoding failed: {error}")))
 }
 
 fn respond(request: &DecodeRequest) -> DecodeResponse {

@@ -21,9 +21,9 @@ use quorate_proto::inspect::Listener;
 use quorate_store::{MemberInfo, ReplicatedState};
 
 /// The error for a client that EXPOSURE-1 refuses while authentication is disabled.
-pub(crate) const UNPROTECTED: &str = "this cluster has tenants, and its authentication is disabled, so it serves no other \
-     clients from the network: select a tenant, or enable authentication at a loopback URL or with \
-     --root-password-file";
+pub(crate) const UNPROTECTED: &str = "this cluster has tenants but authentication is disabled, \
+    so only tenant clients can connect over the network: select a tenant, or enable \
+    authentication through a loopback URL or with --root-password-file";
 
 /// How long a passed check also holds for further tenants. The status of a member takes time in
 /// proportion to the number of tenants, and up to a second if the member hangs.
@@ -48,18 +48,18 @@ impl LastCheck {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Exposure {
     #[error(
-        "without authentication, the clients of tenants could act as the operator at {url} of \
-         member {member}: have authentication enabled, or require client certificates there"
+        "without authentication, tenant clients could act as the operator at {url} on member \
+         {member}: run with authentication enabled, or require client certificates on that URL"
     )]
     Listener { member: String, url: String },
     #[error(
-        "anyone who reaches {url} of member {member} can act as a peer, and read the data of all \
-         tenants: use https peer URLs, with --join-secret-file or --peer-trusted-ca-file"
+        "anyone who can reach {url} on member {member} can act as a peer and read every tenant's \
+         data: use https peer URLs with --join-secret-file or --peer-trusted-ca-file"
     )]
     PeerListener { member: String, url: String },
     #[error(
-        "member {0} does not respond, so its ports might be open to the clients of tenants: start \
-         it, upgrade it, or remove it"
+        "member {0} is not responding, and its ports might be open to tenant clients: start, \
+         upgrade, or remove the member"
     )]
     Unknown(String),
 }

@@ -168,9 +168,9 @@ impl Gateway {
         let response = match route.method {
             Method::Unary(_) => call.unary().await,
             // CONSOLE-3: the console's changes are audited only on the unary path.
-            Method::Stream(_) if is_change => {
-                Err(Status::unimplemented("streams cannot be logged"))
-            }
+            Method::Stream(_) if is_change => Err(Status::unimplemented(
+                "the console does not support streaming writes",
+            )),
             Method::Stream(_) => call.stream().await,
         };
         response.unwrap_or_else(|status| refused(&status))
@@ -190,7 +190,7 @@ impl Call<'_> {
         let deadline = deadline(self.request.headers())?;
         let message = self.single().await?;
         let mut replies = self.open(message.into(), deadline).await?;
-        let empty = || Status::internal("the call has no reply");
+        let empty = || Status::internal("the call returned no response");
         let first = replies.part().await?.ok_or_else(empty)?;
         // The call's status follows its message, and determines the HTTP status.
         let body = match replies.part().await? {

@@ -39,8 +39,7 @@ pub(crate) fn check(
     // name.
     let is_secured = request.extensions().get::<Secured>().is_some();
     if !is_secured && !is_host_allowed(config, host) {
-        let text = "the host name of the request is not allowed: \
-                    add it to --host-whitelist\n";
+        let text = "the request's host name is not allowed: add it to --host-whitelist\n";
         return Err((StatusCode::MISDIRECTED_REQUEST, text));
     }
     let headers = request.headers();
@@ -54,15 +53,15 @@ pub(crate) fn check(
         None => !only_reads() && is_foreign_without_origin(headers, host),
     };
     if is_foreign {
-        let text = "web pages of other origins may not use this server: add the origin to --cors\n";
+        let text = "cross-origin requests are not allowed: add the origin to --cors\n";
         return Err((StatusCode::FORBIDDEN, text));
     }
     // After DNS rebinding, the attacker's page looks same-origin. Only the host name gives it away
     // (ORIGIN-1).
     let is_from_page = PAGE_HEADERS.iter().any(|name| headers.contains_key(*name));
     if is_from_page && !is_secured && !only_reads() && !is_trusted_host(config, host) {
-        let text = "web pages may change nothing under a host name that this member does not \
-                    know: add it to --host-whitelist, or add the page's origin to --cors\n";
+        let text = "web pages cannot make changes through an unrecognized host name: add the \
+            host name to --host-whitelist, or add the page's origin to --cors\n";
         return Err((StatusCode::FORBIDDEN, text));
     }
     Ok(None)

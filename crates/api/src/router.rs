@@ -182,8 +182,8 @@ async fn refuse_without_policy(
     request: &mut Request<Body>,
 ) -> Option<Response<Body>> {
     if tenant::has_header(request.headers()) {
-        let text = "the headers quorate-tenant and quorate-job are only for the v3 API: \
-                    use the tenant's host name or certificate\n";
+        let text = "the quorate-tenant and quorate-job headers are only for the v3 API: use the \
+            tenant's host name or certificate\n";
         return Some(web::text_response(StatusCode::BAD_REQUEST, text));
     }
     // The rest enforces EXPOSURE-1, which concerns only the default store. Probes stay open, since

@@ -86,7 +86,7 @@ async fn local_read(node: &StoreHandle) -> Result<(), String> {
 async fn linearizable_read(node: &StoreHandle) -> Result<(), String> {
     // Reads do not wait for the disk, but a member whose disk hangs will not serve them for long.
     if node.cluster().status().is_disk_hung {
-        return Err("the disk does not finish writing the log".to_owned());
+        return Err("log writes to the disk are hanging".to_owned());
     }
     match tokio::time::timeout(READ_TIMEOUT, node.reader().read_index()).await {
         Ok(Ok(())) => local_read(node).await,

@@ -45,7 +45,7 @@ pub(super) async fn respond(node: &Node, config: &Config, port: Role) -> Respons
     let Ok(text) = rendered else {
         return text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
-            "the metrics could not be rendered; the panic is in the log\n",
+            "failed to render metrics; see the member's log for the panic\n",
         );
     };
     let kind = "text/plain; version=0.0.4; charset=utf-8";

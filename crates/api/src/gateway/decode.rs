@@ -191,7 +191,8 @@ impl<'a> Decoder<'a> {
 
     /// Reads one value; `None` for an unknown name of an enum value.
     fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Result<Option<Value>, Status> {
-        let too_many = || invalid("the request has too many fields and items: split it");
+        let too_many =
+            || invalid("the request has too many fields and items: split it into smaller requests");
         // A short token such as `{}` decodes to a much larger value, so the size of the text alone
         // is a poor bound on memory.
         self.values_left = self.values_left.checked_sub(1).ok_or_else(too_many)?;

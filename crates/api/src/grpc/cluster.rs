@@ -160,7 +160,7 @@ impl ClusterApi<'_> {
 fn parse_urls(texts: &[String]) -> Result<Vec<Url>, Status> {
     if texts.len() > MAX_LIST_ITEMS {
         return Err(Status::invalid_argument(format!(
-            "the member has {} URLs: send at most {MAX_LIST_ITEMS}",
+            "too many peer URLs ({}): send at most {MAX_LIST_ITEMS}",
             texts.len()
         )));
     }

@@ -119,8 +119,7 @@ impl ClusterApi<'_> {
         // Closing the caller's connection would lose the response. Connection IDs are unique only
         // within a member.
         if member == local_id && CONNECTION.try_with(|open| open.id == id).unwrap_or(false) {
-            let reason =
-                format!("client {id} is the connection of this request: disconnect instead");
+            let reason = format!("client {id} is your current connection: disconnect instead");
             return Err(Status::invalid_argument(reason));
         }
         let was_open = self.node.activity().close_client(member, id).await;

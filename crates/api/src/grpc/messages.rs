@@ -161,7 +161,7 @@ impl<Q: Message + Default> Messages<Q> {
                 None if self.received.is_empty() => return Poll::Ready(None),
                 None => {
                     self.received.clear();
-                    let cut = Status::internal("the request ends inside a message");
+                    let cut = Status::internal("the request ended in the middle of a message");
                     return Poll::Ready(Some(Err(cut)));
                 }
             }

@@ -61,8 +61,8 @@ impl MirrorApi<'_> {
             && self.api.view(is_unused).await
         {
             return Err(Status::failed_precondition(
-                "this cluster has tenants, and no member would be ready during a copy into its \
-                 default store: create a tenant, and use --to-tenant",
+                "this cluster has tenants, and migrating into its default store would make every \
+                 member unready: create a tenant and use --to-tenant",
             ));
         }
         if let Change::Write(batch) = &change {

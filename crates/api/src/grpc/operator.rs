@@ -75,8 +75,8 @@ impl Api {
     ) -> Result<Option<(Self, Requester)>, Status> {
         let Ok(cluster) = self.cluster_api() else {
             return Err(Status::permission_denied(
-                "the header quorate-tenant (--tenant) is for the operator, and this connection \
-                 belongs to a tenant: remove it",
+                "the quorate-tenant header (--tenant) is only for the operator, but this \
+                 connection belongs to a tenant: remove the header",
             ));
         };
         if !acts_in_tenant(method)? {
@@ -87,8 +87,8 @@ impl Api {
             selectors.extend(headers.get_all(name).iter().map(|value| (name, value)));
         }
         let [(selector, name)] = selectors[..] else {
-            let reason =
-                "the call selects a store more than once: send one quorate-tenant or quorate-job";
+            let reason = "the request selects a store more than once: send one quorate-tenant or \
+                 quorate-job header";
             return Err(Status::invalid_argument(reason));
         };
         let name = String::from_utf8_lossy(name.as_bytes());
@@ -182,7 +182,7 @@ impl ClusterApi<'_> {
             // Instance 0 matches whichever store has the name now.
             let (name, instance) = name.split_once('/').unwrap_or((name, "0"));
             let instance = u64::from_str_radix(instance, 16).map_err(|_| {
-                Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
+                Status::invalid_argument("the quorate-tenant header must be NAME or NAME/INSTANCE")
             })?;
             let store = self.node.view_cluster(|state| {
                 let store = convert::tenant::find(state, name)?;
@@ -195,7 +195,7 @@ impl ClusterApi<'_> {
             (store.await, Access::Operator)
         } else {
             let job = u64::from_str_radix(name, 16).map(JobId).map_err(|_| {
-                Status::invalid_argument("the header quorate-job is not an id in hexadecimal")
+                Status::invalid_argument("the quorate-job header must be a hexadecimal job ID")
             })?;
             let store = self.node.view_cluster(|state| state.job_store(job));
             (store.await.map_err(Into::into), Access::Job(job))
@@ -216,7 +216,7 @@ fn acts_in_tenant(method: Method) -> Result<bool, Status> {
         Tenancy::Tenants => Ok(false),
         Tenancy::Cluster if policy.effect == Effect::Read => Ok(false),
         Tenancy::Cluster => Err(Status::invalid_argument(format!(
-            "{} concerns the whole cluster: remove the header quorate-tenant (--tenant)",
+            "{} applies to the whole cluster: remove the quorate-tenant header (--tenant)",
             method.name()
         ))),
     }

@@ -53,21 +53,22 @@ pub(super) async fn check_store(api: &StoreApi, header: Option<HeaderValue>) -> 
             return Ok(());
         }
         return Err(Status::failed_precondition(
-            "this cluster has tenants, and a snapshot has only one store: back up all of them with \
-             the continuous backup (--backup-to). To save one store, run `quoratectl --tenant NAME \
-             snapshot save FILE`, or `quoratectl snapshot save --default-store FILE`",
+            "this cluster has tenants, but a snapshot contains only one store: use continuous \
+             backup (--backup-to) to back up all stores. To save one store, run `quoratectl \
+             --tenant NAME snapshot save FILE` or `quoratectl snapshot save --default-store \
+             FILE`",
         ));
     };
     match store.to_str() {
         Ok(SnapshotRequest::DEFAULT_STORE) if tenant::is_tenant(&api.node) => {
             Err(Status::invalid_argument(
-                "this call reaches a tenant, not the default store: remove --default-store, or \
-                 connect without --tenant and without a tenant's certificate or host name",
+                "this request targets a tenant, not the default store: remove --default-store, \
+                 or connect without --tenant and without a tenant's certificate or host name",
             ))
         }
         Ok(SnapshotRequest::DEFAULT_STORE | SnapshotRequest::CURRENT_STORE) => Ok(()),
         _ => Err(Status::invalid_argument(
-            "the header quorate-store must be `default` or `current`",
+            "the quorate-store header must be `default` or `current`",
         )),
     }
 }
@@ -132,7 +133,7 @@ pub(super) fn stream(
         match ended {
             Ok(Ok(())) => None,
             Ok(Err(status)) => Some(Err(status)),
-            Err(_) => Some(Err(Status::internal("the snapshot's thread panicked"))),
+            Err(_) => Some(Err(Status::internal("the snapshot thread panicked"))),
         }
     });
     Ok(responses.chain(end))

@@ -82,7 +82,9 @@ pub(super) fn message(mut received: Bytes, limit: usize) -> Result<Bytes, Status
     let len = announced(&received, limit)?;
     let message = received.split_off(PREFIX_BYTES);
     if message.len() != len {
-        return Err(Status::internal("the request is not exactly one message"));
+        return Err(Status::internal(
+            "the request must contain exactly one message",
+        ));
     }
     Ok(message)
 }

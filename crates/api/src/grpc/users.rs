@@ -132,7 +132,7 @@ impl AuthApi<'_> {
         let passwords = &self.api.node.logins().identities().passwords;
         if passwords.is_expensive(&password) {
             return Err(Status::invalid_argument(
-                "the hash of the password has a higher cost than --bcrypt-cost: send the password",
+                "the password hash has a higher cost than --bcrypt-cost: send the password instead",
             ));
         }
         let name = request.name;

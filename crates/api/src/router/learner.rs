@@ -29,7 +29,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let header = |name: HeaderName| headers.get(name)?.to_str().ok();
     let urls = Url::parse_list(header(PEER_URLS).unwrap_or_default());
     let Some(urls) = urls.ok().filter(|urls| !urls.is_empty()) else {
-        return text_response(StatusCode::BAD_REQUEST, "no valid peer URLs given\n");
+        return text_response(StatusCode::BAD_REQUEST, "no valid peer URLs specified\n");
     };
     let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
     let checked = node.view_cluster(|state| {
@@ -75,7 +75,7 @@ async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> 
     match added.await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(Refusal::Auth(_))) => {
-            let reason = "users are enabled, so only root can add members";
+            let reason = "authentication is enabled, so only root can add members";
             Err((StatusCode::FORBIDDEN, reason.to_owned()))
         }
         Ok(Err(refusal)) => Err((StatusCode::CONFLICT, refusal.to_string())),

@@ -65,17 +65,18 @@ pub(super) struct Hosts<'a>(Option<&'a str>, http::header::GetAll<'a, HeaderValu
 pub(super) enum Refusal {
     #[error(transparent)]
     Certificate(#[from] InvalidTenantUri),
-    #[error("the host is not the name of a tenant: use NAME.{0} or NAME.MEMBER.{0}")]
+    #[error("invalid tenant host name: use NAME.{0} or NAME.MEMBER.{0}")]
     Malformed(crate::TenantDomain),
     #[error(
-        "the hosts of the request, the TLS server name and the client certificate select \
-         different tenants: use the host name of one tenant, on a connection of its own"
+        "the request's host, the TLS server name, and the client certificate select different \
+         tenants: use a separate connection for each tenant, with that tenant's host name"
     )]
     Contradictory,
     /// SELECT-3.
     #[error(
-        "no tenant is served for this host name or certificate: it must exist here and be active, \
-         and a client without its certificate needs it to have users or to be open"
+        "no tenant is served for this host name or certificate: check that the tenant exists in \
+         this cluster and is active; to connect without a tenant certificate, the tenant must \
+         have users or be open"
     )]
     NotServed,
     #[error("etcdserver: {0}")]

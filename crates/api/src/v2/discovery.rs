@@ -65,7 +65,8 @@ pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Resp
     };
     if !node.reader().view(has_room).await {
         let text = format!(
-            "too many discovery tokens: {MAX_TOKENS} exist, and each expires after a week\n"
+            "too many discovery tokens: the limit is {MAX_TOKENS}, and tokens expire after a \
+             week\n"
         );
         return text_response(StatusCode::TOO_MANY_REQUESTS, text);
     }
@@ -100,7 +101,7 @@ fn size(form: &Form) -> Result<u32, String> {
         _ if text.is_empty() => Ok(3),
         Ok(size) if size > 0 => Ok(size),
         _ => Err(format!(
-            "size={text} is invalid: a cluster has at least 1 member\n"
+            "size={text} is invalid: a cluster needs at least 1 member\n"
         )),
     }
 }

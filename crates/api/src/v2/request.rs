@@ -138,7 +138,7 @@ pub(super) fn check_list<T>(list: &[T]) -> Result<(), V2Error> {
         return Ok(());
     }
     Err(V2Error::bad_request(format!(
-        "a list in the request has {} items: send at most {MAX_LIST_ITEMS} at once",
+        "a list in the request has {} items: send at most {MAX_LIST_ITEMS} per request",
         list.len()
     )))
 }

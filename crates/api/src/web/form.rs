@@ -32,8 +32,8 @@ pub(crate) enum FormError {
     #[error("too many requests")]
     TooMany,
     #[error(
-        "the body was not understood, so nothing was changed: parameters go into the URL, \
-         or into the body of a PUT or POST as application/x-www-form-urlencoded"
+        "the body was not understood, so nothing was changed: pass parameters in the URL, or in \
+         a PUT or POST body as application/x-www-form-urlencoded"
     )]
     NotUnderstood,
 }

@@ -46,7 +46,7 @@ impl V2Error {
 
     /// The error of a change that was not made. As in etcd, the details are only in the log.
     pub(crate) fn not_changed(reason: impl Display) -> Self {
-        tracing::warn!(%reason, "a v2 request to change members or users failed");
+        tracing::warn!(%reason, "v2 request to change members or users failed");
         Self(500, "Internal Server Error".to_owned())
     }
 }

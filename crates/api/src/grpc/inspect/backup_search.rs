@@ -40,11 +40,14 @@ pub(super) struct BackupAccess {
 /// Why a backup was not read to the end.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SearchError {
-    #[error("another search of the backup is still running: try again, or use another member")]
+    #[error("another backup search is still running: try again later, or use another member")]
     Busy,
-    #[error("the backup store has not responded for {} s: check it", STALL_TIMEOUT.as_secs())]
+    #[error(
+        "backup storage has not responded for {}s: check that it is reachable",
+        STALL_TIMEOUT.as_secs()
+    )]
     Stalled,
-    #[error("the search of the backup has failed: see the member's log")]
+    #[error("backup search failed: see the member's log")]
     Panicked,
     #[error("{}", redact(&.0.to_string()))]
     History(#[from] HistoryError),

@@ -30,7 +30,8 @@ impl ClusterApi<'_> {
     /// Answers `Backups`.
     pub(super) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
         let Some(config) = self.node.config().backup.clone() else {
-            let reason = "this member writes no backups: start all members with --backup-to";
+            let reason =
+                "continuous backup is off on this member: start all members with --backup-to";
             return Err(Status::failed_precondition(reason));
         };
         let (turn, node) = (TURN.acquire().await, self.node.clone());
@@ -43,7 +44,7 @@ impl ClusterApi<'_> {
             drop(turn);
         });
         let response = receiver.await;
-        let response = response.map_err(|_| Status::internal("the backup's thread panicked"))?;
+        let response = response.map_err(|_| Status::internal("the backup thread panicked"))?;
         // Errors can contain the backup URL, and that can contain credentials.
         let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
         Ok(BackupsResponse {

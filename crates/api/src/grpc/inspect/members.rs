@@ -64,12 +64,14 @@ impl ClusterApi<'_> {
         ResizeRequest { size }: ResizeRequest,
     ) -> Result<ResizeResponse, Status> {
         if !(1..=MAX_CLUSTER_SIZE).contains(&size) {
-            let reason = format!("the size is {size}, but must be from 1 to {MAX_CLUSTER_SIZE}");
+            let reason =
+                format!("invalid cluster size {size}: must be from 1 to {MAX_CLUSTER_SIZE}");
             return Err(Status::invalid_argument(reason));
         }
         // Such a member exits when it is removed, and no empty server finds it.
         if self.node.config().join_urls.is_empty() {
-            let reason = "this member runs without --join: start all members with it, or use `member add` and `member remove`";
+            let reason = "this member was started without --join: start all members with --join, \
+                or use `member add` and `member remove`";
             return Err(Status::failed_precondition(reason));
         }
         self.change_members(requester, 0, MemberChange::Resize { voters: size })
@@ -89,15 +91,29 @@ fn advice(size: u32, members: &[Member]) -> String {
     // The arms are ordered by urgency, and only the first problem is reported.
     match size as usize {
         0 => String::new(),
-        _ if reachable <= count / 2 => format!("{RECOVERY_ADVICE}. If they run, this member's log says why it cannot reach them."),
-        size if count < size => format!(
-            "Start empty servers with --join, or run `quoratectl cluster resize {count}`. A server that waits says why in its log, and at /readyz."
+        _ if reachable <= count / 2 => format!(
+            "{RECOVERY_ADVICE}. If the other members are \
+            running, check this member's log to see why they are unreachable."
         ),
-        size if count > size => "The members with the highest names are removed, as soon as the others have a live quorum.".to_owned(),
-        _ if reachable < count => "Start the missing members. If one has lost its data, an empty server of its name replaces it.".to_owned(),
-        _ => duplicate_name(members).map_or_else(|| voting_replica_advice(size, members), |name| {
-            format!("Two members have the name {name}, so an empty server cannot replace the right one. Restart one with another --name.")
-        }),
+        size if count < size => format!(
+            "Start empty servers with --join, or run `quoratectl cluster resize {count}`. If a \
+             server is waiting to join, its log and /readyz show why."
+        ),
+        size if count > size => "The members whose names sort last will be removed as soon as \
+            the remaining members have a quorum."
+            .to_owned(),
+        _ if reachable < count => "Start the missing members. To replace a member that lost its \
+            data, start an empty server with the same name."
+            .to_owned(),
+        _ => duplicate_name(members).map_or_else(
+            || voting_replica_advice(size, members),
+            |name| {
+                format!(
+                    "Two members are named {name}, so an empty server cannot tell which one to \
+                replace. Restart one of them with a different --name."
+                )
+            },
+        ),
     }
 }
 
@@ -118,8 +134,8 @@ fn voting_replica_advice(size: u32, members: &[Member]) -> String {
             format!("`quoratectl cluster resize 2`, {commands} and `quoratectl cluster resize 1`");
     }
     format!(
-        "{name} runs with --replica, but holds the place of a voter. Run {commands}: it returns as \
-         a replica, and a waiting server gets its vote."
+        "{name} was started with --replica but occupies a voter slot. Run {commands}: the member \
+         will rejoin as a replica, and a waiting server will take the slot."
     )
 }
 
@@ -149,33 +165,33 @@ fn alarms(raised: &BTreeMap<quorate_store::Alarm, AlarmBy>, members: &[Member]) 
 
 /// Cause and remedy of the alarm CORRUPT.
 const CORRUPT: (&str, &str) = (
-    "the members have different data and no majority agrees, so all writes are refused",
-    "compare the members with `quoratectl endpoint hashkv --cluster`, and again with --tenant for \
-     each tenant; keep the one with the correct data, remove the others and add them again with \
-     empty data directories; then run `quoratectl alarm disarm`",
+    "the members have different data and no majority agrees, so all writes are rejected",
+    "compare the members with `quoratectl endpoint hashkv --cluster`, and again with --tenant \
+     for each tenant; keep the member with the correct data, remove the others, and re-add them \
+     with empty data directories; then run `quoratectl alarm disarm`",
 );
 
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
     // The alarm does not record which resource ran out, but the member's status does.
     match (by, status) {
         (AlarmBy::Client, _) => (
-            "a client has raised this alarm, so writes that need space are refused",
-            "run `quoratectl alarm disarm` when writes may continue",
+            "a client raised this alarm, so writes that need space are rejected",
+            "run `quoratectl alarm disarm` to allow writes again",
         ),
         (AlarmBy::Member, Some(status)) if status.is_disk_short => (
-            "the disk is full, so writes that need space are refused",
-            "delete keys and compact (`quoratectl du` shows what takes the space), free other space on the disk of the \
-             data directory, or enlarge it; the alarm then clears itself",
+            "the disk is full, so writes that need space are rejected",
+            "delete keys and compact (`quoratectl du` shows what is using space), free up other \
+             space on the data disk, or expand the disk; the alarm then clears automatically",
         ),
         (AlarmBy::Member, Some(status)) if status.is_memory_short => (
-            "the keys do not fit into the member's memory, so writes that need space are refused",
-            "delete keys (`quoratectl du` shows where they are), or restart the member with more memory or a larger \
-             --memory-limit-bytes; the alarm then clears itself",
+            "the keys do not fit in the member's memory, so writes that need space are rejected",
+            "delete keys (`quoratectl du` shows usage by prefix), or restart the member with \
+             more memory or a higher --memory-limit-bytes; the alarm then clears automatically",
         ),
         (AlarmBy::Member | AlarmBy::Quota, _) => (
-            "the data has reached the quota, so writes that need space are refused",
-            "delete keys and compact (`quoratectl du` shows what takes the space), or restart the members with a larger \
-             --quota-backend-bytes; the alarm then clears itself",
+            "the database has reached the quota, so writes that need space are rejected",
+            "delete keys and compact (`quoratectl du` shows what is using space), or restart the \
+             members with a higher --quota-backend-bytes; the alarm then clears automatically",
         ),
     }
 }

@@ -33,7 +33,7 @@ impl InspectApi<'_> {
             // The permission check covered only the prefix, so `from` must not leave it.
             if !rest.contains(&request.from) {
                 let reason =
-                    "`from` does not begin with the prefix: use `next` of the last response";
+                    "`from` must start with the prefix: pass `next` from the previous response";
                 return Err(Status::invalid_argument(reason));
             }
             rest.start = request.from;

@@ -53,12 +53,12 @@ impl Groups {
     pub(super) fn new(prefix: Bytes, delimiter: String, depth: i64) -> Result<Self, Status> {
         if delimiter.len() > MAX_DELIMITER_BYTES {
             return Err(Status::invalid_argument(format!(
-                "the delimiter has {} bytes: use one of at most {MAX_DELIMITER_BYTES}",
+                "the delimiter is too long ({} bytes): use at most {MAX_DELIMITER_BYTES}",
                 delimiter.len()
             )));
         }
         if depth > MAX_DEPTH {
-            let reason = format!("the depth is {depth}: use at most {MAX_DEPTH}");
+            let reason = format!("depth {depth} is too large: use at most {MAX_DEPTH}");
             return Err(Status::invalid_argument(reason));
         }
         Ok(Self {
@@ -78,7 +78,7 @@ impl Groups {
     /// # Errors
     /// If it is unknown.
     fn by(mut self, grouping: i32, kubernetes_root: &str) -> Result<Self, Status> {
-        let unknown = |_| Status::invalid_argument(format!("the grouping {grouping} is unknown"));
+        let unknown = |_| Status::invalid_argument(format!("unknown grouping {grouping}"));
         self.grouping = Grouping::try_from(grouping).map_err(unknown)?;
         let root = Some(kubernetes_root).filter(|root| !root.is_empty());
         self.kubernetes_root = root.unwrap_or(DEFAULT_ROOT).trim_end_matches('/').into();

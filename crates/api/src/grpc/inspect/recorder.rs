@@ -165,7 +165,8 @@ impl InspectApi<'_> {
             Some(report) => {
                 let problems = report.problems.join("; ");
                 return Err(Status::out_of_range(format!(
-                    "that moment is compacted, and {problems}"
+                    "that point in time has been compacted and could not be read from the \
+                     backup: {problems}"
                 )));
             }
         };
@@ -227,7 +228,7 @@ fn too_large(error: impl ToString) -> Status {
 fn unreadable(error: ReadError) -> Status {
     match error {
         ReadError::Refused(Refusal::Compacted { oldest, .. }) => Status::out_of_range(format!(
-            "that moment is compacted, and the history begins with revision {oldest}: use \
+            "that point in time has been compacted (history starts at revision {oldest}): use \
              `quoratectl recover --from-backup`"
         )),
         ReadError::Refused(refusal) => status::refused(refusal),

@@ -99,7 +99,7 @@ impl ClusterApi<'_> {
         });
         match is_member.await {
             true => Err(Status::invalid_argument(format!(
-                "{host} is the host of a member: choose another name for the tenant"
+                "{host} is a member's host name: choose a different tenant name"
             ))),
             false => Ok(()),
         }

@@ -119,8 +119,8 @@ impl InspectApi<'_> {
             }
             if bytes > max_bytes {
                 return Err(Status::resource_exhausted(format!(
-                    "the changes are too large for one transaction, which may have {} MB: undo them in parts, \
-                     by prefix or range of keys; the keys before \"{}\" fit",
+                    "the changes are too large for one transaction (limit: {} MB): undo them in \
+                     parts, by prefix or key range; the keys before \"{}\" fit",
                     max_bytes / 1_000_000,
                     key.escape_ascii()
                 )));
@@ -227,9 +227,8 @@ fn refuse_kubernetes(differences: &[Difference]) -> Result<(), Status> {
     match differences.iter().find(|one| one.is_kubernetes) {
         None => Ok(()),
         Some(one) => Err(Status::failed_precondition(format!(
-            "\"{}\" is an object of Kubernetes, so nothing was written: use \
-             `quoratectl recover`, or set `bypass_kubernetes` to write it without the \
-             checks of the API server",
+            "\"{}\" is a Kubernetes object, so nothing was written: use `quoratectl recover`, or \
+             set `bypass_kubernetes` to skip the API server's checks",
             one.key.escape_ascii()
         ))),
     }
@@ -241,7 +240,8 @@ fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
     match again {
         None => Ok(()),
         Some((key, revision)) => Err(Status::failed_precondition(format!(
-            "revision {revision} has changed \"{}\" again: set `overwrite` to undo this, too",
+            "revision {revision} changed \"{}\" again: set `overwrite` to undo that \
+             change too",
             key.escape_ascii()
         ))),
     }
@@ -251,7 +251,8 @@ fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
 fn explain_lease(status: Status) -> Status {
     match status.code() {
         Code::NotFound => Status::failed_precondition(
-            "a lease has ended meanwhile, so nothing was written: look at the difference again",
+            "a lease expired or was revoked after the preview, so nothing was written: preview \
+             the undo again",
         ),
         _ => status,
     }
@@ -269,6 +270,6 @@ fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
         format!(" \"{}\"", one.key.escape_ascii())
     });
     Status::failed_precondition(format!(
-        "the key{key} was changed after the difference was shown, so nothing was written: look at the difference again"
+        "key{key} was changed after the preview, so nothing was written: preview the undo again"
     ))
 }

@@ -230,13 +230,13 @@ fn no_room(bytes: u64, max_bytes: u64) -> Status {
     // The connections use a part, so a revision near the limit would be retried in vain.
     if bytes > max_bytes / 4 * 3 {
         return Status::resource_exhausted(format!(
-            "the events of one revision do not fit into the tenant's limit of {} MiB: watch \
-             without prev_kv, or from a later revision",
+            "the events in a single revision exceed the tenant's limit of {} MiB: watch without \
+             prev_kv, or start from a later revision",
             max_bytes >> 20
         ));
     }
     // Clients resume their watches after this code.
-    Status::unavailable("the tenant's watches have too many unread events: watch again later")
+    Status::unavailable("the tenant's watches have too many unread events: try again later")
 }
 
 /// etcd's `cancel_reason` for a watcher that was not created.

@@ -193,7 +193,8 @@ fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
         let mistake = session.delete("long/").await;
         let refused = session.undo(&of(mistake)).await.expect_err("20 MiB");
         assert_eq!(refused.code(), Code::ResourceExhausted);
-        let fits = "which may have 16 MB: undo them in parts, by prefix or range of keys; the keys before \"long/15\" fit";
+        let fits = "(limit: 16 MB): undo them in parts, by prefix or key range; \
+                    the keys before \"long/15\" fit";
         assert!(refused.message().ends_with(fits), "{refused}");
         for (key, range_end) in [("long/", "long/15"), ("long/15", "long0")] {
             let part = UndoRequest {
@@ -330,9 +331,9 @@ fn a_key_that_would_never_expire_is_left_out() {
         let left_out = done.keys.iter().filter(|key| !key.left_out.is_empty());
         let left_out = left_out.map(|key| (&key.key[..], &key.left_out[..]));
         let expected: [(&[u8], _); 3] = [
-            (b"/dir/file", "its directory had a TTL of API v2"),
-            (b"/short/deleted", "it had a TTL of API v2"),
-            (b"lock/gone", "its lease 7 has ended"),
+            (b"/dir/file", "its directory had a v2 TTL"),
+            (b"/short/deleted", "it had a v2 TTL"),
+            (b"lock/gone", "its lease 7 no longer exists"),
         ];
         assert_eq!(Vec::from_iter(left_out), expected);
         let keys = session.keys().await;
@@ -435,7 +436,8 @@ fn a_revision_that_cannot_be_read_is_refused() {
             (
                 of(6),
                 Code::OutOfRange,
-                "the state before revision 6 is compacted: only revisions after 6 can be undone",
+                "the state before revision 6 has been compacted: \
+                 only revisions after 6 can be undone",
             ),
             (
                 of(99),

@@ -74,7 +74,7 @@ fn the_first_tenant_is_refused_while_the_listeners_of_a_member_are_unknown() {
             .check_operator_is_protected()
             .await;
         assert_eq!(result.as_ref().unwrap_err().code(), tonic::Code::Aborted);
-        assert_refused(result, "does not respond");
+        assert_refused(result, "is not responding");
         for member in cluster.members {
             member.stop().await;
         }

@@ -17,7 +17,7 @@ use super::jobs::{move_out, restore};
 
 use crate::v3::http2::{connect, framed};
 
-const MALFORMED: &str = "not the name of a tenant";
+const MALFORMED: &str = "invalid tenant host name";
 
 /// Sends requests over HTTP/1.1 on one connection, and returns all responses. Each is the target of
 /// a GET and its headers.

@@ -40,7 +40,7 @@ fn only_root_of_the_default_store_acts_in_a_tenant() {
         assert_refused(root.in_tenant("").get().await, "not found");
         assert_refused(operator.in_tenant("b").get().await, "more than once");
         let removal = operator.call("Cluster/MemberRemove", json!({})).await;
-        assert_refused(removal, "concerns the whole cluster");
+        assert_refused(removal, "applies to the whole cluster");
         operator.ok("Inspect/Members", json!({})).await;
         let tenants = operator.ok("Inspect/Tenants", json!({})).await;
         assert_eq!(tenants["domain"], "etcd.test");

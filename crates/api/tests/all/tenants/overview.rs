@@ -23,7 +23,7 @@ fn save_1_a_call_must_name_its_store_while_tenants_exist() {
             assert_refused(save(&operator).await, advice);
         }
         assert_refused(save(&store(&operator, "a")).await, "must be `default`");
-        assert_refused(save(&store(&a, "default")).await, "reaches a tenant");
+        assert_refused(save(&store(&a, "default")).await, "targets a tenant");
         for client in [
             store(&operator, "default"),
             store(&operator, "current"),

@@ -114,7 +114,7 @@ fn console_2_the_periods_of_the_backup_are_a_read_but_its_verification_is_not() 
     block_on(async {
         let member = start(Console::Read).await;
         let periods = send(&member, "POST /ui/v3/inspect/backup/periods", "{}").await;
-        assert!(periods.contains("writes no backups"), "{periods}");
+        assert!(periods.contains("backup is off"), "{periods}");
         let verify = send(&member, "POST /ui/v3/inspect/backups", r#"{"verify":true}"#).await;
         assert_eq!(status(&verify), "403", "{verify}");
         member.stop().await;

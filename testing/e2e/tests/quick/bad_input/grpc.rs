@@ -143,7 +143,7 @@ fn malformed(target: &Target) -> Result<String> {
 }
 
 fn frames(target: &Target) -> Result<String> {
-    const NOT_ONE: &str = "the request is not exactly one message";
+    const NOT_ONE: &str = "the request must contain exactly one message";
     const COMPRESSED: &str = "grpc: Decompressor is not installed";
     let valid = framed(&bytes_field(1, b"k"));
     #[rustfmt::skip]

@@ -106,7 +106,7 @@ fn each_security_event_has_one_line_with_user_address_and_outcome() {
             "v2 SetLogLevel anonymous ok",
         ]
     );
-    assert_eq!(member.log().matches("change by the console").count(), 2);
+    assert_eq!(member.log().matches("console change").count(), 2);
 }
 
 /// AUDIT-2

@@ -161,10 +161,7 @@ fn inspect_calls_limit_their_parameters_and_their_responses() {
     }
     for call in ["inspect/usage", "inspect/writes", "inspect/names"] {
         let error = member.try_call(call, json!({"delimiter": "a".repeat(300_000)}));
-        assert!(
-            error.unwrap_err().contains("use one of at most 64"),
-            "{call}"
-        );
+        assert!(error.unwrap_err().contains("use at most 64"), "{call}");
     }
     for (call, field) in [("inspect/usage", "keys"), ("inspect/writes", "count")] {
         let response = member.call(call, json!({}));

@@ -114,8 +114,8 @@ fn a_forced_cluster_keeps_its_tenants_and_files_say_that_they_lack_them() {
     Client(&member, "a").put("k", LONG);
     let (id, file) = (Client(&member, "a").id(), path(&member, "default.db"));
     let save = |flags: &str| ctl(&member, &format!("snapshot save {file} {flags}"));
-    assert_fails(save(""), "the continuous backup (--backup-to)");
-    assert_fails(save("--default-store --tenant=a"), "reaches a tenant");
+    assert_fails(save(""), "use continuous backup (--backup-to)");
+    assert_fails(save("--default-store --tenant=a"), "targets a tenant");
     assert!(fs::metadata(&file).is_err());
     save("--default-store").success();
     member.kill();

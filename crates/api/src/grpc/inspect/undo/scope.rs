@@ -65,7 +65,7 @@ impl Scope {
             return Err(refused(Refusal::Future { requested, latest }));
         }
         if now < before {
-            let reason = "`shown_revision` is before the revision to return to";
+            let reason = "`shown_revision` is older than the target revision";
             return Err(Status::invalid_argument(reason));
         }
         Ok(Self {
@@ -224,17 +224,17 @@ impl Scope {
     ) -> Option<String> {
         let lease = before.expiry.lease();
         if lease != 0 && !store.leases().contains_key(&lease) {
-            return Some(format!("its lease {lease:x} has ended"));
+            return Some(format!("its lease {lease:x} no longer exists"));
         }
         // A transaction can keep a TTL, but not set one.
         if has_ttl(before) && !now.is_some_and(has_ttl) {
-            return Some("it had a TTL of API v2".to_owned());
+            return Some("it had a v2 TTL".to_owned());
         }
         let expires_with_directory = |at| View::new(store, at).expires_with_directory(key);
         // The directory may have expired since the difference was shown.
         let is_permanent = expires_with_directory(self.pinned.revision())
             && !expires_with_directory(store.revision());
-        is_permanent.then(|| "its directory had a TTL of API v2".to_owned())
+        is_permanent.then(|| "its directory had a v2 TTL".to_owned())
     }
 }
 
@@ -278,7 +278,8 @@ fn refused(undone: Option<Revision>, refusal: Refusal) -> Status {
     match (refusal, undone) {
         // The store reports the pinned revision, but the user asked about the one after it.
         (Refusal::Compacted { oldest, .. }, Some(undone)) => Status::out_of_range(format!(
-            "the state before revision {undone} is compacted: only revisions after {oldest} can be undone"
+            "the state before revision {undone} has been compacted: only revisions after \
+             {oldest} can be undone"
         )),
         (Refusal::Future { latest, .. }, Some(undone)) if undone > latest => {
             let requested = undone.to_wire();
