@@ -27,8 +27,8 @@ impl StoreApi {
     pub(super) fn admit_watch(&self, key_bytes: usize) -> Result<(), Unavailable> {
         if key_bytes > self.allowance.max_watch_key_bytes {
             Err(Unavailable::TooLarge)
-        // The operator must be able to watch a tenant that has reached its watch limit.
         } else if matches!(self.selection, crate::tenant::Selection::Operator) {
+            // The operator must be able to watch a tenant that has reached its watch limit.
             Ok(())
         } else {
             self.node.scope().admit_watch()
