@@ -172,7 +172,7 @@ impl AuthApi<'_> {
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
         let (requester, name) = (self.current_requester(caller).await?, request.name);
-        let is_caller = matches!(&requester, Requester::User { name: caller_name, .. } if **caller_name == name);
+        let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api
             .permit(&requester, |_, rights| is_caller || rights.is_root())
