@@ -11,6 +11,7 @@ import { html, useState } from "./vendor/preact.js";
 
 const NAMESPACES = "/registry/namespaces/";
 const FILE = "recovered.yaml";
+const ENCRYPTION_FLAG = "--encryption-provider-config";
 
 /** `subject` is a key, or the name of a namespace. */
 function request({ subject, at, revision, deleted, since, secrets }, backup) {
@@ -22,8 +23,11 @@ function request({ subject, at, revision, deleted, since, secrets }, backup) {
 
 const quote = (word) => (/^[\w/.:-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
+/** Whether a response omits encrypted objects that quoratectl can decrypt. */
+const needsKeys = ({ notes = [] }) => notes.some(({ text }) => text.includes(ENCRYPTION_FLAG));
+
 /** The command that creates the objects of a response. */
-function command(values, backup, { manifests = "" }) {
+function command(values, backup, { manifests = "", notes }) {
   const { namespace, at, since } = request(values, backup);
   const flag = (name, when) => (when ? [name, String(when.revision ?? new Date(when.time).toISOString())] : []);
   // A link names one deletion, and `--since` would find the last one.
@@ -34,6 +38,7 @@ function command(values, backup, { manifests = "" }) {
     ...(backup ? ["--from-backup", backup.url] : []),
     ...(backup?.is_encrypted ? ["--backup-key-file", "FILE"] : []),
     ...(at || linked ? flag("--at", at ?? linked) : flag("--since", since)),
+    ...(needsKeys({ notes }) ? [ENCRYPTION_FLAG, "FILE"] : []),
     "--apply",
   ].map(quote).join(" ");
 }
@@ -54,12 +59,12 @@ function Manifests({ values, backup }) {
   return html`
     ${status}
     <${Notes} notes=${data.notes} />
-    ${!manifests && !data.notes?.some(({ is_error: isError }) => !isError) && html`
+    ${!manifests && !needsKeys(data) && !data.notes?.some(({ is_error: isError }) => !isError) && html`
       <p class="empty">
         There is nothing to recover in the history that was searched.${!values.at && !values.revision && " For an object that still exists, enter a time or a revision."}
         ${backup ? " For older deletions, change Deleted since." : html` For older ones, use <code>quoratectl recover --from-backup</code>.`}
       </p>`}
-    ${(manifests || values.deleted) && html`
+    ${(manifests || values.deleted || needsKeys(data)) && html`
       <p>To recover these objects, run this command. Unlike the manifests, it keeps their field managers, which the next deployment needs.</p>
       <${Command} text=${command(values, backup, data)} />`}
     ${manifests && html`

@@ -84,6 +84,13 @@ def test_compacted_changes_are_paged_filtered_and_recovered(page):
     page.screenshot(path=f"{SCREENSHOTS}/recover.png")
 
 
+def test_the_command_for_an_encrypted_object_asks_for_the_keys(page):
+    page.goto(f"{HOME}#/changes/recover//registry/secrets/blog/db")
+    command = page.locator(".command code")
+    expect(command).to_contain_text("--encryption-provider-config FILE --apply")
+    expect(page.locator(".empty")).to_have_count(0)
+
+
 def test_compacted_versions_are_labelled_and_recovered(page):
     page.goto(f"{HOME}#/keys/{WEB}?history")
     labels = page.locator(".versions span")
