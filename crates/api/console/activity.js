@@ -17,8 +17,8 @@ const seconds = (us) => (us ? us / 1e6 : null);
 /** Title and format of each plot, and the value of a sample; `null` if nothing was measured. */
 const PLOTS = [
   ["Requests per second", measured, ({ requests = 0, duration_ms: ms }) => (1000 * requests) / ms],
-  ["Reads and writes, 99th percentile", latency, (sample) => seconds(sample.request_p99_us)],
-  ["Disk sync, 99th percentile", latency, (sample) => seconds(sample.sync_p99_us)],
+  ["Request latency (p99)", latency, (sample) => seconds(sample.request_p99_us)],
+  ["Disk sync latency (p99)", latency, (sample) => seconds(sample.sync_p99_us)],
   ["Watches", measured, ({ watches = 0 }) => watches],
 ];
 
@@ -66,7 +66,7 @@ export function Activity({ only }) {
     <section>
       <div class="toolbar titled">
         <h2>Activity</h2>
-        <div class="choice" role="group" aria-label="Period">
+        <div class="choice" role="group" aria-label="Time range">
           ${PERIODS.map(([length, name]) => html`
             <button aria-pressed=${String(length === minutes)} onClick=${() => setChosen(length)}>${name}</button>`)}
         </div>

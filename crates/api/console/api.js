@@ -68,7 +68,7 @@ const nextLogin = () => new Promise((resolve, reject) => {
   const check = ({ needsLogin, isInPlace }) => {
     if (needsLogin && isInPlace) return;
     stop();
-    if (needsLogin) reject(new CallError("A login is needed."));
+    if (needsLogin) reject(new CallError("Sign in to continue."));
     else resolve();
   };
   const stop = session.subscribe(check);
@@ -106,7 +106,7 @@ async function post(path, request, signal) {
   } catch (error) {
     if (signal?.aborted) throw error;
     connection.set((old) => ({ lostAt: old.lostAt ?? Date.now() }));
-    throw new CallError("This member does not answer.", { isOffline: true });
+    throw new CallError("This member is not responding.", { isOffline: true });
   }
   connection.set((old) => (old.lostAt ? { lostAt: null } : old));
   access.set(response.headers.get("quorate-console") === "write");
@@ -147,7 +147,7 @@ export async function* stream(path, request = {}, signal = undefined) {
     }
     rest.push(lines.at(-1));
   }
-  if (rest.join("").trim()) throw new CallError("The response ended too early.", { isOffline: true });
+  if (rest.join("").trim()) throw new CallError("The response was cut off.", { isOffline: true });
 }
 
 export async function logIn(name, password) {

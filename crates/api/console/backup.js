@@ -26,21 +26,21 @@ async function download(signal, onProgress) {
 
 /** A sentence about the continuous backup, which only the leader writes. */
 function summary({ members, isPartial }) {
-  if (isPartial) return "Log in as a user with the role root to see its state.";
+  if (isPartial) return "Sign in with the root role to see the backup status.";
   const leader = members.find((member) => member.is_leader);
-  if (!leader?.status) return "No leader responds, and only the leader writes the backup.";
+  if (!leader?.status) return "Status unavailable: the leader writes the backup, and no leader is responding.";
   const { backup, clock } = leader.status;
-  if (!backup) return "There is none. Start all members with --backup-to.";
-  const target = `${nameOf(leader)} writes to ${backup.url}, ${backup.is_encrypted ? "" : "not "}encrypted.`;
+  if (!backup) return "Continuous backup is off. To enable it, start every member with --backup-to.";
+  const target = `${nameOf(leader)} is backing up to ${backup.url} (${backup.is_encrypted ? "" : "not "}encrypted).`;
   if (!Number(backup.complete_at ?? 0)) return `${target} The backup is not complete yet.`;
   const age = duration((Number(clock) - Number(backup.complete_at)) / 1000);
-  return `${target} The last complete upload was ${age} ago, up to revision ${backup.revision}.`;
+  return `${target} Last successful upload: ${age} ago, up to revision ${backup.revision}.`;
 }
 
 const PERIOD_COLUMNS = [
   { name: "From", cell: (period) => html`<time class="date">${date(period.first_at ?? 0)}</time>` },
   { name: "To", cell: (period) => html`<time class="date">${date(period.last_at ?? 0)}</time>` },
-  { name: "Length", cell: (period) => duration((Number(period.last_at ?? 0) - Number(period.first_at ?? 0)) / 1000), kind: "number" },
+  { name: "Duration", cell: (period) => duration((Number(period.last_at ?? 0) - Number(period.first_at ?? 0)) / 1000), kind: "number" },
   { name: "Revisions", cell: (period) => `${number(period.first_revision)} to ${number(period.last_revision)}`, kind: "number" },
 ];
 
@@ -49,13 +49,13 @@ function Periods() {
   const { periods = [], copies = [] } = data ?? {};
   const newest = copies.at(-1);
   return html`
-    <h2>What it can restore</h2>
+    <h2>Restore windows</h2>
     <${Failure} error=${error} />
-    ${data && html`<${Table} label="Periods" columns=${PERIOD_COLUMNS} rows=${periods.toReversed()} empty="Nothing yet: the first full copy is not complete." />`}
+    ${data && html`<${Table} label="Restore windows" columns=${PERIOD_COLUMNS} rows=${periods.toReversed()} empty="None yet. The first full copy has not finished." />`}
     ${newest && html`
       <p class="facts-line">
-        <span>Every revision within a period can be restored${periods.length > 1 ? ", but none between two periods" : ""}.</span>
-        <span>${copies.length > 1 ? `Newest of ${number(copies.length)} full copies` : "Full copy"}: ${date(newest.taken_at)}, ${size(newest.bytes)}</span>
+        <span>You can restore to any revision within a window${periods.length > 1 ? ", but not between windows" : ""}.</span>
+        <span>${copies.length > 1 ? `Latest of ${number(copies.length)} full copies` : "Full copy"}: ${date(newest.taken_at)}, ${size(newest.bytes)}</span>
       </p>`}`;
 }
 
@@ -80,8 +80,8 @@ export function Backup() {
   // Only a member with tenants reports its capacity. It refuses a snapshot that names no store.
   const hasTenants = Boolean(self(known)?.status?.memory);
   return html`
-    <${Heading} title="Backup" note="A snapshot is a point-in-time copy of one store, which etcd can read, too. Only the continuous backup includes all tenants.">
-      ${done === undefined ? html`<button class="primary" onClick=${start}>Download a snapshot</button>`
+    <${Heading} title="Backup" note="A snapshot is a point-in-time copy of one store, in etcd's format. Only the continuous backup includes all tenants.">
+      ${done === undefined ? html`<button class="primary" onClick=${start}>Download snapshot</button>`
         : html`<button onClick=${() => abort.current.abort()}>Cancel</button>`}
     <//>
     <${Failure} error=${error} />
@@ -93,12 +93,12 @@ export function Backup() {
       <p>${known.members && summary(known)}</p>
       ${self(known)?.status?.backup && html`<${Periods} />`}
       <h2>Restore a snapshot</h2>
-      <p>Create a member with the data of the snapshot. For a cluster, do this once for each member.</p>
-      <pre class="value">quorate util snapshot restore ${saved?.name ?? "FILE"} --data-dir DIR</pre>
-      <h2>Back up regularly</h2>
+      <p>Build a data directory from the snapshot. For a cluster, repeat this on each member.</p>
+      <pre class="value">quorate restore --from ${saved?.name ?? "FILE"} --data-dir DIR</pre>
+      <h2>Save a snapshot from the command line</h2>
       <pre class="value">quoratectl snapshot save ${hasTenants ? "--default-store FILE" : "FILE"}</pre>
-      ${hasTenants && html`<p>This snapshot has no tenants. The continuous backup has all of them. To save one tenant:</p>
+      ${hasTenants && html`<p>This snapshot does not include tenants; the continuous backup does. To save one tenant:</p>
         <pre class="value">quoratectl --tenant NAME snapshot save FILE</pre>`}
-      ${header.revision && html`<p class="quiet">The cluster is at revision ${header.revision}.</p>`}
+      ${header.revision && html`<p class="quiet">Current revision: ${header.revision}</p>`}
     </section>`;
 }

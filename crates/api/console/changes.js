@@ -72,10 +72,10 @@ function List({ filter }) {
     <${Failure} error=${error} />
     <${Coverage} data=${data} isSearching=${isSearching} />
     <${Table} label="Changes" columns=${COLUMNS} rows=${data.changes}
-      empty=${data.more || data.gaps.length ? "No change was found so far." : "Nothing was changed in this period."} />
+      empty=${data.more || data.gaps.length ? "No changes found so far." : "No changes in this time range."} />
     <div class="toolbar">
-      <button disabled=${isBusy || isSearching} onClick=${more}>${data.more ? "Show later changes" : "Look for new changes"}</button>
-      ${data.renewals > 0 && html`<span class="quiet">Not listed: ${plural(data.renewals, "renewal")} of Leases.</span>`}
+      <button disabled=${isBusy || isSearching} onClick=${more}>${data.more ? "Load more" : "Check for new changes"}</button>
+      ${data.renewals > 0 && html`<span class="quiet">Hidden: ${plural(data.renewals, "Lease renewal")}.</span>`}
     </div>`;
 }
 
@@ -94,7 +94,7 @@ function Search() {
     with_renewals: Boolean(values.renewals),
   };
   return html`
-    <${Heading} title="Changes" note="Each write of a period, the oldest first.">
+    <${Heading} title="Changes" note="All writes in a time range, oldest first.">
       <a class="button" href="#/deletions">Deletions</a>
       <a class="button" href="#/changes/recover">Recover Kubernetes objects</a>
     <//>
@@ -103,9 +103,9 @@ function Search() {
       <${ObjectFields} />
       <${TimeField} label="Since" name="since" value=${values.since} />
       <${TimeField} label="Until" name="until" />
-      <label class="check"><input type="checkbox" name="deletions" /> Only deletions</label>
-      <label class="check"><input type="checkbox" name="renewals" /> List renewals</label>
-      <button class="primary">Show</button>
+      <label class="check"><input type="checkbox" name="deletions" /> Deletions only</label>
+      <label class="check"><input type="checkbox" name="renewals" /> Include Lease renewals</label>
+      <button class="primary">Search</button>
     </form>
     <${List} key=${values.searches} filter=${filter} />`;
 }

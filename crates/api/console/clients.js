@@ -41,10 +41,10 @@ function summary({ members }) {
 }
 
 async function close({ id, member, address }, reload) {
-  const text = "Its requests in progress fail. Most clients connect again at once.";
+  const text = "In-flight requests will fail. Most clients reconnect immediately.";
   if (!(await confirm(`Close the connection from ${address || "a Unix socket"}?`, text, "Close connection"))) return;
   await call("/v3/inspect/client/close", { id, member_id: member.id });
-  say("Closed.");
+  say("Connection closed.");
   reload();
 }
 
@@ -68,18 +68,18 @@ const clientColumns = (reload) => [
 function Range({ watch }) {
   const [key, end] = [fromBase64(watch.key), fromBase64(watch.range_end)];
   const shown = html`<span class="key"><${Bytes} bytes=${key.replace(/^\0$/, "")} /></span>`;
-  if (watch.is_v2) return html`${shown} ${watch.is_recursive ? "and everything below it" : ""} (v2)`;
+  if (watch.is_v2) return html`${shown} (v2${watch.is_recursive ? ", recursive" : ""})`;
   if (!end) return shown;
-  if (end === "\0") return key.replace(/^\0$/, "") ? html`from ${shown} on` : "all keys";
-  if (end === prefixEnd(key)) return html`everything that begins with ${shown}`;
-  return html`from ${shown} to before <span class="key"><${Bytes} bytes=${end} /></span>`;
+  if (end === "\0") return key.replace(/^\0$/, "") ? html`from ${shown} onward` : "all keys";
+  if (end === prefixEnd(key)) return html`prefix ${shown}`;
+  return html`from ${shown} up to (excluding) <span class="key"><${Bytes} bytes=${end} /></span>`;
 }
 
 const WATCH_COLUMNS = [
-  { name: "What is watched", kind: "wide", cell: (watch) => html`<${Range} watch=${watch} />` },
+  { name: "Key range", kind: "wide", cell: (watch) => html`<${Range} watch=${watch} />` },
   { name: "Client", cell: (watch) => html`<span class="key">${watch.address ?? "not listed"}</span>` },
   MEMBER,
-  { name: "Behind", cell: ({ behind }) => (behind ? plural(behind, "revision") : "up to date"), kind: "number" },
+  { name: "Lag", cell: ({ behind }) => (behind ? plural(behind, "revision") : "up to date"), kind: "number" },
 ];
 
 export function Clients() {
@@ -90,9 +90,9 @@ export function Clients() {
     <${Failure} error=${error} />
     ${data && html`
       <${Missing} members=${data.members} />
-      <${Table} label="Clients" columns=${clientColumns(reload)} rows=${data.clients} id=${({ key }) => key} empty="No client is connected." />
+      <${Table} label="Clients" columns=${clientColumns(reload)} rows=${data.clients} id=${({ key }) => key} empty="No clients connected." />
       <section>
         <h2>Watches</h2>
-        <${Table} label="Watches" columns=${WATCH_COLUMNS} rows=${data.watches} empty="Nothing is watched." />
+        <${Table} label="Watches" columns=${WATCH_COLUMNS} rows=${data.watches} empty="No active watches." />
       </section>`}`;
 }

@@ -35,9 +35,9 @@ async function load(signal) {
   }));
   const alarms = errors.map((text) => ({
     member_id: /memberID:(\d+)/.exec(text)?.[1], name: /alarm:(\w+)/.exec(text)?.[1],
-    cause: "this alarm is raised, so writes are refused", action: isTenant
-      ? "delete keys and compact; if it stays, ask the operator of the cluster"
-      : "log in as a user with the role root to see its cause",
+    cause: "this alarm is active, so writes are rejected", action: isTenant
+      ? "delete keys and compact; if the alarm persists, contact the cluster operator"
+      : "sign in with the root role to see the cause",
   }));
   return { isPartial: true, isTenant, header, dataBytes: dbSizeInUse, members: known, alarms: alarms.filter(({ name }) => name) };
 }
@@ -68,7 +68,7 @@ const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1).repla
  */
 function refusal({ member_id: id, name, cause }, members) {
   const member = members.find((one) => one.id === id);
-  return member?.status?.is_disk_short ? `the disk of ${nameOf(member)} is full` : cause.split(", so ")[0].replace("this alarm", `the alarm ${name}`);
+  return member?.status?.is_disk_short ? `${nameOf(member)} is out of disk space` : cause.split(", so ")[0].replace("this alarm", `the ${name} alarm`);
 }
 
 /** One sentence about whether the cluster works, and what it can still lose. */
@@ -78,31 +78,31 @@ export function verdict({ members, alarms, advice, isPartial, isTenant }) {
   const quorum = Math.floor(voters.length / 2) + 1;
   const spare = up - quorum;
   if (!members.some((member) => member.is_leader)) {
-    const text = `Writes wait until ${plural(quorum, "member")} can reach each other.${advice ? ` ${advice}` : ""}`;
-    return { state: "bad", title: "There is no leader", text };
+    const text = `Writes are unavailable until ${plural(quorum, "member")} can reach each other.${advice ? ` ${advice}` : ""}`;
+    return { state: "bad", title: "No leader", text };
   }
   if (alarms.length) {
-    const text = isPartial ? "" : `${up} of ${plural(voters.length, "member")} ${up === 1 ? "is" : "are"} up. Reads work.`;
-    return { state: "bad", title: `Writes are refused: ${refusal(alarms[0], members)}`, text };
+    const text = isPartial ? "" : `${up} of ${plural(voters.length, "member")} ${up === 1 ? "is" : "are"} up. Reads still work.`;
+    return { state: "bad", title: `Writes are blocked: ${refusal(alarms[0], members)}`, text };
   }
   if (isPartial) {
     const text = isTenant
-      ? "This is a tenant of the cluster. Only its operator sees the health of each member."
-      : "Log in as a user with the role root to see the health of each member.";
+      ? "You are connected to a tenant. Only the cluster operator can see member health."
+      : "Sign in with the root role to see member health.";
     return { state: "", title: "The cluster has a leader and no alarms", text };
   }
   if (up === voters.length && members.some(({ status }) => status?.backup?.error)) {
-    const text = `${up === 1 ? "The only member is" : `All ${up} members are`} up. Reads and writes work.`;
-    return { state: "warn", title: "The backup fails", text };
+    const text = `${up === 1 ? "The only member is" : `All ${up} members are`} up. Reads and writes are not affected.`;
+    return { state: "warn", title: "Continuous backup is failing", text };
   }
   if (voters.length === 1) {
-    const text = "Its data has no second copy. Three members survive the loss of one.";
-    return { state: "good", title: "One member, running", text };
+    const text = "Data is not replicated. Run 3 members to tolerate a failure.";
+    return { state: "good", title: "1 member is up", text };
   }
   const title = up === voters.length ? `All ${up} members are up` : `${up} of ${voters.length} members are up`;
-  if (spare <= 0) return { state: "bad", title, text: "If one more fails, writes stop." };
-  const more = up === voters.length ? "" : " more";
-  return { state: up === voters.length ? "good" : "warn", title, text: `The cluster survives the loss of ${spare}${more}.` };
+  if (spare <= 0) return { state: "bad", title, text: "The next member failure will cause quorum loss." };
+  const failures = plural(spare, up === voters.length ? "member failure" : "more member failure");
+  return { state: up === voters.length ? "good" : "warn", title, text: `Tolerates ${failures}.` };
 }
 
 export function memberProblems(member, alarms) {
@@ -114,31 +114,31 @@ export function memberProblems(member, alarms) {
   const add = (cause, action) => found.push({ name, cause, action });
   if (member.is_unknown) return found;
   if (!member.is_reachable) {
-    add("does not respond.", "Start it again. If its disk is lost, remove the member and add a new one.");
+    add("is not responding.", "Restart it. If its disk is lost, remove the member and add a new one.");
     return found;
   }
   if (status.quarantine) {
-    const action = "It repairs itself from the other members; if it does not, see its log.";
-    add(`serves no clients: ${status.quarantine}.`, action);
+    const action = "It should repair itself from the other members. If it does not, check its log.";
+    add(`is not serving clients: ${status.quarantine}.`, action);
   }
-  const freeSpace = "Free space on the disk with its data directory.";
+  const freeSpace = "Free up space on its data volume.";
   // The alarm says more about a full disk.
   const hasAlarm = alarms.some((alarm) => alarm.member_id === member.id && alarm.name === "NOSPACE");
-  if (status.is_disk_short && !hasAlarm) add("has no disk space left, so it refuses writes.", freeSpace);
+  if (status.is_disk_short && !hasAlarm) add("is out of disk space and is rejecting writes.", freeSpace);
   else if (member.status && !status.is_disk_short && free < Math.min(MIN_FREE_BYTES, Number(status.db_size ?? 0))) add(`has only ${size(free)} of disk space left.`, freeSpace);
   for (const { work, stuck_ms: stuck = 0, cause } of status.work_problems ?? []) {
     const state = Number(stuck) > 0 ? `has made no progress for ${duration(Number(stuck) / 1000)}` : "keeps failing";
-    if (work === "log") add(`has a disk that hangs: its log ${state}.`, "Check its volume. Do not stop another member.");
-    else add(`has background work (${work}) that ${state}: ${cause}.`, "Run quoratectl doctor.");
+    if (work === "log") add(`has a stalled disk: its log ${state}.`, "Check its volume. Do not stop any other member.");
+    else add(`has a background task (${work}) that ${state}: ${cause}.`, "Run quoratectl doctor.");
   }
   for (const { file, days_left: days = 0 } of status.certificates ?? []) {
     if (days >= CERTIFICATE_DAYS) continue;
     const when = days < 0 ? "has expired" : `expires in ${plural(days, "day")}`;
-    add(`has a certificate that ${when}: ${file}.`, "Replace the file. The member reads it again by itself.");
+    add(`has a certificate that ${when}: ${file}.`, "Replace the file. The member reloads it automatically.");
   }
   if (ahead > MAX_CLOCK_MS) {
-    const action = "Check the time synchronisation of its machine.";
-    add(`has a clock that differs by ${duration(ahead / 1000)}.`, action);
+    const action = "Check time synchronization (NTP) on its host.";
+    add(`has a clock skew of ${duration(ahead / 1000)}.`, action);
   }
   return found;
 }
@@ -149,13 +149,13 @@ export function backupProblems({ members }) {
   const found = known.filter(({ status }) => status.backup?.error).map((member) => ({
     name: nameOf(member),
     cause: `cannot write the backup to ${member.status.backup.url}: ${member.status.backup.error}.`,
-    action: "New writes are not backed up until you remove the cause.",
+    action: "New writes will not be backed up until this is fixed.",
   }));
-  const target = ({ status: { backup } }) => (backup ? `${backup.url}${backup.is_encrypted ? " with a key" : ""}` : "not set");
+  const target = ({ status: { backup } }) => (backup ? `${backup.url}${backup.is_encrypted ? " (encrypted)" : ""}` : "not set");
   if (new Set(known.map(target)).size > 1) {
     found.push({
-      name: "Backup", cause: `The members differ in --backup-to (${known.map((one) => `${nameOf(one)}: ${target(one)}`).join(", ")}).`,
-      action: "Only the leader writes the backup. Restart the members one at a time, all with the same value.",
+      name: "Backup:", cause: `Members have different --backup-to settings (${known.map((one) => `${nameOf(one)}: ${target(one)}`).join(", ")}).`,
+      action: "Only the leader writes the backup. Restart the members one at a time with the same value.",
     });
   }
   return found;
@@ -172,13 +172,13 @@ export function problems({ members, alarms }) {
   const [used, quota] = [Number(status.db_size_in_use ?? 0), Number(status.quota ?? 0)];
   if (quota && used > 0.8 * quota && !alarms.length) {
     found.push({
-      name: "Quota", cause: `${percent(used, quota)} of it are used. When it is full, writes are refused.`,
-      action: "See on the page Growth which keys take the space, or raise --quota-backend-bytes.",
+      name: "Quota:", cause: `${percent(used, quota)} used. Writes will be rejected at 100%.`,
+      action: "Check the Growth page to see what is using the space, or raise --quota-backend-bytes.",
     });
   }
   const versions = new Set(members.map((member) => member.status?.version).filter(Boolean));
   if (versions.size > 1) {
-    found.push({ name: "Versions", cause: `The members run ${[...versions].join(" and ")}.`, action: "Finish the upgrade." });
+    found.push({ name: "Mixed versions:", cause: `Members are running ${[...versions].join(" and ")}.`, action: "Finish the upgrade." });
   }
   return found;
 }

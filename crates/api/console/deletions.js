@@ -39,8 +39,8 @@ function Incidents({ values }) {
     <ol class="incidents" aria-label="Deletions">
       ${data?.incidents?.map((incident) => html`<${Incident} key=${incident.command} incident=${incident} />`)}
     </ol>
-    ${data && !data.incidents && !isSearching && html`<p class="empty">No deletions found in this period.</p>`}
-    ${data?.more && html`<p class="notice">There are older deletions. Filter by namespace or kind, or set Until.</p>`}`;
+    ${data && !data.incidents && !isSearching && html`<p class="empty">No deletions found in this time range.</p>`}
+    ${data?.more && html`<p class="notice">Older deletions are not shown. Filter by namespace or kind, or set an earlier Until time.</p>`}`;
 }
 
 export function Deletions() {
@@ -50,12 +50,12 @@ export function Deletions() {
     setValues({ ...Object.fromEntries(new FormData(event.target)), searches: values.searches + 1 });
   };
   return html`
-    <${Heading} title="Deletions" note="Deleted Kubernetes objects, newest first. Each command asks before it writes." />
+    <${Heading} title="Deletions" note="Deleted Kubernetes objects, newest first. Each command asks for confirmation before making changes." />
     <form class="fields filter" onSubmit=${onSubmit}>
       <${ObjectFields} />
-      <label class="field">Period<select name="hours">${PERIODS.map(([name, hours]) => html`<option value=${hours}>${name}</option>`)}</select></label>
+      <label class="field">Time range<select name="hours">${PERIODS.map(([name, hours]) => html`<option value=${hours}>${name}</option>`)}</select></label>
       <${TimeField} label="Until" name="until" />
-      <button class="primary">Show</button>
+      <button class="primary">Search</button>
     </form>
     <${Incidents} key=${values.searches} values=${values} />`;
 }

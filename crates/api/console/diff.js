@@ -135,7 +135,7 @@ const NAMES = { "+": "added", "-": "removed", " ": "same", "…": "gap", cut: "g
 const Diff = ({ lines }) => html`
   <pre class="value diff" tabindex="0">${lines.map(([sign, text], at) => {
     if (sign === "…") return html`<span class="gap">${text} unchanged</span>`;
-    if (sign === "cut") return html`<span class="gap">${text} more, too long to show them here</span>`;
+    if (sign === "cut") return html`<span class="gap">${text} more (too long to show)</span>`;
     if (sign === "path") return html`<span class="name"><${Lines} text=${text} />${"\n"}</span>`;
     const other = sign === " " ? null : counterpart(lines, at);
     const line = other === null ? html`<${Lines} text=${text} />` : html`<${Marked} text=${text} other=${other} />`;
@@ -144,8 +144,8 @@ const Diff = ({ lines }) => html`
 
 export function Difference({ older, newer }) {
   const lines = useMemo(() => differences(older, newer), [older, newer]);
-  if (!lines) return html`<p class="empty">These versions differ in too many lines to compare them here.</p>`;
-  if (!lines.some(([sign]) => sign !== "…")) return html`<p class="empty">Both versions are the same.</p>`;
+  if (!lines) return html`<p class="empty">This diff is too large to display.</p>`;
+  if (!lines.some(([sign]) => sign !== "…")) return html`<p class="empty">These versions are identical.</p>`;
   return html`<${Diff} lines=${lines} />`;
 }
 

@@ -37,22 +37,22 @@ function Expiry({ lease }) {
   return html`
     <label class="field">Expires
       <select name="expiry" value=${expiry} onChange=${(event) => setExpiry(event.target.value)}>
-        ${lease && html`<option value="kept">with lease ${id(lease)}, as now</option>`}
+        ${lease && html`<option value="kept">with its current lease (${id(lease)})</option>`}
         <option value="never">never</option>
-        <option value="time">after a time</option>
+        <option value="time">after a TTL</option>
         <option value="lease">${lease ? "with another lease" : "with an existing lease"}</option>
       </select>
     </label>
     ${expiry === "time" && html`
-      <label class="field">Seconds<input name="seconds" type="number" min="1" value="3600" required /></label>`}
+      <label class="field">TTL (seconds)<input name="seconds" type="number" min="1" value="3600" required /></label>`}
     ${expiry === "lease" && html`
-      <label class="field">Lease<input name="lease" pattern="[0-9a-f]{1,16}" title="The lease's id in hexadecimal digits" required /></label>`}`;
+      <label class="field">Lease ID<input name="lease" pattern="[0-9a-f]{1,16}" title="Lease ID in hexadecimal" required /></label>`}`;
 }
 
 /** Reads the text of the form as bytes: binary values are edited as hexadecimal digits. */
 function bytesOf(text, isHex) {
   const bytes = isHex ? fromHex(text) : fromText(text);
-  if (bytes === null) throw new Error("These are not pairs of hexadecimal digits.");
+  if (bytes === null) throw new Error("Invalid hex value. Enter two hex digits per byte.");
   return bytes;
 }
 
@@ -66,7 +66,7 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
   const [conflict, setConflict] = useState(null);
   const area = useRef();
   const revision = conflict?.mod_revision ?? base.mod_revision;
-  const cause = Number(revision) ? "this key was changed while you were editing it" : "this key was deleted meanwhile";
+  const cause = Number(revision) ? "this key was changed while you were editing it" : "this key was deleted while you were editing it";
   const hasChanged = (current?.mod_revision ?? "0") !== revision;
   const submit = async (values) => {
     const value = bytesOf(values.value, isHex);
@@ -82,21 +82,21 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
     try {
       JSON.parse(area.current.value);
       const formatted = formatJson(area.current.value);
-      if (formatted === null) say("This is too large or too deeply nested to format it here.");
+      if (formatted === null) say("This value is too large or too deeply nested to format.");
       else area.current.value = formatted;
     } catch (error) {
-      say(`This is not valid JSON: ${error.message}`);
+      say(`Invalid JSON: ${error.message}`);
     }
   };
   return html`
-    <${Form} submit=${submit} action=${conflict ? "Overwrite it" : "Save"} onCancel=${onCancel}>
+    <${Form} submit=${submit} action=${conflict ? "Overwrite" : "Save"} onCancel=${onCancel}>
       ${conflict && html`
         <div class="notice" role="alert">
-          <p>Nothing was saved: ${cause}. The difference:</p>
+          <p>Not saved: ${cause}. What changed:</p>
           <${Comparison} older=${base.value} newer=${conflict.value} revision=${conflict.mod_revision} />
         </div>`}
       ${!conflict && hasChanged && html`<p class="notice" role="status">This key was changed while you were editing it.</p>`}
-      <label class="field wide">${isHex ? "Value, as hexadecimal bytes" : "Value"}
+      <label class="field wide">${isHex ? "Value (hex)" : "Value"}
         <textarea ref=${area} name="value" rows="16" spellcheck=${false} autofocus
           defaultValue=${isHex ? toHex(base.value) : toText(base.value)}></textarea>
       </label>
@@ -114,7 +114,7 @@ export function NewKey({ prefix, onSaved }) {
     const isManifest = name.startsWith("/registry/") && /^apiVersion: /m.test(value);
     if ((isManifest || (await hasObject(value))) && !(await confirmBypass("create"))) return false;
     const found = await swap(name, value, "0", await leaseOf(values));
-    if (found) throw new Error(`This key exists since revision ${number(found.create_revision)}: open it to edit it.`);
+    if (found) throw new Error(`This key already exists (created at revision ${number(found.create_revision)}).`);
     say("Created.");
     onSaved();
     location.hash = keyLink(name);

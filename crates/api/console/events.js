@@ -31,7 +31,7 @@ const columns = (members) => [
 
 const EventTable = ({ data: { events = [], members = [] }, filter }) => html`
   <div class="event-list">
-    <${Table} label="Events" columns=${columns(members)} rows=${events.filter(filter)} empty="The members remember no such event." />
+    <${Table} label="Events" columns=${columns(members)} rows=${events.filter(filter)} empty="No events." />
   </div>`;
 
 /** The newest events, for another page: of the cluster, or of the member with the id `only`. */
@@ -50,9 +50,9 @@ export function Events() {
   const { data, error } = useEvents(MAX_EVENTS);
   const [topic, setTopic] = useState("");
   return html`
-    <${Heading} title="Events" note="Each member remembers what it has seen since its start." />
+    <${Heading} title="Events" note="Events recorded by each member since it last started." />
     <div class="toolbar">
-      <div class="choice" role="group" aria-label="Topic">
+      <div class="choice" role="group" aria-label="Category">
         ${Object.entries(TOPICS).map(([one, name]) => html`
           <button aria-pressed=${String(one === topic)} onClick=${() => setTopic(one)}>${name}</button>`)}
       </div>

@@ -47,14 +47,14 @@ async function load(signal) {
 
 async function start({ row, unit }, isStarted, reload) {
   const value = fromText(JSON.stringify({ ...unit, started: isStarted }));
-  if (await swap(row.key, value, row.mod_revision)) throw new Error("the unit was changed meanwhile. Try again.");
+  if (await swap(row.key, value, row.mod_revision)) throw new Error("another client changed the unit. Try again.");
   say(isStarted ? "Started." : "Stopped.");
   reload();
 }
 
 /** Where an instance is, and whether it runs there. */
 function Instance({ work, run }) {
-  const state = { running: "running", exited: `ended with ${run?.code}`, failed: "failed" }[run?.state] ?? "starting";
+  const state = { running: "running", exited: `exited with code ${run?.code}`, failed: "failed" }[run?.state] ?? "starting";
   return html`<li class=${state === "running" ? "running" : ""}>
     <b><${Bytes} bytes=${work.number} /></b> ${state} on <${Bytes} bytes=${work.machine} />${run?.restarts > 0 && `, restarted ${run.restarts}×`}
     ${run?.error && html`: <${Bytes} bytes=${fromText(String(run.error).slice(0, 200))} />`}
@@ -66,13 +66,13 @@ function columns({ work, runs }, reload) {
     <button onClick=${() => attempt(() => start(one, !one.unit.started, reload))}>${one.unit.started ? "Stop" : "Start"}</button>`;
   return [
     { name: "Unit", cell: ({ row, name }) => html`<b><${Bytes} bytes=${name} /></b> <small><${KeyLink} bytes=${row.key} /></small>` },
-    { name: "Command", kind: "wide", cell: ({ unit }) => (unit ? html`<code><${Bytes} bytes=${fromText([unit.command ?? []].flat().join(" ")).slice(0, 120)} /></code>` : "damaged: submit the unit again") },
+    { name: "Command", kind: "wide", cell: ({ unit }) => (unit ? html`<code><${Bytes} bytes=${fromText([unit.command ?? []].flat().join(" ")).slice(0, 120)} /></code>` : "invalid: resubmit the unit") },
     {
       name: "Instances",
       kind: "wide",
       cell: ({ name, unit }) => {
         const own = work.filter((one) => one.unit === name);
-        if (!own.length) return html`<span class="quiet">${unit?.started ? "no suitable machine" : "stopped"}</span>`;
+        if (!own.length) return html`<span class="quiet">${unit?.started ? "no eligible machine" : "stopped"}</span>`;
         return html`<ul class="instances">${own.map((one) => html`<${Instance} work=${one} run=${runs.get(`${name}/${one.number}`)} />`)}</ul>`;
       },
     },
@@ -92,17 +92,17 @@ export function Fleet() {
   if (!data.units.length && !data.machines.size) {
     return html`
       <${Heading} title="Fleet" />
-      <p class="empty">No fleet uses this cluster. It runs commands on a set of machines, and moves them when a machine fails:</p>
+      <p class="empty">Fleet is not set up. It runs commands across a set of machines and reschedules them when a machine fails. To get started:</p>
       <pre class="value">quorate-fleet engine${"\n"}quorate-fleet agent${"\n"}quorate-fleet submit web.json</pre>`;
   }
   const note = data.isLed ? `${plural(data.units.length, "unit")} on ${plural(data.machines.size, "machine")}.`
-    : "No engine is running, so instances are neither started nor moved. Start one with: quorate-fleet engine";
+    : "No engine is running, so instances are not being scheduled. Start one with: quorate-fleet engine";
   return html`
     <${Heading} title="Fleet" note=${note} />
     <${Failure} error=${error} />
-    <${Table} label="Units" columns=${columns(data, reload)} rows=${data.units} id=${({ name }) => name} empty="There are no units." />
+    <${Table} label="Units" columns=${columns(data, reload)} rows=${data.units} id=${({ name }) => name} empty="No units." />
     <section>
       <h2>Machines</h2>
-      <${Table} label="Machines" columns=${machineColumns(data)} rows=${[...data.machines.values()]} id=${({ id }) => id} empty="No agent is running." />
+      <${Table} label="Machines" columns=${machineColumns(data)} rows=${[...data.machines.values()]} id=${({ id }) => id} empty="No agents running." />
     </section>`;
 }

@@ -37,7 +37,7 @@ export function latency(seconds) {
 /** `3 keys`, `1 key`. */
 export const plural = (count, noun) => `${number(count)} ${noun}${Number(count) === 1 ? "" : "s"}`;
 
-export const percent = (part, of) => (part > 0 && part < of / 100 ? "less than 1 %" : `${Math.round((100 * part) / of)} %`);
+export const percent = (part, of) => (part > 0 && part < of / 100 ? "less than 1%" : `${Math.round((100 * part) / of)}%`);
 
 /** How long ago a time in milliseconds was. */
 export function ago(ms) {

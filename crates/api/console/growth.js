@@ -61,19 +61,19 @@ function forecast(status, { bytes, firstAt, lastAt, total }) {
   const quota = Number(status.quota ?? 0);
   if (!quota) return { title: "Growth", note: "This member has no quota." };
   if (bytes === null) {
-    return { title: "Growth", note: "After some more minutes of changes, you see here when the quota will be full." };
+    return { title: "Growth", note: "Not enough data for a forecast yet." };
   }
   // The time since the last change counts, too: an import that has ended is no trend.
   const seconds = (Math.max(lastAt, Number(status.clock ?? 0)) - firstAt) / 1000;
-  const history = `Older versions take ${size(total.history_bytes)} of the quota until they are compacted.`;
+  const history = `Old versions use ${size(total.history_bytes)} of the quota until they are compacted.`;
   if (bytes <= 0) {
-    return { title: "The number of keys does not grow", note: `This is the trend of the last ${duration(seconds)}. ${history}` };
+    return { title: "The key count is not growing", note: `Based on the last ${duration(seconds)}. ${history}` };
   }
   const bytesPerDay = bytes * (DAY / seconds);
   const days = (quota - Number(status.db_size_in_use ?? 0)) / bytesPerDay;
   return {
-    title: days > 3650 ? "The quota will last for years" : `The quota is full in ${duration(days * DAY)}`,
-    note: `New keys take ${size(bytesPerDay)} more each day, at the pace of the last ${duration(seconds)}. ${history}`,
+    title: days > 3650 ? "The quota will last for years" : `The quota will be reached in ${duration(days * DAY)}`,
+    note: `New keys are adding ${size(bytesPerDay)} per day, based on the last ${duration(seconds)}. ${history}`,
   };
 }
 
@@ -97,7 +97,7 @@ const PREFIX = {
 const KIND = { name: "Kind", cell: ({ name }) => html`<span class="key"><${Bytes} bytes=${name} /></span>` };
 const NAMESPACE = {
   name: "Namespace",
-  cell: (group) => (group.name ? KIND.cell(group) : html`<span class="quiet">without a namespace</span>`),
+  cell: (group) => (group.name ? KIND.cell(group) : html`<span class="quiet">cluster-scoped</span>`),
 };
 
 const columns = (first, { total, seconds }) => [
@@ -123,7 +123,7 @@ function Objects({ grouping, column }) {
       <${Table} label=${title} columns=${columns(column, data)} rows=${rows} id=${({ name }) => name} />
       ${rows.length < data.groups.length
     ? html`<p><button onClick=${() => setShowsAll(true)}>Show ${data.groups.length - rows.length} more</button></p>`
-    : data.more && html`<p class="quiet">Only the ${rows.length} largest are shown.</p>`}
+    : data.more && html`<p class="quiet">Showing the ${rows.length} largest.</p>`}
     </section>`;
 }
 
@@ -142,9 +142,9 @@ function MostWritten({ prefix }) {
   ];
   return html`
     <section>
-      <h2>Written most often</h2>
-      <${Table} label="Written most often" columns=${written} rows=${rows} id=${({ name }) => name} />
-      <p class="quiet">Of the last ${plural(data.total.count, "write")}. Each adds a version to the history.</p>
+      <h2>Most-written keys</h2>
+      <${Table} label="Most-written keys" columns=${written} rows=${rows} id=${({ name }) => name} />
+      <p class="quiet">Based on the last ${plural(data.total.count, "write")}. Each write adds a version to the history.</p>
     </section>`;
 }
 
@@ -163,8 +163,8 @@ export function Growth({ rest }) {
     <${Failure} error=${error} />
     ${data && html`
       <${Table} label="Space by prefix" columns=${columns(PREFIX, data)} rows=${data.groups} id=${({ name }) => name}
-        empty="There are no keys here." />
-      ${data.more && html`<p class="quiet">Only the ${data.groups.length} largest are shown.</p>`}
+        empty="No keys with this prefix." />
+      ${data.more && html`<p class="quiet">Showing the ${data.groups.length} largest.</p>`}
       ${KUBERNETES.startsWith(prefix) && html`
         <${Objects} grouping="BY_KIND" column=${KIND} />
         <${Objects} grouping="BY_NAMESPACE" column=${NAMESPACE} />`}

@@ -96,7 +96,7 @@ async function undelete(name, version, newest, isObject) {
     shown_revision: newest.revision,
     bypass_kubernetes: isObject,
   });
-  const reason = keys[0]?.left_out ?? "the key was changed meanwhile";
+  const reason = keys[0]?.left_out ?? "another client changed the key";
   if (!isDone) throw new Error(`nothing was written: ${reason}.`);
 }
 
@@ -106,9 +106,9 @@ async function restore(name, version, newest, current, onChanged) {
   if (!current) {
     await undelete(name, version, newest, isObject);
   } else if (await swap(name, version.value, current.mod_revision, current.lease)) {
-    throw new Error("the key was changed meanwhile. Look at its new value first.");
+    throw new Error("another client changed the key. Review the new value and try again.");
   }
-  say(`Restored the value of revision ${number(version.revision)}.`);
+  say(`Restored the value from revision ${number(version.revision)}.`);
   onChanged();
 }
 
@@ -136,7 +136,7 @@ export function History({ name, linked = null, current, onChanged }) {
     setBusy(false);
   };
   const backupButton = backup && !data.more && !data.isAtStart && html`
-    <button disabled=${isBusy} onClick=${searchBackup}>${isBusy ? "Searching…" : "Search the backup"}</button>`;
+    <button disabled=${isBusy} onClick=${searchBackup}>${isBusy ? "Searching…" : "Search backup"}</button>`;
   const problems = html`<${Failure} error=${old.error} /><${BackupProblems} problems=${data.problems} />`;
   shown.current = { wanted: chosen, held: data };
   const showNewest = () => {
@@ -145,7 +145,7 @@ export function History({ name, linked = null, current, onChanged }) {
   };
   const { versions } = data;
   if (!versions.length) {
-    return html`${problems}<p class="empty">Nothing is known about this key: it never existed, or its history is compacted. ${backupButton}</p>`;
+    return html`${problems}<p class="empty">No history found. This key never existed, or its history has been compacted. ${backupButton}</p>`;
   }
   const at = Math.max(0, versions.findIndex((version) => version.revision === chosen));
   const previous = (index) => versions[index + 1] ?? data.following;
@@ -158,7 +158,7 @@ export function History({ name, linked = null, current, onChanged }) {
   const canRestore = mayWrite && (current || !version.isCompacted) && !version.is_deletion && version.value !== current?.value;
   return html`
     ${problems}
-    ${chosen && version.revision !== chosen && html`<p class="notice">The version of revision ${number(chosen)} is compacted. This is the newest one.</p>`}
+    ${chosen && version.revision !== chosen && html`<p class="notice">Revision ${number(chosen)} has been compacted. Showing the latest version.</p>`}
     <div class="history">
       <ol class="versions" aria-label="Versions">
         ${data.isOlder && html`<li><a href="${keyLink(name)}?history" onClick=${showNewest}>Newer versions</a></li>`}
@@ -173,9 +173,9 @@ export function History({ name, linked = null, current, onChanged }) {
       </ol>
       <div class="version">
         <div class="toolbar">
-          <div class="choice" role="group" aria-label="Show">
-            <button aria-pressed=${String(!isWhole)} onClick=${() => setWhole(false)}>Changes</button>
-            <button aria-pressed=${String(isWhole)} onClick=${() => setWhole(true)}>Whole value</button>
+          <div class="choice" role="group" aria-label="View">
+            <button aria-pressed=${String(!isWhole)} onClick=${() => setWhole(false)}>Diff</button>
+            <button aria-pressed=${String(isWhole)} onClick=${() => setWhole(true)}>Full value</button>
           </div>
           ${version.isCompacted && !version.is_deletion && name.startsWith("/registry/") && html`
             <a class="button" href=${recoverLink(name, version.revision)}>Recover</a>`}
@@ -193,7 +193,7 @@ function Version({ version, before, isWhole }) {
   if (isWhole || !(older || version.value)) return html`<${Value} bytes=${version.value} revision=${version.revision} />`;
   if (!before && version.version !== "1") {
     return html`
-      <p class="notice">The version before this one is compacted, so this is the whole value.</p>
+      <p class="notice">The previous version has been compacted. Showing the full value.</p>
       <${Value} bytes=${version.value} revision=${version.revision} />`;
   }
   return html`<${Comparison} older=${older} newer=${version.value} revision=${version.revision} />`;

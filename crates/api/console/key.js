@@ -27,7 +27,7 @@ const Title = ({ name }) => html`<h2 class="key"><${Bytes} bytes=${name} /></h2>
 const Facts = ({ row, lease }) => html`
   <dl class="facts">
     <div><dt>Revision</dt><dd>${number(row.mod_revision)}</dd></div>
-    <div><dt>Created at</dt><dd>${number(row.create_revision)}</dd></div>
+    <div><dt>Create revision</dt><dd>${number(row.create_revision)}</dd></div>
     <div><dt>Version</dt><dd>${number(row.version)}</dd></div>
     <div><dt>Size</dt><dd>${size(row.value.length)}</dd></div>
     ${lease && html`
@@ -38,14 +38,14 @@ const Facts = ({ row, lease }) => html`
   </dl>`;
 
 async function remove(name, row, onChanged) {
-  const question = "Its history is kept until it is compacted, so you can restore it from there.";
+  const question = "You can restore the key from the History tab until its history is compacted.";
   const isConfirmed = (await hasObject(row.value)) ? confirmBypass("delete", recoverLink(name, row.mod_revision)) : confirm(`Delete ${plain(name)}?`, question, "Delete");
   if (!(await isConfirmed)) return;
   const { succeeded } = await call("/v3/kv/txn", {
     compare: [{ key: toBase64(name), target: "MOD", result: "EQUAL", mod_revision: row.mod_revision }],
     success: [{ request_delete_range: { key: toBase64(name) } }],
   });
-  if (!succeeded) throw new Error("the key was changed meanwhile. Look at its new value first.");
+  if (!succeeded) throw new Error("another client changed the key. Review the new value and try again.");
   say("Deleted.");
   onChanged();
 }
@@ -71,7 +71,7 @@ export function Key({ name, view, onChanged }) {
   return html`
     <${Title} name=${name} />
     <${Failure} error=${error} />
-    ${row ? html`<${Facts} row=${row} lease=${lease} />` : html`<p class="notice">This key does not exist now.</p>`}
+    ${row ? html`<${Facts} row=${row} lease=${lease} />` : html`<p class="notice">This key does not exist.</p>`}
     ${edited && html`<${Editor} name=${name} base=${edited} current=${row} onSaved=${changed} onCancel=${() => setEdited(null)} />`}
     ${!edited && html`
       <nav class="tabs" aria-label="Key">${row && tab("Value", "", !isHistory)}${tab("History", "?history", isHistory)}</nav>

@@ -37,7 +37,7 @@ export function Keys({ rest }) {
         <//>
         <form class="search" role="search" onSubmit=${onSubmit}>
           <input ref=${search} type="search" id="search" value=${typed} onInput=${(event) => setTyped(event.target.value)}
-            placeholder="/prefix or whole key" aria-label="Prefix, or a whole key to open" autocomplete="off" spellcheck=${false} />
+            placeholder="Search by prefix or key" aria-label="Search by prefix or key" autocomplete="off" spellcheck=${false} />
         </form>
         <${Tree} root=${prefix} selected=${selected} version=${version} />
       </section>

@@ -41,7 +41,7 @@ export function ViewOptions({ decoded, view, setView }) {
     <label><input type="checkbox" checked=${view[name]} onChange=${() => setView({ ...view, [name]: !view[name] })} /> ${label}</label>`;
   return html`
     <div class="options">
-      ${decoded.is_secret && option("show_secrets", "Show the Secret's data")}
+      ${decoded.is_secret && option("show_secrets", "Show Secret data")}
       ${option("show_managed_fields", "Show managedFields")}
     </div>`;
 }
@@ -54,26 +54,26 @@ export async function hasObject(...values) {
 
 const RISKS = {
   edit: [
-    "You edit the stored bytes, including the data of a Secret. Nothing validates them.",
-    "A value that the API server cannot read makes every list of its kind fail.",
+    "You will be editing the raw bytes, including any Secret data, without validation.",
+    "If the API server cannot decode the value, all list requests for this kind will fail.",
   ],
   create: [
-    "Kubernetes finds an object by the name in its value. A copy under another key hides the original, and its pods are deleted.",
-    "A value that the API server cannot read makes every list of its kind fail.",
+    "Kubernetes identifies an object by its metadata.name. A copy under another key shadows the original, whose pods are then deleted.",
+    "If the API server cannot decode the value, all list requests for this kind will fail.",
   ],
   delete: [
-    "Finalizers do not run, so volumes and load balancers stay behind.",
-    "The contents of a namespace or of a CustomResourceDefinition stay in the database.",
+    "Finalizers will not run, so volumes and load balancers will be orphaned.",
+    "Deleting a namespace or CRD leaves its objects in the database.",
   ],
   revoke: [
-    "Its keys are deleted at once. Kubernetes keeps its Events and the addresses of its API servers under leases.",
-    "Finalizers do not run.",
+    "All attached keys will be deleted immediately. Kubernetes uses leases for Events and API server endpoints.",
+    "Finalizers will not run.",
   ],
   restore: [
-    "An object that was terminating is deleted again, and a namespace takes its contents with it.",
-    "A Service can get an address or a node port that another one has by now.",
-    "The garbage collector deletes an object whose owner is missing.",
-    "An encrypted value whose key was retired makes every list of its kind fail.",
+    "A terminating object will be deleted again. For a namespace, that includes everything in it.",
+    "A Service's cluster IP or node port may have been reassigned.",
+    "The garbage collector will delete the object if its owner no longer exists.",
+    "If the value was encrypted with a retired key, all list requests for this kind will fail.",
   ],
 };
 
@@ -84,12 +84,12 @@ export const recoverLink = (key, revision) => `#/changes/recover/${toUrl(key)}${
  * Refuses an `action` of `RISKS`, and states them. Returns whether the user overrides this. `link`
  * is a `recoverLink` to offer instead.
  */
-export const confirmBypass = (action, link) => confirm(`This ${action === "revoke" ? "lease" : "key"} belongs to Kubernetes`, html`
+export const confirmBypass = (action, link) => confirm(`This ${action === "revoke" ? "lease" : "key"} is managed by Kubernetes`, html`
   <p>
     Change ${action === "revoke" ? "its objects" : "it"} with <code>kubectl</code>. To get an earlier version back, use <code>quoratectl recover</code>.
   </p>
-  ${link && html`<p><a class="button primary" href=${link} onClick=${dismiss}>Get the manifest of this version</a></p>`}
+  ${link && html`<p><a class="button primary" href=${link} onClick=${dismiss}>View manifest</a></p>`}
   <div class="notice">
-    <p>To ${action} it here bypasses the API server:</p>
+    <p>If you ${action} it here, you bypass the API server:</p>
     <ul class="risks">${RISKS[action].map((risk) => html`<li>${risk}</li>`)}</ul>
   </div>`, `Bypass Kubernetes and ${action}`);

@@ -45,7 +45,7 @@ async function hasObjectAt(keys) {
 async function revoke({ lease }, reload) {
   // The list on the page may be some seconds old.
   const [{ keys = [] } = {}] = await details([lease]);
-  const text = keys.length ? `This deletes ${plural(keys.length, "key")} at once.` : "It has no keys.";
+  const text = keys.length ? `This immediately deletes ${plural(keys.length, "attached key")}.` : "No keys are attached.";
   const isConfirmed = (await hasObjectAt(keys)) ? confirmBypass("revoke") : confirm(`Revoke lease ${id(lease)}?`, text, "Revoke");
   if (!(await isConfirmed)) return;
   await call("/v3/lease/revoke", { ID: lease });
@@ -74,12 +74,12 @@ const columns = (reload) => [
 export function Leases({ rest: only }) {
   const [limit, setLimit] = useState(PAGE);
   const { data, error, reload } = useLive((signal) => load(only, limit, signal), [only, limit], 5);
-  const note = data && `${plural(data.count, "lease")}. The keys of a lease are deleted when it expires.`;
+  const note = data && `${plural(data.count, "lease")}. When a lease expires, its keys are deleted.`;
   return html`
     <${Heading} title=${only ? `Lease ${only}` : "Leases"} note=${note}>${only && html`<a class="button" href="#/leases/">All leases</a>`}<//>
     <${Failure} error=${error} />
     ${data && html`
       <${Table} label="Leases" columns=${columns(reload)} rows=${data.leases} id=${({ lease }) => lease}
-        empty=${only ? "This lease has expired or was revoked." : "There are no leases."} />
+        empty=${only ? "This lease has expired or was revoked." : "No leases."} />
       ${data.more && html`<button onClick=${() => setLimit(limit + PAGE)}>Show more leases</button>`}`}`;
 }

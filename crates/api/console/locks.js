@@ -42,13 +42,13 @@ async function load(signal) {
 }
 
 async function release({ name, key, created }, reload) {
-  const text = "The next contender gets it at once. The current holder may still be working: stop it first.";
-  if (!(await confirm(`Take ${plain(name)} from its holder?`, text, "Release"))) return;
+  const text = "The next waiter will acquire the lock immediately. Stop the current holder first: it may still be running.";
+  if (!(await confirm(`Force-release ${plain(name)}?`, text, "Release"))) return;
   const { succeeded } = await call("/v3/kv/txn", {
     compare: [{ key: toBase64(key), target: "CREATE", result: "EQUAL", create_revision: created }],
     success: [{ request_delete_range: { key: toBase64(key) } }],
   });
-  if (!succeeded) throw new Error("it has another holder by now.");
+  if (!succeeded) throw new Error("the lock holder has changed.");
   say("Released.");
   reload();
 }
@@ -65,18 +65,18 @@ const columns = (reload) => [
     cell: ({ lease, left }) => (left === undefined ? html`<span class="quiet">none</span>`
       : html`<a href="#/leases/${id(lease)}">${duration(left)} left</a>`),
   },
-  { name: "Waiting", cell: ({ waiting }) => (waiting ? plural(waiting, "contender") : html`<span class="quiet">nobody</span>`) },
+  { name: "Waiting", cell: ({ waiting }) => (waiting ? plural(waiting, "client") : html`<span class="quiet">none</span>`) },
   ...(mayWrite ? [{ name: "", cell: (lock) => html`<button onClick=${() => attempt(() => release(lock, reload))}>Release</button>` }] : []),
 ];
 
 export function Locks() {
   const { data, error, reload } = useLive(load, [], 5);
-  const note = "A lock belongs to a lease: if its holder stops renewing the lease, the next contender gets it.";
+  const note = "Each lock is tied to a lease. If the holder stops renewing its lease, the next waiter acquires the lock.";
   return html`
     <${Heading} title="Locks and elections" note=${note} />
     <${Failure} error=${error} />
     ${data && html`
       <${Table} label="Locks and elections" columns=${columns(reload)} rows=${data.locks} id=${({ name }) => name}
-        empty="Nobody holds a lock, and no election has a leader." />
-      ${data.isPartial && html`<p class="quiet">Only the keys of the first ${MAX_LEASES} leases were searched.</p>`}`}`;
+        empty="No active locks or elections." />
+      ${data.isPartial && html`<p class="quiet">Only the first ${MAX_LEASES} leases were searched.</p>`}`}`;
 }

@@ -79,14 +79,14 @@ function State() {
   const up = members.filter((member) => member.is_reachable).length;
   const leader = members.find((member) => member.is_leader);
   const own = self(state);
-  const health = leader ? `${nameOf(leader)} leads` : "no leader";
+  const health = leader ? `leader: ${nameOf(leader)}` : "no leader";
   const count = state.isPartial ? plural(members.length, "member") : `${up} of ${members.length} up`;
-  const text = `${count}, ${state.alarms.length ? "writes refused" : health}`;
+  const text = `${count}, ${state.alarms.length ? "writes blocked" : health}`;
   return html`
     <a class="state" href="#/" aria-label="Overview">
       <${Mark} members=${lostAt ? members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
       <b>Quorate</b>
-      ${own && html`<small>${lostAt ? "no connection" : text}</small>`}
+      ${own && html`<small>${lostAt ? "disconnected" : text}</small>`}
     </a>`;
 }
 
@@ -100,23 +100,23 @@ function Lost() {
   const link = (member) => html`<a href="${member.client_urls[0]}/ui/${location.hash}">${nameOf(member)}</a> `;
   return html`
     <div class="lost" role="alert">
-      <b>${own ? nameOf(own) : "This member"} has not answered</b> since ${date(lostAt).slice(11)}.
-      ${" What you see is from then. This page tries again by itself."} ${others.length > 0 && html` Other members: ${others.map(link)}`}
+      <b>${own ? nameOf(own) : "This member"} has not responded</b> since ${date(lostAt).slice(11)}.
+      ${" Showing the last known data while reconnecting."} ${others.length > 0 && html` Other members: ${others.map(link)}`}
     </div>`;
 }
 
 /** `user`: the only one that may log in, because the page still shows what this user was doing. */
 const LoginForm = ({ user }) => html`
-  <${Form} submit=${({ name, password }) => logIn(name, password)} action="Log in" isEdit=${false}>
-    <label class="field wide">User<input name="name" autocomplete="username" defaultValue=${user ?? ""} readonly=${Boolean(user)} required autofocus=${!user} /></label>
+  <${Form} submit=${({ name, password }) => logIn(name, password)} action="Sign in" isEdit=${false}>
+    <label class="field wide">Username<input name="name" autocomplete="username" defaultValue=${user ?? ""} readonly=${Boolean(user)} required autofocus=${!user} /></label>
     <label class="field wide">Password<input name="password" type="password" autocomplete="current-password" required autofocus=${Boolean(user)} /></label>
   <//>`;
 
 const Login = () => html`
   <main class="login">
     <${Mark} />
-    <h1>Log in</h1>
-    <p>Use a user of this cluster.</p>
+    <h1>Sign in</h1>
+    <p>Sign in with a cluster account.</p>
     <${LoginForm} />
   </main>`;
 
@@ -124,8 +124,8 @@ const Login = () => html`
  * Lets the user continue where the login has ended, for example because the member was restarted.
  */
 const LoginAgain = ({ user }) => html`
-  <${Dialog} title=${user ? "Your login has expired" : "Log in"}>
-    <p>After the login, you can continue where you were.${user && html` <button onClick=${logOut}>Log out</button>`}</p>
+  <${Dialog} title=${user ? "Session expired" : "Sign in"}>
+    <p>Sign in to continue where you left off.${user && html` <button onClick=${logOut}>Sign out</button>`}</p>
     <${LoginForm} user=${user} />
   <//>`;
 
@@ -144,9 +144,9 @@ function Sidebar({ path }) {
             <a key=${target} href="#/${target}" aria-current=${target === path ? "page" : undefined}>${title}</a>`)}
         </nav>
         <footer>
-          ${!mayWrite && html`<div><b>Read only.</b> To allow changes, start this member with --console=write.</div>`}
-          ${user && html`<p>${user} <button onClick=${async () => (await mayLeave()) && logOut()}>Log out</button></p>`}
-          <label>Colours
+          ${!mayWrite && html`<div><b>Read-only.</b> To allow changes, start this member with --console=write.</div>`}
+          ${user && html`<p>${user} <button onClick=${async () => (await mayLeave()) && logOut()}>Sign out</button></p>`}
+          <label>Theme
             <select value=${theme} onChange=${(event) => chooseTheme(event.target.value)}>
               ${THEMES.map((name) => html`<option value=${name}>${name}</option>`)}
             </select>
@@ -187,7 +187,7 @@ function App() {
     <a class="skip" href="#content" onClick=${(event) => {
       event.preventDefault();
       document.getElementById("content").focus();
-    }}>Skip to the content</a>
+    }}>Skip to content</a>
     <${Sidebar} path=${path} />
     <div class=${lostAt ? "content stale" : "content"}>
       <${Lost} />

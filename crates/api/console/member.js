@@ -21,15 +21,15 @@ function State({ member: { status, entries_behind: behind } }) {
   const quota = Number(status.quota ?? 0) ? ` of ${size(status.quota)}` : "";
   return html`
     <section>
-      <h2>State</h2>
+      <h2>Status</h2>
       <${Facts} facts=${[
         ["Version", status.version],
         ["Started", date(status.started_at)],
         ["Term", number(status.raft_term)],
-        ["Applied entry", number(status.raft_applied_index)],
+        ["Applied index", number(status.raft_applied_index)],
         ["Entries behind", number(behind)],
-        ["Data", `${size(status.db_size_in_use)}${quota}`],
-        ["Files", size(status.db_size)],
+        ["Data size", `${size(status.db_size_in_use)}${quota}`],
+        ["Size on disk", size(status.db_size)],
         ["Disk free", size(status.disk_free)],
         ...(status.certificates ?? []).map(certificate),
       ]} />
@@ -43,15 +43,15 @@ export function Member({ rest }) {
   const member = state.members.find((one) => id(one.id) === rest);
   if (!member) {
     return html`
-      <${Heading} title="No such member" />
-      <p class="empty">The cluster has no member with the id ${rest}. It may have been removed. <a href="#/">All members</a></p>`;
+      <${Heading} title="Member not found" />
+      <p class="empty">The cluster has no member with ID ${rest}. It may have been removed. <a href="#/">All members</a></p>`;
   }
   const isSelf = member === self(state);
   const url = member.client_urls?.find((one) => /^https?:\/\//.test(one));
-  const note = `${member.is_leader ? "The" : "A"} ${roleOf(member) || "follower"}.${isSelf ? " It serves this page." : ""}`;
+  const note = `Role: ${roleOf(member) || "follower"}.${isSelf ? " You are connected to this member." : ""}`;
   return html`
     <${Heading} title=${nameOf(member)} note=${note}>
-      ${url && !isSelf && html`<a class="button" href="${url}/ui/">Open its console</a>`}
+      ${url && !isSelf && html`<a class="button" href="${url}/ui/">Open console</a>`}
     <//>
     <${Facts} facts=${[
       ["ID", html`<span class="key">${id(member.id)}</span>`],

@@ -18,7 +18,7 @@ const IN_PROGRESS = 100;
  * tenfold lag.
  */
 function Track({ member }) {
-  if (!member.is_reachable && !member.is_unknown) return html`<span class="track lost"><i /></span> <span>not reachable</span>`;
+  if (!member.is_reachable && !member.is_unknown) return html`<span class="track lost"><i /></span> <span>unreachable</span>`;
   if (!member.status) return html`<span class="quiet">unknown</span>`;
   const entries = Number(member.entries_behind ?? 0);
   const behind = entries < IN_PROGRESS ? 0 : entries;
@@ -46,11 +46,11 @@ function columns(own, { members, isPartial }) {
   const status = (show) => ({ status }) => (status ? show(status) : html`<span class="quiet">unknown</span>`);
   return [
     name,
-    { name: "Log", kind: "wide", cell: (member) => html`<${Track} member=${member} />` },
-    { name: "Data", cell: status((one) => size(one.db_size_in_use)), kind: "number" },
+    { name: "Replication", kind: "wide", cell: (member) => html`<${Track} member=${member} />` },
+    { name: "Data size", cell: status((one) => size(one.db_size_in_use)), kind: "number" },
     { name: "Disk free", cell: status((one) => size(one.disk_free)), kind: "number" },
     ...(hasCertificates ? [{ name: "Certificate", cell: status((one) => html`<${Certificate} certificates=${one.certificates} />`) }] : []),
-    { name: "Up for", cell: status((one) => duration((Number(one.clock) - Number(one.started_at)) / 1000)), kind: "number" },
+    { name: "Uptime", cell: status((one) => duration((Number(one.clock) - Number(one.started_at)) / 1000)), kind: "number" },
     { name: "Version", cell: status((one) => one.version) },
   ];
 }
@@ -58,11 +58,11 @@ function columns(own, { members, isPartial }) {
 function Quota({ member }) {
   const { db_size_in_use: used = 0, quota = 0 } = member?.status ?? {};
   if (!Number(quota)) return null;
-  return html`<span class="quota"><${Bar} part=${used / quota} /> ${percent(used, quota)} of the quota of ${size(quota)} used</span>`;
+  return html`<span class="quota"><${Bar} part=${used / quota} /> ${percent(used, quota)} of ${size(quota)} quota used</span>`;
 }
 
 const lost = (own, since) => ({
-  state: "bad", title: `No connection to ${own ? nameOf(own) : "this member"}`, text: `The cluster was like this at ${date(since).slice(11)}.`,
+  state: "bad", title: `No connection to ${own ? nameOf(own) : "this member"}`, text: `Showing the cluster as of ${date(since).slice(11)}.`,
 });
 
 export function Overview() {

@@ -61,7 +61,7 @@ addEventListener("beforeunload", (event) => unsaved.size && event.preventDefault
 
 /** Asks before changes in a form are lost. Returns whether to continue. */
 export const mayLeave = async () =>
-  !unsaved.size || confirm("Discard your changes?", "What you are editing has not been saved.", "Discard");
+  !unsaved.size || confirm("Discard changes?", "You have unsaved changes.", "Discard");
 
 /** Without `onClose`, the dialog stays open until it is removed. */
 export function Dialog({ title, onClose, children }) {
@@ -128,7 +128,7 @@ export async function attempt(action) {
   try {
     await action();
   } catch (error) {
-    say(`That failed: ${error.message}`);
+    say(`Error: ${error.message}`);
   }
 }
 
@@ -139,7 +139,7 @@ export const Failure = ({ error }) => error && !error.isOffline && html`<${Alert
 
 /** What needs attention: each entry has a `name`, a `cause` and an `action`. */
 export const Problems = ({ found }) => found.length > 0 && html`
-  <ul class="problems" aria-label="What needs attention">
+  <ul class="problems" aria-label="Needs attention">
     ${found.map(({ name, cause, action }) => html`<li><b>${name}</b> ${cause} <span>${action}</span></li>`)}
   </ul>`;
 
@@ -183,5 +183,5 @@ export const MemberLink = ({ member: { id, name } }) => html`<a href="#/members/
 /** Names the members of a response of `/v3/inspect/activity` that have not reported. */
 export function Missing({ members = [] }) {
   const sentences = members.filter(({ error }) => error).map(({ name, error }) => `${name} ${error}.`);
-  return sentences.length > 0 && html`<p class="notice missing">${sentences.join(" ")} What you see may be incomplete.</p>`;
+  return sentences.length > 0 && html`<p class="notice missing">${sentences.join(" ")} Results may be incomplete.</p>`;
 }

@@ -47,16 +47,16 @@ async function write({ key, mod_revision: revision }, { max, holders, since }, r
   const document = { semaphore: max - holders.length, max, holders: holders.length ? holders : null, since };
   if (await swap(key, fromText(JSON.stringify(document)), revision)) {
     reload();
-    throw new Error("the places were changed meanwhile. Try again.");
+    throw new Error("another client changed the reboot lock. Try again.");
   }
-  say("Changed.");
+  say("Saved.");
   reload();
 }
 
 async function free(row, document, holder, reload) {
-  const text = "Do this only if the machine is up again or will never come back. Otherwise, one more machine than the "
-    + "maximum may be down.";
-  if (!(await confirm(`Free the place of ${holder}?`, text, "Free the place"))) return;
+  const text = "Only do this if the machine is back up or permanently gone. Otherwise, more "
+    + "machines than allowed could be down at the same time.";
+  if (!(await confirm(`Release the slot held by ${holder}?`, text, "Release slot"))) return;
   const { [holder]: _, ...since } = document.since;
   await write(row, { ...document, since, holders: document.holders.filter((one) => one !== holder) }, reload);
 }
@@ -67,7 +67,7 @@ function Group({ row, reload }) {
     return html`
       <section>
         <h2><${Lines} text=${groupOf(row.key)} /></h2>
-        <p class="notice">Its document is damaged: correct or delete the key <${KeyLink} bytes=${row.key} />.</p>
+        <p class="notice">This group's semaphore is invalid. Fix or delete <${KeyLink} bytes=${row.key} />.</p>
       </section>`;
   }
   const { max, holders, since } = document;
@@ -81,14 +81,14 @@ function Group({ row, reload }) {
         ${places.map((holder) => (holder === null ? html`<li class="free">free</li>` : html`
           <li>
             <span class="key"><${Lines} text=${holder} /></span>
-            <small>${since[holder] ? html`since <${Time} ms=${1000 * since[holder]} />` : "since an unknown time"}</small>
-            ${mayWrite && html`<button onClick=${() => attempt(() => free(row, document, holder, reload))}>Free</button>`}
+            <small>${since[holder] ? html`acquired <${Time} ms=${1000 * since[holder]} />` : "start time unknown"}</small>
+            ${mayWrite && html`<button onClick=${() => attempt(() => free(row, document, holder, reload))}>Release</button>`}
           </li>`))}
       </ol>
-      ${count > MAX_PLACES && html`<p class="quiet">Only ${MAX_PLACES} of ${plural(count, "place")} are shown.</p>`}
+      ${count > MAX_PLACES && html`<p class="quiet">Showing ${MAX_PLACES} of ${plural(count, "slot")}.</p>`}
       ${mayWrite && html`
-        <${Form} submit=${setMax} action="Change">
-          <label class="field">Machines at once<input name="max" type="number" min="0" max="1000" defaultValue=${max} required /></label>
+        <${Form} submit=${setMax} action="Save">
+          <label class="field">Max concurrent reboots<input name="max" type="number" min="0" max="1000" defaultValue=${max} required /></label>
         <//>`}
     </section>`;
 }
@@ -100,7 +100,7 @@ export function Reboot() {
     <${Heading} title="Reboot lock" note=${data?.length > 0 && `${plural(rebooting, "machine")} may be rebooting now.`} />
     <${Failure} error=${error} />
     ${data && !data.length && html`
-      <p class="empty">No machine has used the reboot lock yet. It limits how many machines reboot at the same time:</p>
+      <p class="empty">No machine has used the reboot lock yet. It limits how many machines reboot at the same time. To get started:</p>
       <pre class="value">quoratectl reboot-lock set-max 3${"\n"}quoratectl reboot-lock run -- systemctl reboot</pre>`}
     ${data?.map((row) => html`<${Group} key=${row.key} row=${row} reload=${reload} />`)}`;
 }

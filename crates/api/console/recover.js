@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { fromBase64, fromText, fromUrl, toBase64 } from "./bytes.js";
-import { number, plural } from "./format.js";
+import { plural } from "./format.js";
 import { Failure, Heading, KeyLink, save } from "./parts.js";
 import { Command, Coverage, HOUR_MS, moment, TimeField, timeValue, useBackup, useSearch } from "./search.js";
 import { Lines, plain } from "./text.js";
@@ -46,7 +46,7 @@ function command(values, backup, { manifests = "", notes }) {
 const Notes = ({ notes = [] }) => notes.length > 0 && html`
   <ul class="problems" aria-label="Warnings">
     ${notes.map(({ key, text, is_error: isError }) => html`
-      <li>${isError && html`<b>Not recovered: </b>`}<${KeyLink} bytes=${fromBase64(key)} /><span><${Lines} text=${text.replace("--show-secrets", "Include Secrets").replace(/--at (?=\d)/, "the revision ")} /></span></li>`)}
+      <li>${isError && html`<b>Not recovered: </b>`}<${KeyLink} bytes=${fromBase64(key)} /><span><${Lines} text=${text.replace("--show-secrets", "Include Secrets").replace(/--at (?=\d)/, "revision ")} /></span></li>`)}
   </ul>`;
 
 function Manifests({ values, backup }) {
@@ -55,25 +55,25 @@ function Manifests({ values, backup }) {
   const status = html`<${Failure} error=${error} /><${Coverage} data=${data} isSearching=${isSearching} />`;
   if (!data || (isSearching && !data.manifests)) return status;
   const { manifests, objects, generated } = data;
-  const others = generated > 0 && ` Left out, because Kubernetes creates them: ${number(generated)}.`;
+  const others = generated > 0 && ` Skipped ${plural(generated, "object")} that Kubernetes will recreate.`;
   return html`
     ${status}
     <${Notes} notes=${data.notes} />
     ${!manifests && !needsKeys(data) && !data.notes?.some(({ is_error: isError }) => !isError) && html`
       <p class="empty">
-        There is nothing to recover in the history that was searched.${!values.at && !values.revision && " For an object that still exists, enter a time or a revision."}
-        ${backup ? " For older deletions, change Deleted since." : html` For older ones, use <code>quoratectl recover --from-backup</code>.`}
+        Nothing to recover in the searched history.${!values.at && !values.revision && " For an object that still exists, enter a time or a revision."}
+        ${backup ? " For older deletions, set “Deleted since” to an earlier time." : html` For older deletions, use <code>quoratectl recover --from-backup</code>.`}
       </p>`}
     ${(manifests || values.deleted || needsKeys(data)) && html`
-      <p>To recover these objects, run this command. Unlike the manifests, it keeps their field managers, which the next deployment needs.</p>
+      <p>To recover these objects, run this command. Unlike applying the manifests, it preserves field managers, which your next deployment relies on.</p>
       <${Command} text=${command(values, backup, data)} />`}
     ${manifests && html`
       <div class="toolbar">
-        <p>${plural(objects, "object")}, for <code>kubectl apply -f ${FILE}</code>.${others}</p>
-        <button class="primary" onClick=${() => save(new Blob([manifests]), FILE)}>Download the manifests</button>
+        <p>${plural(objects, "object")}. Apply with <code>kubectl apply -f ${FILE}</code>.${others}</p>
+        <button class="primary" onClick=${() => save(new Blob([manifests]), FILE)}>Download manifests</button>
       </div>
-      ${(values.at || values.revision) && html`<p class="quiet">That keeps fields that were added since. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
-      ${manifests.length > MAX_LENGTH && html`<p class="notice">This is only the beginning. The download has all manifests.</p>`}
+      ${(values.at || values.revision) && html`<p class="quiet">Applying keeps any fields that were added later. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
+      ${manifests.length > MAX_LENGTH && html`<p class="notice">Preview truncated. The download includes all manifests.</p>`}
       <${Yaml} text=${manifests} />`}`;
 }
 
@@ -92,7 +92,7 @@ export function Recover({ rest }) {
     const fields = Object.fromEntries(new FormData(event.target));
     setValues({ ...fields, deleted: fields.subject === values.subject ? values.deleted : undefined, searches: values.searches + 1 });
   };
-  const note = "Manifests for kubectl, as the objects were at a time or revision, or else just before their deletion. This writes nothing.";
+  const note = "Get manifests for objects as they were just before deletion, or at a given time or revision. This page makes no changes.";
   return html`
     <${Heading} title="Recover Kubernetes objects" note=${note}><a class="button" href="#/changes">All changes</a><//>
     <form class="fields filter" onSubmit=${onSubmit}>
@@ -101,7 +101,7 @@ export function Recover({ rest }) {
       <${TimeField} label="Time" name="at" />
       <label class="field">Revision<input name="revision" type="number" min="1" defaultValue=${values.revision} /></label>
       <label class="check"><input type="checkbox" name="secrets" /> Include Secrets</label>
-      <button class="primary">Show</button>
+      <button class="primary">Search</button>
     </form>
     ${values.subject && html`<${Manifests} key="${values.searches} ${backup?.url}" values=${values} backup=${backup} />`}`;
 }

@@ -49,19 +49,19 @@ export function useSearch(load) {
 export const Searching = () => html`<p class="notice searching" role="status">Searching the backup for compacted history…</p>`;
 
 export const BackupProblems = ({ problems = [] }) => problems.map((text) => html`
-  <p class="notice">Could not read all of the backup: <${Lines} text=${text} />.</p>`);
+  <p class="notice">Could not read part of the backup: <${Lines} text=${text} />.</p>`);
 
 function Gap({ gap: { first_revision: first, last_revision: last }, backup }) {
   const period = first > 0 ? `from revision ${number(first)} to ${number(last)}` : `up to revision ${number(last)}`;
-  const advice = html`. With <code>--from-backup</code>, quoratectl reads it from a continuous backup`;
-  return html`<p class="notice">The history ${period} is compacted${backup ? !backup.problems && ", and is not in the backup" : advice}.</p>`;
+  const advice = html`. To read it from a continuous backup, run quoratectl with <code>--from-backup</code>`;
+  return html`<p class="notice">History ${period} has been compacted${backup ? !backup.problems && " and is not in the backup" : advice}.</p>`;
 }
 
 /** Says what a result of `useSearch` may lack. */
 export const Coverage = ({ data, isSearching }) => html`
   ${data?.is_stale && html`
     <p class="notice">
-      Recent writes may be missing, because this member has not caught up with a quorum. Try again, or open the console of another member.
+      Recent writes may be missing because this member has not caught up with a quorum. Try again, or open the console on another member.
     </p>`}
   <${BackupProblems} problems=${data?.backup?.problems} />
   ${isSearching ? html`<${Searching} />` : data?.gaps?.map((gap) => html`<${Gap} gap=${gap} backup=${data.backup} />`)}`;
@@ -72,7 +72,7 @@ export function Command({ text }) {
   const copy = () => {
     getSelection().selectAllChildren(line.current);
     // The Clipboard API needs TLS or localhost.
-    say(document.execCommand("copy") ? "Copied." : "The command is selected: copy it with the keyboard.");
+    say(document.execCommand("copy") ? "Copied." : "Press Ctrl+C or ⌘C to copy.");
   };
   return html`<div class="command"><code ref=${line}><${Lines} text=${text} /></code><button onClick=${copy}>Copy</button></div>`;
 }

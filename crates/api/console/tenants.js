@@ -38,7 +38,7 @@ async function load(last, name, signal) {
 function status({ status: own, job, is_mirror: isMirror, is_full: isFull }) {
   if (job && own !== "MOVED") return `${own.toLowerCase()} (job ${hex(job).padStart(16, "0")})`;
   if (own !== "ACTIVE") return own.toLowerCase();
-  if (isMirror) return "being copied";
+  if (isMirror) return "migrating";
   return isFull ? "full" : "active";
 }
 
@@ -60,7 +60,7 @@ const COLUMNS = [
   { name: "Connections", cell: ({ load: own }) => number(own?.connections), kind: "number" },
   { name: "Watches", cell: ({ load: own }) => number(own?.watches), kind: "number" },
   { name: "Requests/s", cell: ({ rates }) => rate(rates.requests), kind: "number" },
-  { name: "Refused/s", cell: ({ rates }) => rate(rates.refused_requests), kind: "number" },
+  { name: "Rejected/s", cell: ({ rates }) => rate(rates.refused_requests), kind: "number" },
 ];
 
 const ORDERS = {
@@ -77,13 +77,13 @@ function List({ tenants }) {
     ${tenants.length > 0 && html`
       <p class="actions">
         <label>Search <input type="search" value=${search} onInput=${(event) => setSearch(event.target.value.trim().toLowerCase())} /></label>
-        <label>Order by <select value=${order} onChange=${(event) => setOrder(event.target.value)}>
+        <label>Sort by <select value=${order} onChange=${(event) => setOrder(event.target.value)}>
           ${Object.keys(ORDERS).map((name) => html`<option value=${name}>${name}</option>`)}
         </select></label>
       </p>`}
     <${Table} label="Tenants" columns=${COLUMNS} rows=${rows.slice(0, ROWS)} id=${({ id }) => id}
-      empty=${tenants.length ? "No name matches." : "There are none. Create one with quoratectl tenant create NAME."} />
-    ${rows.length > ROWS && html`<p class="quiet">The first ${ROWS} of ${number(rows.length)}.</p>`}`;
+      empty=${tenants.length ? "No matching tenants." : "No tenants. Create one with quoratectl tenant create NAME."} />
+    ${rows.length > ROWS && html`<p class="quiet">Showing ${ROWS} of ${number(rows.length)}.</p>`}`;
 }
 
 function Limits({ tenant }) {
@@ -92,12 +92,12 @@ function Limits({ tenant }) {
   const columns = [
     { name: "Limit", cell: ({ name }) => html`<span class="key">${name}</span>` },
     { name: "Used", cell: (limit) => limit.name in USED && format(limit.name, used(limit)), kind: "number" },
-    { name: "Allowed", cell: ({ name, value }) => (value ? format(name, value) : "no limit"), kind: "number" },
-    { name: "Share", cell: (limit) => limit.value && limit.name in USED && html`<${Bar} part=${used(limit) / Number(limit.value)} />` },
+    { name: "Allowed", cell: ({ name, value }) => (value ? format(name, value) : "unlimited"), kind: "number" },
+    { name: "Usage", cell: (limit) => limit.value && limit.name in USED && html`<${Bar} part=${used(limit) / Number(limit.value)} />` },
   ];
   return html`
     <${Table} label="Limits" columns=${columns} rows=${tenant.limits} id=${({ name }) => name} />
-    <p class="quiet">Change them with quoratectl tenant set ${tenant.name}. <a href="#/tenants">All tenants</a></p>`;
+    <p class="quiet">To change limits, run quoratectl tenant set ${tenant.name}. <a href="#/tenants">All tenants</a></p>`;
 }
 
 export function Tenants({ rest }) {
@@ -105,10 +105,10 @@ export function Tenants({ rest }) {
   const { data, error } = useLive((signal) => load(last, rest, signal), [rest], EVERY);
   const tenant = rest ? data?.tenants.find(({ name }) => name === rest) : undefined;
   const summary = tenant
-    ? `Id ${hex(tenant.id)}, ${status(tenant)}, at revision ${tenant.revision}${data.domain ? `, host ${rest}.${data.domain}` : ""}.`
-    : data && `${plural(data.tenants.length, "tenant")} with ${size(data.tenants.reduce((sum, { bytes = 0 }) => sum + Number(bytes), 0))}.`;
+    ? `ID ${hex(tenant.id)}, ${status(tenant)}, at revision ${tenant.revision}${data.domain ? `, host ${rest}.${data.domain}` : ""}.`
+    : data?.tenants.length > 0 && `${plural(data.tenants.length, "tenant")} using ${size(data.tenants.reduce((sum, { bytes = 0 }) => sum + Number(bytes), 0))}.`;
   return html`
-    <${Heading} title=${rest ? `Tenant ${rest}` : "Tenants"} note=${summary && `${summary} Connections, watches and requests are those of this member.`} />
+    <${Heading} title=${rest ? `Tenant ${rest} (preview)` : "Tenants (preview)"} note=${summary && `${summary} Connection, watch and request counts are for this member only.`} />
     <${Failure} error=${error} />
     ${tenant && html`<${Limits} tenant=${tenant} />`}
     ${data && !rest && html`<${List} tenants=${data.tenants} />`}`;

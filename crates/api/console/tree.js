@@ -162,7 +162,7 @@ function More({ row, more }) {
   });
   return html`
     <div ref=${place} class="more" style=${{ "--depth": row.depth }}>
-      ${row.error ? html`<${Failure} error=${row.error} /><button onClick=${() => more(row.more)}>Try again</button>` : "Loading …"}
+      ${row.error ? html`<${Failure} error=${row.error} /><button onClick=${() => more(row.more)}>Retry</button>` : "Loading…"}
     </div>`;
 }
 
@@ -192,8 +192,8 @@ export function Tree({ root, selected, version }) {
   useReveal(root, selected, tree);
   const rows = flatten(folders, root, 0, []);
   if (!rows.length && folders.has(root)) {
-    if (folders.get(root).prefixes) return html`<p class="empty">Your roles do not permit to read any key here.</p>`;
-    return html`<p class="empty">${root ? html`No key begins with <${Bytes} bytes=${root} />.` : "There are no keys yet."}</p>`;
+    if (folders.get(root).prefixes) return html`<p class="empty">You do not have permission to read any keys here.</p>`;
+    return html`<p class="empty">${root ? html`No keys start with <${Bytes} bytes=${root} />.` : "No keys yet."}</p>`;
   }
   const [first] = rows;
   const focusable = rows.some(({ name }) => name === selected) ? selected : first?.name;
@@ -205,12 +205,12 @@ export function Tree({ root, selected, version }) {
     style: { "--depth": row.depth },
   });
   return html`
-    ${folders.get(root)?.prefixes && html`<p class="note">These are the keys that you may read.</p>`}
+    ${folders.get(root)?.prefixes && html`<p class="note">Showing only the keys you can read.</p>`}
     <div class="tree" role="tree" aria-label="Keys" onKeyDown=${(event) => onKey(event, rows, toggle)}>
       ${rows.map((row) => {
         if (row.more !== undefined) return html`<${More} key=${row.name} row=${row} more=${more} />`;
         if (row.isEarlier) {
-          return html`<button key=${row.name} ...${item(row)} class="more" onClick=${() => startAt(row.parent, "")}>Show earlier keys</button>`;
+          return html`<button key=${row.name} ...${item(row)} class="more" onClick=${() => startAt(row.parent, "")}>Show previous keys</button>`;
         }
         if (!row.isFolder) {
           return html`<a key=${row.name} ...${item(row)} href=${keyLink(row.name)} title=${plain(row.name)}><${Bytes} bytes=${row.label} /></a>`;

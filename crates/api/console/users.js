@@ -25,35 +25,35 @@ function Keys({ permission }) {
   const shown = html`<span class="key"><${Bytes} bytes=${key} /></span>`;
   if (!end) return shown;
   if (end === "\0" && key.replace("\0", "") === "") return "all keys";
-  if (end === prefixEnd(key)) return html`everything that begins with ${shown}`;
-  return html`from ${shown} to before <span class="key"><${Bytes} bytes=${end} /></span>`;
+  if (end === prefixEnd(key)) return html`prefix ${shown}`;
+  return html`from ${shown} up to (excluding) <span class="key"><${Bytes} bytes=${end} /></span>`;
 }
 
 /** The forms of this page: title, button, fields and call. */
 const FORMS = {
   addUser: () => ({
-    title: "Add a user", action: "Add user", path: "/v3/auth/user/add",
+    title: "Add user", action: "Add user", path: "/v3/auth/user/add",
     fields: html`<${Field} name="name" label="Name" /><${Field} name="password" label="Password" type="password" />`,
   }),
   password: ({ name }) => ({
-    title: `Change the password of ${name}`, action: "Change password", path: "/v3/auth/user/changepw", fixed: { name },
+    title: `Change password for ${name}`, action: "Change password", path: "/v3/auth/user/changepw", fixed: { name },
     fields: html`<${Field} name="password" label="New password" type="password" />`,
   }),
   grantRole: ({ name, known }) => ({
-    title: `Give ${name} a role`, action: "Give role", path: "/v3/auth/user/grant", fixed: { user: name },
+    title: `Grant role to ${name}`, action: "Grant role", path: "/v3/auth/user/grant", fixed: { user: name },
     fields: html`<label class="field">Role<select name="role">${known.map((role) => html`<option>${role}</option>`)}</select></label>`,
   }),
-  addRole: () => ({ title: "Add a role", action: "Add role", path: "/v3/auth/role/add", fields: html`<${Field} name="name" label="Name" />` }),
+  addRole: () => ({ title: "Add role", action: "Add role", path: "/v3/auth/role/add", fields: html`<${Field} name="name" label="Name" />` }),
   permit: ({ role }) => ({
-    title: `Permit something to ${role}`, action: "Permit", path: "/v3/auth/role/grant",
+    title: `Add permission to ${role}`, action: "Add permission", path: "/v3/auth/role/grant",
     request: ({ permType, range, key: text }) => {
       const key = fromText(text);
       const end = range === "prefix" ? toBase64(prefixEnd(key)) : undefined;
       return { name: role, perm: { permType, key: toBase64(key || "\0"), range_end: end } };
     },
     fields: html`
-      <label class="field">Action<select name="permType">${Object.entries(PERMITS).map(([value, text]) => html`<option value=${value}>${text}</option>`)}</select></label>
-      <label class="field">Keys<select name="range"><option value="prefix">that begin with</option><option value="one">only this one</option></select></label>
+      <label class="field">Access<select name="permType">${Object.entries(PERMITS).map(([value, text]) => html`<option value=${value}>${text}</option>`)}</select></label>
+      <label class="field">Scope<select name="range"><option value="prefix">prefix</option><option value="one">single key</option></select></label>
       <${Field} name="key" label="Prefix or key" required=${false} />`,
   }),
 };
@@ -85,38 +85,38 @@ const userColumns = ({ change, remove, open, known }) => [
     kind: "wide",
     cell: ({ name, roles = [] }) => html`<ul class="chips">
       ${roles.map((role) => html`
-        <${Removable} label=${html`<${Lines} text=${role} />`} what=${`the role ${role}`} remove=${() => change("/v3/auth/user/revoke", { name, role })} />`)}
-      ${mayWrite && html`<li class="add">${button("Give a role", () => open({ kind: "grantRole", name, known }))}</li>`}
+        <${Removable} label=${html`<${Lines} text=${role} />`} what=${`role ${role}`} remove=${() => change("/v3/auth/user/revoke", { name, role })} />`)}
+      ${mayWrite && html`<li class="add">${button("Grant role", () => open({ kind: "grantRole", name, known }))}</li>`}
     </ul>`,
   },
   ...(mayWrite ? [{
     name: "",
     cell: ({ name }) => html`
-      ${button("Password", () => open({ kind: "password", name }))}
-      ${button("Delete", () => remove(`Delete the user ${name}?`, "/v3/auth/user/delete", { name }))}`,
+      ${button("Change password", () => open({ kind: "password", name }))}
+      ${button("Delete", () => remove(`Delete user ${name}?`, "/v3/auth/user/delete", { name }))}`,
   }] : []),
 ];
 
 const Permission = ({ role, permission, change }) => html`
-  <${Removable} what="the permission" label=${html`${PERMITS[permission.permType ?? "READ"]} <${Keys} permission=${permission} />`}
+  <${Removable} what="permission" label=${html`${PERMITS[permission.permType ?? "READ"]}: <${Keys} permission=${permission} />`}
     remove=${() => change("/v3/auth/role/revoke", { role, key: permission.key, range_end: permission.range_end })} />`;
 
 const roleColumns = ({ change, remove, open }) => [
   { name: "Role", cell: ({ role }) => html`<b><${Lines} text=${role} /></b>` },
   {
-    name: "May",
+    name: "Permissions",
     kind: "wide",
-    cell: ({ role, perm = [] }) => (role === "root" ? "do everything" : html`<ul class="chips">
+    cell: ({ role, perm = [] }) => (role === "root" ? "full access" : html`<ul class="chips">
       ${perm.map((permission) => html`<${Permission} role=${role} permission=${permission} change=${change} />`)}
-      ${mayWrite && html`<li class="add">${button("Permit more", () => open({ kind: "permit", role }))}</li>`}
+      ${mayWrite && html`<li class="add">${button("Add permission", () => open({ kind: "permit", role }))}</li>`}
     </ul>`),
   },
-  ...(mayWrite ? [{ name: "", cell: ({ role }) => button("Delete", () => remove(`Delete the role ${role}?`, "/v3/auth/role/delete", { role })) }] : []),
+  ...(mayWrite ? [{ name: "", cell: ({ role }) => button("Delete", () => remove(`Delete role ${role}?`, "/v3/auth/role/delete", { role })) }] : []),
 ];
 
 async function toggle(enabled, change) {
-  const text = enabled ? "Every client that reaches the cluster may then do everything."
-    : "Clients without a user are then refused. The user root with the role root must exist.";
+  const text = enabled ? "Any client that can reach the cluster will have full access."
+    : "Unauthenticated clients will be rejected. The root user must exist and have the root role.";
   const action = enabled ? "Disable" : "Enable";
   if (await confirm(`${action} authentication?`, text, action)) change(`/v3/auth/${action.toLowerCase()}`, {});
 }
@@ -131,14 +131,14 @@ export function Users() {
     reload();
   });
   const remove = async (title, path, request) => {
-    if (await confirm(title, "Clients that depend on it are refused from now on.", "Delete")) change(path, request);
+    if (await confirm(title, "Clients that depend on it will lose access.", "Delete")) change(path, request);
   };
   const done = () => {
     setForm(null);
     reload();
   };
   const actions = { change, remove, open: setForm, known: data.roles.map(({ role }) => role) };
-  const note = data.enabled ? "Authentication is enabled: clients need a user." : "Authentication is disabled: every client may do everything.";
+  const note = data.enabled ? "Authentication is enabled." : "Authentication is disabled: all clients have full access.";
   return html`
     <${Heading} title="Users" note=${note}>
       ${mayWrite && html`
@@ -146,10 +146,10 @@ export function Users() {
         ${button("Add user", () => setForm({ kind: "addUser" }))}`}
     <//>
     <${Failure} error=${error} />
-    <${Table} label="Users" columns=${userColumns(actions)} rows=${data.users} id=${({ name }) => name} empty="There are no users." />
+    <${Table} label="Users" columns=${userColumns(actions)} rows=${data.users} id=${({ name }) => name} empty="No users." />
     <section>
       <header class="heading"><h2>Roles</h2>${mayWrite && button("Add role", () => setForm({ kind: "addRole" }))}</header>
-      <${Table} label="Roles" columns=${roleColumns(actions)} rows=${data.roles} id=${({ role }) => role} empty="There are no roles." />
+      <${Table} label="Roles" columns=${roleColumns(actions)} rows=${data.roles} id=${({ role }) => role} empty="No roles." />
     </section>
     ${form && html`<${FormDialog} form=${form} onDone=${done} />`}`;
 }

@@ -163,7 +163,7 @@ function TextComparison({ older, newer }) {
     return [older, newer].map((bytes) => (bytes ? comparable(bytes, isFormatted) : ""));
   }, [older, newer]);
   if (older !== newer && texts[0] === texts[1]) {
-    const text = toText(newer) === null ? `Both versions begin with the same ${size(MAX_HEX_BYTES)}.` : "Only white space was changed.";
+    const text = toText(newer) === null ? `The first ${size(MAX_HEX_BYTES)} of both versions are identical.` : "Only whitespace changed.";
     return html`<p class="empty">${text}</p>`;
   }
   return html`<${Difference} older=${texts[0]} newer=${texts[1]} />`;
@@ -191,8 +191,8 @@ function Rest({ bytes, format }) {
   const download = () => save(new Blob([toArray(bytes)]), "value");
   return html`
     <p class="notice">
-      This is the beginning of ${size(bytes.length)}. <button onClick=${download}>Download the value</button>
-      ${!isEditable(bytes) && " To change such a long value, use quoratectl put."}
+      Value truncated (${size(bytes.length)} total). <button onClick=${download}>Download value</button>
+      ${!isEditable(bytes) && " To edit a value this large, use quoratectl put."}
     </p>`;
 }
 
@@ -210,13 +210,13 @@ function Stored({ bytes, format }) {
       : html`<p class="empty">The value is empty.</p>`}`;
 }
 
-const CUT = html`<p class="notice">This is only the beginning. <code>quoratectl get --decode</code> prints the whole object.</p>`;
+const CUT = html`<p class="notice">Output truncated. Run <code>quoratectl get --decode</code> to see the full object.</p>`;
 
 const Undecodable = ({ decoded }) => html`
-  <p class="notice">This is a Kubernetes object of ${size(decoded.value.length)}, <${Lines} text=${decoded.error} />.</p>`;
+  <p class="notice">Cannot decode this Kubernetes object (${size(decoded.value.length)}): <${Lines} text=${decoded.error} />.</p>`;
 
 /** Why the member has not decoded a value. */
-const DecodeFailure = ({ error, reload }) => error && html`<${Failure} error=${error} /><p><button onClick=${reload}>Try again</button></p>`;
+const DecodeFailure = ({ error, reload }) => error && html`<${Failure} error=${error} /><p><button onClick=${reload}>Retry</button></p>`;
 
 /** An object of Kubernetes: as YAML, or as it is stored. */
 function KubernetesValue({ format, ...state }) {
@@ -226,7 +226,7 @@ function KubernetesValue({ format, ...state }) {
   if (format !== "YAML" && !decoded.is_secret) return stored;
   const options = html`<${ViewOptions} ...${state} />`;
   if (format !== "YAML") {
-    return html`${options}${view.show_secrets ? stored : html`<p class="empty">The stored bytes are hidden, because they contain the Secret's data.</p>`}`;
+    return html`${options}${view.show_secrets ? stored : html`<p class="empty">The stored bytes are hidden because they contain Secret data.</p>`}`;
   }
   return html`${options}${(decoded.is_cut || decoded.yaml.length > MAX_LENGTH) && CUT}<${Yaml} text=${decoded.yaml} />`;
 }
@@ -262,10 +262,10 @@ export function Comparison({ older, newer, revision }) {
   // The texts are not compared, because that would show the data of a Secret.
   if (!decoded.is_compared && (previous || decoded.error)) {
     return html`
-      ${previous && html`<p class="empty">These versions cannot be compared by field. This is the newer one:</p>`}
+      ${previous && html`<p class="empty">These versions cannot be compared field by field. Showing the newer version:</p>`}
       <${Value} bytes=${value} revision=${revision} />`;
   }
-  const same = value === previous ? "Both versions are the same." : "Only managedFields or the encoding differ.";
+  const same = value === previous ? "These versions are identical." : "Only managedFields or the encoding differ.";
   return html`
     <${ViewOptions} ...${state} />
     ${decoded.is_cut && CUT}

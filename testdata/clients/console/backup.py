@@ -25,7 +25,7 @@ def wait_for_backup(page):
 
 
 def show(page):
-    page.get_by_role("button", name="Show", exact=True).click()
+    page.get_by_role("button", name="Search", exact=True).click()
 
 
 def test_a_namespace_is_one_deletion_and_a_failed_txn_is_none(page):
@@ -67,7 +67,7 @@ def test_compacted_changes_are_paged_filtered_and_recovered(page):
     rows = page.locator("tbody tr")
     for count in (100, 200):
         expect(rows).to_have_count(count)
-        page.get_by_role("button", name="Show later changes").click()
+        page.get_by_role("button", name="Load more").click()
     expect(rows).to_have_count(253)
     page.get_by_label("Namespace").fill("blog")
     show(page)
@@ -75,7 +75,7 @@ def test_compacted_changes_are_paged_filtered_and_recovered(page):
     page.screenshot(path=f"{SCREENSHOTS}/changes.png")
     page.get_by_label("Namespace").fill("shop")
     page.get_by_label("Kind").fill("Deployment")
-    page.get_by_label("Only deletions").check()
+    page.get_by_label("Deletions only").check()
     show(page)
     expect(rows).to_have_text([re.compile(WEB)])
     page.get_by_role("link", name="Recover", exact=True).click()
@@ -104,7 +104,7 @@ def test_compacted_versions_are_labelled_and_recovered(page):
     expect(page.locator("pre.value")).to_contain_text("replicas: 3")
     put(WEB, deployment("web", 1, "web:1"))
     page.goto(f"{HOME}#/keys/{WEB}?history")
-    page.get_by_role("button", name="Search the backup").click()
+    page.get_by_role("button", name="Search backup").click()
     expect(labels).to_have_text(["created", "deleted", "spec.replicas 3 → 7", "created"])
 
 
@@ -121,7 +121,7 @@ def test_only_root_sees_the_backup(page):
         page.screenshot(path=f"{SCREENSHOTS}/overview.png")
         go(page, "Deletions")
         expect(page.get_by_text("No deletions found")).to_be_visible()
-        expect(page.locator(".notice")).to_contain_text("is compacted")
+        expect(page.locator(".notice")).to_contain_text("has been compacted")
 
 
 def test_recent_deletions_are_listed_while_the_backup_fails(page):
@@ -130,7 +130,7 @@ def test_recent_deletions_are_listed_while_the_backup_fails(page):
     for name in os.listdir(f"{directory}/parts"):
         os.truncate(f"{directory}/parts/{name}", 5)
     go(page, "Deletions")
-    expect(page.get_by_text("Could not read all of the backup")).to_be_visible()
+    expect(page.get_by_text("Could not read part of the backup")).to_be_visible()
     expect(page.locator(".incidents h2")).to_have_text(["deployment/web in shop"])
 
 

@@ -93,7 +93,7 @@ def test_every_page_has_content(page):
     expected = {
         "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "HTTP/1.1",
         "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7", "Fleet": "httpd",
-        "Changes": "Field manager", "Users": "alice", "Backup": "Download a snapshot", "Events": "became the leader in term",
+        "Changes": "Field manager", "Users": "alice", "Backup": "Download snapshot", "Events": "became the leader in term",
         "Deletions": "No deletions found",
     }
     for name in PAGES:
@@ -112,10 +112,10 @@ def test_growth_groups_kubernetes_objects(page):
     rows = lambda name: page.get_by_role("table", name=name).locator("tbody tr")
     expect(rows("by kind").locator("td:first-child")).to_have_text(["widgets.example.com", "configmaps", "nodes"])
     expect(rows("by namespace").nth(0)).to_contain_text("shop")
-    expect(rows("by namespace").nth(1)).to_contain_text("without a namespace")
+    expect(rows("by namespace").nth(1)).to_contain_text("cluster-scoped")
     page.get_by_role("button", name="Show 4 more").click()
     expect(rows("by namespace")).to_have_count(14)
-    expect(rows("Written most often").get_by_role("link")).to_have_text(["/registry/minions/busy"])
+    expect(rows("Most-written keys").get_by_role("link")).to_have_text(["/registry/minions/busy"])
     call("kv/deleterange", key="/registry/", range_end="/registry0")
 
 
@@ -142,7 +142,7 @@ def test_a_link_opens_the_tree_at_its_key(page):
     expect(selected).to_have_text("995")
     expect(selected).to_be_in_viewport()
     assert page.get_by_role("treeitem").count() < 500, "the keys before it were loaded"
-    page.get_by_role("treeitem", name="Show earlier keys").last.click()
+    page.get_by_role("treeitem", name="Show previous keys").last.click()
     expect(page.get_by_role("treeitem", name="000", exact=True)).to_be_visible()
     page.get_by_role("treeitem", name="many/").click()
     expect(page.get_by_role("treeitem", name=f"{directory}/")).to_have_count(0)
@@ -172,7 +172,7 @@ def test_a_member_has_a_page(page):
     expect(page.get_by_role("figure").first.get_by_role("listitem")).to_have_text([re.compile("m2")])
     expect(page.get_by_role("table", name="Events")).not_to_contain_text("m1 started")
     page.goto(HOME + "#/members/1")
-    expect(page.get_by_role("heading", name="No such member")).to_be_visible()
+    expect(page.get_by_role("heading", name="Member not found")).to_be_visible()
 
 
 def test_a_value_is_edited_without_overwriting_others(page):
@@ -187,8 +187,8 @@ def test_a_value_is_edited_without_overwriting_others(page):
     put("/edit/me", '{"b": 1}')
     page.get_by_label("Value").fill('{"b": "not in the log"}')
     page.get_by_role("button", name="Save").click()
-    expect(page.get_by_role("alert")).to_contain_text("Nothing was saved")
-    page.get_by_role("button", name="Overwrite it").click()
+    expect(page.get_by_role("alert")).to_contain_text("Not saved")
+    page.get_by_role("button", name="Overwrite").click()
     expect(value).to_contain_text('"b": "not in the log"')
     assert read("/edit/me") == '{"b": "not in the log"}'
 
@@ -208,10 +208,10 @@ def test_an_older_version_and_a_deleted_key_are_restored(page):
     expect(page.locator("pre.value")).to_contain_text('"size": 1')
     page.get_by_role("button", name="Delete").click()
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
-    expect(page.get_by_text("This key does not exist now.")).to_be_visible()
+    expect(page.get_by_text("This key does not exist.")).to_be_visible()
     page.get_by_role("list", name="Versions").get_by_role("button").nth(1).click()
     page.get_by_role("button", name="Restore this version").click()
-    expect(page.get_by_text("This key does not exist now.")).to_have_count(0)
+    expect(page.get_by_text("This key does not exist.")).to_have_count(0)
 
 
 def test_a_key_whose_lease_has_ended_is_not_restored(page):
@@ -221,7 +221,7 @@ def test_a_key_whose_lease_has_ended_is_not_restored(page):
     open_key(page, "/old/leased")
     page.get_by_role("link", name="History").click()
     call("lease/revoke", ID=lease)
-    expect(page.get_by_text("This key does not exist now.")).to_be_visible()
+    expect(page.get_by_text("This key does not exist.")).to_be_visible()
     versions = page.get_by_role("list", name="Versions").get_by_role("button")
     expect(versions).to_have_count(2)
     versions.nth(1).click()
@@ -309,9 +309,9 @@ def test_the_data_of_a_secret_is_hidden_until_it_is_asked_for(page):
             versions.nth(at).click()
             expect(value).to_contain_text(text)
         assert not page.evaluate("window.wasShown")
-        page.get_by_label("Show the Secret's data").check()
+        page.get_by_label("Show Secret data").check()
         expect(value).to_contain_text("a: cHJpdmF0ZTE=")
-        page.get_by_label("Show the Secret's data").uncheck()
+        page.get_by_label("Show Secret data").uncheck()
         expect(value).to_contain_text("a: (hidden)")
         assert page.evaluate("[window.wasShown, window.wasShown = false][0]")
 
@@ -339,7 +339,7 @@ def test_an_object_of_kubernetes_is_only_written_with_the_override(page):
         """The write is refused at first."""
         before = read(key)
         page.get_by_role("button", name=button).click()
-        expect(page.get_by_role("dialog", name="This key belongs to Kubernetes")).to_contain_text("quoratectl recover")
+        expect(page.get_by_role("dialog", name="This key is managed by Kubernetes")).to_contain_text("quoratectl recover")
         agree(page, "Cancel")
         assert read(key) == before
         page.get_by_role("button", name=button).click()
@@ -365,7 +365,7 @@ def test_an_object_of_kubernetes_is_only_written_with_the_override(page):
     expect(versions).to_have_count(5)
     versions.nth(2).click()
     override("Restore this version", "restore")
-    expect(page.get_by_text("This key does not exist now.")).to_have_count(0)
+    expect(page.get_by_text("This key does not exist.")).to_have_count(0)
     assert read(key) == third
 
     for new, content in (("/copy/of/object", first), (key + "2", "apiVersion: v1\nkind: ConfigMap\n")):
@@ -387,7 +387,7 @@ def test_a_lease_with_objects_of_kubernetes_is_only_revoked_with_the_override(pa
     put(key, json_object("Event", "pulled"), lease=lease)
     page.goto(HOME + f"#/leases/{int(lease):x}")
     page.get_by_role("button", name="Revoke").click()
-    expect(page.get_by_role("dialog", name="This lease belongs to Kubernetes")).to_be_visible()
+    expect(page.get_by_role("dialog", name="This lease is managed by Kubernetes")).to_be_visible()
     agree(page, "Cancel")
     assert read(key)
     page.get_by_role("button", name="Revoke").click()
@@ -406,21 +406,21 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
         put("/listed/web", deployment("web", replicas, "web:1"))
     go(page, "Changes")
     page.get_by_label("Prefix").fill("/listed/")
-    show, rows = page.get_by_role("button", name="Show", exact=True), page.locator("tbody tr")
+    show, rows = page.get_by_role("button", name="Search", exact=True), page.locator("tbody tr")
     show.click()
     expect(rows.first).to_contain_text("/listed/count")
     expect(rows).to_have_count(100)
-    page.get_by_role("button", name="Show later changes").click()
+    page.get_by_role("button", name="Load more").click()
     expect(rows).to_have_count(133)
     expect(rows.last).to_contain_text("spec.replicas 3 → 0")
-    expect(page.get_by_text("Not listed: 2 renewals")).to_be_visible()
+    expect(page.get_by_text("Hidden: 2 Lease renewals")).to_be_visible()
     put("/listed/late", "1")
-    page.get_by_role("button", name="Look for new changes").click()
+    page.get_by_role("button", name="Check for new changes").click()
     expect(rows).to_have_count(134)
     page.get_by_label("Until").fill("2001-01-01T00:00:01")
     page.get_by_label("Since").fill("")
     show.click()
-    expect(page.get_by_text("Nothing was changed in this period.")).to_be_visible()
+    expect(page.get_by_text("No changes in this time range.")).to_be_visible()
     page.get_by_label("Until").fill("")
     show.click()
     rows.nth(7).get_by_role("link").click()
@@ -436,16 +436,16 @@ def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named
 
     page.route("**/v3/inspect/changes", empty_page)
     go(page, "Changes")
-    expect(page.get_by_text("No change was found so far.")).to_be_visible()
+    expect(page.get_by_text("No changes found so far.")).to_be_visible()
     notice = page.get_by_text("Recent writes may be missing")
     expect(notice).to_have_count(0)
     assert starts == list(range(50)), starts
-    page.get_by_role("button", name="Show later changes").click()
+    page.get_by_role("button", name="Load more").click()
     expect(notice).to_be_visible()
     assert starts == list(range(100)), starts
     page.route("**/v3/inspect/recover", lambda route: route.fulfill(json={"is_stale": True}))
     page.goto(HOME + "#/changes/recover/shop")
-    expect(page.get_by_text("There is nothing to recover")).to_be_visible()
+    expect(page.get_by_text("Nothing to recover")).to_be_visible()
     expect(notice).to_be_visible()
 
 
@@ -460,8 +460,8 @@ def test_the_manifests_of_deleted_objects_are_downloaded(page):
     go(page, "Keys")
     open_key(page, "/registry/configmaps/gone/a")
     page.get_by_role("button", name="Edit").click()
-    page.get_by_role("link", name="Get the manifest").click()
-    expect(page.get_by_text("1 object, for")).to_be_visible()
+    page.get_by_role("link", name="View manifest").click()
+    expect(page.get_by_text("1 object. Apply with")).to_be_visible()
     expect(page.get_by_role("dialog")).to_have_count(0)
     terminating = {"name": "gone", "deletionTimestamp": "2026-01-01T00:00:00Z"}
     put("/registry/namespaces/gone", json_object("Namespace", "gone", metadata=terminating))
@@ -469,18 +469,18 @@ def test_the_manifests_of_deleted_objects_are_downloaded(page):
         call("kv/deleterange", key=key)
     go(page, "Changes")
     page.get_by_label("Prefix").fill("/registry/namespaces/gone")
-    page.get_by_role("button", name="Show", exact=True).click()
+    page.get_by_role("button", name="Search", exact=True).click()
     expect(page.locator("tbody tr")).to_have_count(3)
     page.get_by_role("link", name="Recover", exact=True).click()
     expect(page.get_by_role("list", name="Warnings")).to_contain_text("/registry/secrets/gone/b")
     for count in (2, 3):
-        expect(page.get_by_text(f"{count} objects, for")).to_be_visible()
+        expect(page.get_by_text(f"{count} objects. Apply with")).to_be_visible()
         with page.expect_download() as download:
-            page.get_by_role("button", name="Download the manifests").click()
+            page.get_by_role("button", name="Download manifests").click()
         text = download.value.path().read_text()
         assert "kind: Namespace" in text and "a: kept" in text and ("cHJpdmF0" in text) == (count == 3), text
         page.get_by_label("Include Secrets").check()
-        page.get_by_role("button", name="Show", exact=True).click()
+        page.get_by_role("button", name="Search", exact=True).click()
 
 
 def test_each_deletion_links_to_its_own_manifest(page):
@@ -491,13 +491,13 @@ def test_each_deletion_links_to_its_own_manifest(page):
     for position, text in enumerate(("FIRST", "SECOND")):
         go(page, "Changes")
         page.get_by_label("Prefix").fill(key)
-        page.get_by_role("button", name="Show", exact=True).click()
+        page.get_by_role("button", name="Search", exact=True).click()
         expect(page.locator("tbody tr")).to_have_count(4)
         page.get_by_role("link", name="Recover", exact=True).nth(position).click()
         expect(page.locator("pre.value")).to_contain_text(text)
     page.get_by_label("Time").fill("2030-01-01T00:00:01")
     page.get_by_label("Revision").fill("2")
-    page.get_by_role("button", name="Show", exact=True).click()
+    page.get_by_role("button", name="Search", exact=True).click()
     expect(page.get_by_text("but not both")).to_be_visible()
 
 
@@ -548,14 +548,14 @@ def test_a_value_of_any_shape_is_shown_quickly(page):
     expect(page.locator("pre.value")).to_contain_text("[0, 1, 2")
     assert len(page.locator("pre.value").text_content()) <= 100_000
     with page.expect_download() as download:
-        page.get_by_role("button", name="Download the value").click()
+        page.get_by_role("button", name="Download value").click()
     assert download.value.path().read_text() == long
     page.get_by_role("link", name="History").click()
     expect(page.locator(".gap")).to_contain_text("too long to show")
     group = REBOOT_LOCK.replace("semaphore", "groups/huge/semaphore")
     put(group, read("/shape/places"))
     go(page, "Reboot lock")
-    expect(page.get_by_text("Only 1000 of 4,000,000,000 places are shown.")).to_be_visible()
+    expect(page.get_by_text("Showing 1000 of 4,000,000,000 slots.")).to_be_visible()
     call("kv/deleterange", key=group)
 
 
@@ -598,10 +598,10 @@ def test_a_refused_write_comes_before_everything_else(page):
         route.fulfill(response=response, json=content)
 
     try:
-        expect(page.get_by_role("heading", name="Writes are refused: a client has raised the alarm NOSPACE")).to_be_visible()
+        expect(page.get_by_role("heading", name="Writes are blocked: a client has raised the NOSPACE alarm")).to_be_visible()
         page.route("**/ui/v3/inspect/members", fill_disk)
-        expect(page.get_by_role("heading", name="Writes are refused: the disk of m3 is full")).to_be_visible()
-        problems = page.get_by_role("list", name="What needs attention").get_by_role("listitem")
+        expect(page.get_by_role("heading", name="Writes are blocked: m3 is out of disk space")).to_be_visible()
+        problems = page.get_by_role("list", name="Needs attention").get_by_role("listitem")
         expect(problems.filter(has_text="m3")).to_have_count(1)
     finally:
         page.unroute_all(behavior="ignoreErrors")
@@ -617,7 +617,7 @@ def test_a_new_setting_is_noticed_without_reloading(page):
     go(page, "Keys")
     expect(page.get_by_role("link", name="New key")).to_be_visible()
     page.route("**/ui/v3/**", forbid)
-    expect(page.get_by_text("Read only.")).to_be_visible()
+    expect(page.get_by_text("Read-only.")).to_be_visible()
     expect(page.get_by_role("link", name="New key")).to_have_count(0)
     page.unroute_all(behavior="ignoreErrors")
     expect(page.get_by_role("link", name="New key")).to_be_visible()
@@ -644,7 +644,7 @@ def test_leases_locks_and_machines_are_managed(page):
     page.get_by_role("link", name="New key").click()
     page.get_by_label("Key", exact=True).fill("/short/lived")
     page.get_by_label("Value").fill("x")
-    page.get_by_label("Expires").select_option("after a time")
+    page.get_by_label("Expires").select_option("after a TTL")
     page.get_by_role("button", name="Create").click()
     page.locator(".facts").get_by_role("link", name="lease").click()
     expect(page.get_by_role("row").last).to_contain_text("/short/lived")
@@ -657,11 +657,11 @@ def test_leases_locks_and_machines_are_managed(page):
     agree(page, "Release")
     expect(page.get_by_role("row", name="/locks/deploy")).to_have_count(0)
     go(page, "Reboot lock")
-    page.get_by_label("Machines at once").fill("3")
-    page.get_by_role("button", name="Change").click()
+    page.get_by_label("Max concurrent reboots").fill("3")
+    page.get_by_role("button", name="Save").click()
     expect(page.get_by_role("listitem")).to_have_text([re.compile("m7"), "free", "free"])
-    page.get_by_role("button", name="Free").click()
-    agree(page, "Free the place")
+    page.get_by_role("button", name="Release").click()
+    agree(page, "Release slot")
     expect(page.get_by_role("listitem")).to_have_text(["free"] * 3)
     assert json.loads(read(REBOOT_LOCK)) == {"semaphore": 3, "max": 3, "holders": None, "since": {}}
     go(page, "Fleet")
@@ -692,19 +692,19 @@ def test_users_and_roles_are_managed(page):
     page.get_by_role("button", name="Add role").click()
     dialog.get_by_label("Name").fill("writer")
     agree(page, "Add role")
-    page.get_by_role("row", name="writer").get_by_role("button", name="Permit more").click()
-    dialog.get_by_label("Action").select_option("read and write")
+    page.get_by_role("row", name="writer").get_by_role("button", name="Add permission").click()
+    dialog.get_by_label("Access").select_option("read and write")
     dialog.get_by_label("Prefix or key").fill("/app/")
-    agree(page, "Permit")
-    expect(page.get_by_role("row", name="writer")).to_contain_text("read and write everything that begins with /app/")
+    agree(page, "Add permission")
+    expect(page.get_by_role("row", name="writer")).to_contain_text("read and write: prefix /app/")
     page.get_by_role("button", name="Add user").click()
     dialog.get_by_label("Name").fill("bob")
     dialog.get_by_label("Password").fill("secret")
     agree(page, "Add user")
-    page.get_by_role("row", name="bob").get_by_role("button", name="Give a role").click()
+    page.get_by_role("row", name="bob").get_by_role("button", name="Grant role").click()
     dialog.get_by_label("Role").select_option("writer")
-    agree(page, "Give role")
-    page.get_by_role("button", name="Remove the role writer").click()
+    agree(page, "Grant role")
+    page.get_by_role("button", name="Remove role writer").click()
     expect(page.get_by_role("row", name="bob")).not_to_contain_text("writer")
     page.get_by_role("row", name="bob").get_by_role("button", name="Delete").click()
     agree(page, "Delete")
@@ -766,16 +766,16 @@ def test_everything_fits_on_a_phone(page):
 def test_a_snapshot_is_downloaded(page):
     go(page, "Backup")
     with page.expect_download() as download:
-        page.get_by_role("button", name="Download a snapshot").click()
+        page.get_by_role("button", name="Download snapshot").click()
     path = download.value.path()
     assert path.stat().st_size > 1_000_000, path.stat().st_size
 
 
 def log_in(page, name):
-    page.get_by_label("User", exact=True).fill(name)
+    page.get_by_label("Username", exact=True).fill(name)
     page.get_by_label("Password").fill(f"{name}'s")
-    page.get_by_role("button", name="Log in").click()
-    expect(page.get_by_role("button", name="Log in")).to_have_count(0)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_role("button", name="Sign in")).to_have_count(0)
 
 
 @contextlib.contextmanager
@@ -801,9 +801,9 @@ def test_an_edit_survives_the_end_of_the_login(page):
         page.get_by_label("Value").fill("new")
         # This ends her logins, as a restart of the member does.
         call("auth/user/changepw", token=root, name="alice", password="alice's")
-        expect(page.get_by_role("dialog", name="Your login has expired")).to_be_visible()
+        expect(page.get_by_role("dialog", name="Session expired")).to_be_visible()
         page.get_by_label("Password").fill("alice's")
-        page.get_by_role("button", name="Log in").click()
+        page.get_by_role("button", name="Sign in").click()
         expect(page.get_by_label("Value")).to_have_value("new")
         page.get_by_role("button", name="Save").click()
         expect(page.locator("pre.value")).to_have_text("new")
@@ -814,11 +814,11 @@ def test_a_reload_keeps_the_login_until_it_ends(page):
         page.reload()
         log_in(page, "alice")
         page.reload()
-        expect(page.get_by_role("main")).to_contain_text("with the role root")
+        expect(page.get_by_role("main")).to_contain_text("with the root role")
         expect(page.get_by_role("banner")).to_contain_text("alice")
         call("auth/user/changepw", token=root, name="alice", password="alice's")
         page.reload()
-        expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+        expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
         assert page.evaluate("sessionStorage.length") == 0
 
 
@@ -838,14 +838,14 @@ def test_a_connection_has_its_latest_user(page):
 def test_a_user_sees_only_what_it_may(page):
     call("auth/enable")
     try:
-        page.get_by_label("User").fill("alice")
+        page.get_by_label("Username").fill("alice")
         page.get_by_label("Password").fill("wrong")
-        page.get_by_role("button", name="Log in").click()
+        page.get_by_role("button", name="Sign in").click()
         expect(page.get_by_role("alert")).to_contain_text("authentication failed")
         page.get_by_label("Password").fill("alice's")
-        page.get_by_role("button", name="Log in").click()
+        page.get_by_role("button", name="Sign in").click()
         offered = page.get_by_role("navigation", name="Pages").get_by_role("link")
-        expect(page.get_by_role("main")).to_contain_text("with the role root")
+        expect(page.get_by_role("main")).to_contain_text("with the root role")
         expect(offered.filter(has_text=re.compile("Events|Growth|Clients|Reboot lock|Fleet|Users|Backup"))).to_have_count(0)
         expect(page.get_by_role("table", name="Members")).to_contain_text(URLS[1])
         expect(page.get_by_role("main")).not_to_contain_text("unknown")
@@ -865,8 +865,8 @@ def test_a_user_sees_only_what_it_may(page):
         expect(page.locator("form .failure")).to_contain_text("permission denied")
         stored = "document.cookie + JSON.stringify(sessionStorage) + JSON.stringify(localStorage)"
         assert "token" in page.evaluate(stored) and "alice's" not in page.evaluate(stored)
-        page.get_by_role("button", name="Log out").click()
-        expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+        page.get_by_role("button", name="Sign out").click()
+        expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
         assert "token" not in page.evaluate(stored), page.evaluate(stored)
         heights = page.locator("main.login label").evaluate_all("all => all.map((one) => one.offsetHeight)")
         assert max(heights) < 100, f"the form is stretched: {heights}"
@@ -887,8 +887,8 @@ def test_the_leader_is_lost(page):
     os.kill(PIDS[leader], signal.SIGKILL)
     expect(page.get_by_role("heading", name="2 of 3 members are up")).to_be_visible()
     expect(page.locator(".role.leader")).to_be_visible()
-    expect(page.get_by_role("list", name="What needs attention")).to_contain_text("does not respond")
-    expect(own.get_by_role("alert")).to_contain_text("has not answered since")
+    expect(page.get_by_role("list", name="Needs attention")).to_contain_text("is not responding")
+    expect(own.get_by_role("alert")).to_contain_text("has not responded since")
     expect(own.get_by_role("heading", name="No connection to")).to_be_visible()
     own.get_by_role("alert").get_by_role("link").first.click()
     expect(own.get_by_role("heading", name="2 of 3 members are up")).to_be_visible()
@@ -912,7 +912,7 @@ def run(browser, test):
     page.on("console", lambda message: re.search("Content.Security|Trusted", message.text) and errors.append(message.text))
     page.goto(HOME)
     try:
-        expect(page.get_by_role("main").or_(page.get_by_role("heading", name="Log in"))).to_be_visible()
+        expect(page.get_by_role("main").or_(page.get_by_role("heading", name="Sign in"))).to_be_visible()
         test(page)
         assert not errors, errors
     except Exception:

@@ -74,7 +74,7 @@ fn the_periods_of_a_backup_and_its_failure_are_shown() {
     let backup = member.path("backup");
     member.start(&[&format!("--backup-to={}", backup.display())]);
     member.wait_ready();
-    page_with(member.client.number, "backup", "The last complete upload");
+    page_with(member.client.number, "backup", "Last successful upload");
     page_with(
         member.client.number,
         "backup",
@@ -102,10 +102,10 @@ fn only_new_keys_are_forecast_to_fill_the_quota() {
     page_with(
         member.client.number,
         "growth/",
-        "The number of keys does not grow",
+        "The key count is not growing",
     );
     (1..=30).for_each(write);
-    page_with(member.client.number, "growth/", "The quota is full in");
+    page_with(member.client.number, "growth/", "The quota will be reached in");
 }
 
 #[test]
@@ -118,8 +118,8 @@ fn a_non_root_user_does_not_see_a_dead_member_as_up() {
     let login = member.call("auth/authenticate", json!({"name": "ann", "password": "a"}));
     third.kill();
     let port = logged_in(&member, login["token"].as_str().unwrap().to_owned());
-    let html = page_with(port, "", "with the role root");
-    for claim in ["up to date", "3 of 3 up", "does not respond"] {
+    let html = page_with(port, "", "with the root role");
+    for claim in ["up to date", "3 of 3 up", "is not responding"] {
         assert!(!html.contains(claim), "{claim}");
     }
 }
@@ -147,7 +147,7 @@ fn a_user_other_than_root_sees_that_an_alarm_refuses_writes() {
     let html = page_with(
         logged_in(&member, ann),
         "",
-        "Writes are refused: the alarm NOSPACE",
+        "Writes are blocked: the NOSPACE alarm",
     );
     assert!(!html.contains("0 of 1"));
 }
