@@ -36,7 +36,7 @@ async function load(last, signal) {
 
 function summary({ members }) {
   const answering = members.filter(({ error }) => !error);
-  const count = answering.reduce((sum, { client_count: own = 0 }) => sum + Number(own), 0);
+  const count = answering.reduce((sum, { client_count: clients = 0 }) => sum + Number(clients), 0);
   return `${plural(count, "connection")} to ${plural(answering.length, "member")}.`;
 }
 

@@ -164,9 +164,9 @@ export function FieldDifferences({ fields }) {
     let characters = 0;
     for (const [at, field] of fields.entries()) {
       if (all.length >= MAX_SHOWN_LINES || characters > MAX_SHOWN_CHARACTERS) return [...all, ["cut", fields.length - at]];
-      const own = fieldLines(field);
-      characters += own.reduce((sum, [, text]) => sum + (text.length ?? 0), 0);
-      all.push(...own);
+      const changed = fieldLines(field);
+      characters += changed.reduce((sum, [, text]) => sum + (text.length ?? 0), 0);
+      all.push(...changed);
     }
     return all;
   }, [fields]);

@@ -71,9 +71,9 @@ function columns({ work, runs }, reload) {
       name: "Instances",
       kind: "wide",
       cell: ({ name, unit }) => {
-        const own = work.filter((one) => one.unit === name);
-        if (!own.length) return html`<span class="quiet">${unit?.started ? "no eligible machine" : "stopped"}</span>`;
-        return html`<ul class="instances">${own.map((one) => html`<${Instance} work=${one} run=${runs.get(`${name}/${one.number}`)} />`)}</ul>`;
+        const instances = work.filter((one) => one.unit === name);
+        if (!instances.length) return html`<span class="quiet">${unit?.started ? "no eligible machine" : "stopped"}</span>`;
+        return html`<ul class="instances">${instances.map((one) => html`<${Instance} work=${one} run=${runs.get(`${name}/${one.number}`)} />`)}</ul>`;
       },
     },
     ...(mayWrite ? [{ name: "", cell: (one) => one.unit && toggle(one) }] : []),

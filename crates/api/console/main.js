@@ -78,7 +78,7 @@ function State() {
   const members = state.members ?? [];
   const up = members.filter((member) => member.is_reachable).length;
   const leader = members.find((member) => member.is_leader);
-  const own = self(state);
+  const localMember = self(state);
   const health = leader ? `leader: ${nameOf(leader)}` : "no leader";
   const count = state.isPartial ? plural(members.length, "member") : `${up} of ${members.length} up`;
   const text = `${count}, ${state.alarms.length ? "writes blocked" : health}`;
@@ -86,7 +86,7 @@ function State() {
     <a class="state" href="#/" aria-label="Overview">
       <${Mark} members=${lostAt ? members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
       <b>Quorate</b>
-      ${own && html`<small>${lostAt ? "disconnected" : text}</small>`}
+      ${localMember && html`<small>${lostAt ? "disconnected" : text}</small>`}
     </a>`;
 }
 
@@ -95,12 +95,12 @@ function Lost() {
   const { lostAt } = useStore(connection);
   const state = useStore(cluster);
   if (!lostAt) return null;
-  const own = self(state);
-  const others = (state.members ?? []).filter((member) => member !== own && /^https?:/.test(member.client_urls?.[0]));
+  const localMember = self(state);
+  const others = (state.members ?? []).filter((member) => member !== localMember && /^https?:/.test(member.client_urls?.[0]));
   const link = (member) => html`<a href="${member.client_urls[0]}/ui/${location.hash}">${nameOf(member)}</a> `;
   return html`
     <div class="lost" role="alert">
-      <b>${own ? nameOf(own) : "This member"} has not responded</b> since ${date(lostAt).slice(11)}.
+      <b>${localMember ? nameOf(localMember) : "This member"} has not responded</b> since ${date(lostAt).slice(11)}.
       ${" Showing the last known data while reconnecting."} ${others.length > 0 && html` Other members: ${others.map(link)}`}
     </div>`;
 }

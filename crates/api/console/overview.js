@@ -39,8 +39,8 @@ function Name({ member, isSelf }) {
   return html`${isSelf ? html`<b>${link}</b>` : link} ${role && html`<span class=${`role ${role}`}>${role}</span>`}`;
 }
 
-function columns(own, { members, isPartial }) {
-  const name = { name: "Member", cell: (member) => html`<${Name} member=${member} isSelf=${member === own} />` };
+function columns(localMember, { members, isPartial }) {
+  const name = { name: "Member", cell: (member) => html`<${Name} member=${member} isSelf=${member === localMember} />` };
   if (isPartial) return [name, { name: "Client URLs", kind: "wide", cell: ({ client_urls: urls = [] }) => html`<span class="key">${urls.join(", ")}</span>` }];
   const hasCertificates = members.some(({ status }) => status?.certificates?.length);
   const status = (show) => ({ status }) => (status ? show(status) : html`<span class="quiet">unknown</span>`);
@@ -61,16 +61,16 @@ function Quota({ member }) {
   return html`<span class="quota"><${Bar} part=${used / quota} /> ${percent(used, quota)} of ${size(quota)} quota used</span>`;
 }
 
-const lost = (own, since) => ({
-  state: "bad", title: `No connection to ${own ? nameOf(own) : "this member"}`, text: `Showing the cluster as of ${date(since).slice(11)}.`,
+const lost = (localMember, since) => ({
+  state: "bad", title: `No connection to ${localMember ? nameOf(localMember) : "this member"}`, text: `Showing the cluster as of ${date(since).slice(11)}.`,
 });
 
 export function Overview() {
   const state = useStore(cluster);
   const { lostAt } = useStore(connection);
   if (!state.members) return html`<h1 tabindex="-1">Overview</h1><${Failure} error=${state.error} />`;
-  const own = self(state);
-  const { state: health, title, text } = lostAt ? lost(own, lostAt) : verdict(state);
+  const localMember = self(state);
+  const { state: health, title, text } = lostAt ? lost(localMember, lostAt) : verdict(state);
   return html`
     <header class=${`verdict ${health}`}>
       <${Mark} members=${lostAt ? state.members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
@@ -79,12 +79,12 @@ export function Overview() {
     <${Problems} found=${problems(state)} />
     <section>
       <h2>Members</h2>
-      <${Table} label="Members" columns=${columns(own, state)} rows=${state.members} id=${(member) => member.id} />
+      <${Table} label="Members" columns=${columns(localMember, state)} rows=${state.members} id=${(member) => member.id} />
       <p class="facts-line">
         <span>Term ${number(state.header.raft_term)}</span>
         <span>Revision ${number(state.header.revision)}</span>
         ${state.dataBytes && html`<span>${size(state.dataBytes)} of data</span>`}
-        <${Quota} member=${own} />
+        <${Quota} member=${localMember} />
       </p>
     </section>
     ${!state.isPartial && html`<${Activity} /><${RecentEvents} count=${5} />`}`;

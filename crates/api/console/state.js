@@ -44,8 +44,8 @@ export function useLive(load, inputs, seconds = 0) {
     let runs = 0;
     const run = async () => {
       clearTimeout(timer);
-      const own = ++runs;
-      const isOver = () => abort.signal.aborted || own !== runs;
+      const runId = ++runs;
+      const isOver = () => abort.signal.aborted || runId !== runs;
       if (!document.hidden) {
         try {
           const data = await load(abort.signal);

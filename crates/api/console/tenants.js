@@ -35,9 +35,9 @@ async function load(last, name, signal) {
   return { tenants, domain };
 }
 
-function status({ status: own, job, is_mirror: isMirror, is_full: isFull }) {
-  if (job && own !== "MOVED") return `${own.toLowerCase()} (job ${hex(job).padStart(16, "0")})`;
-  if (own !== "ACTIVE") return own.toLowerCase();
+function status({ status: state, job, is_mirror: isMirror, is_full: isFull }) {
+  if (job && state !== "MOVED") return `${state.toLowerCase()} (job ${hex(job).padStart(16, "0")})`;
+  if (state !== "ACTIVE") return state.toLowerCase();
   if (isMirror) return "migrating";
   return isFull ? "full" : "active";
 }
@@ -57,8 +57,8 @@ const COLUMNS = [
   { name: "Keys", cell: ({ keys }) => number(keys), kind: "number" },
   { name: "Size", cell: ({ bytes }) => size(bytes), kind: "number" },
   { name: "Quota", cell: (tenant) => limitOf(tenant, "quota-bytes") > 0 && html`<${Bar} part=${Number(tenant.bytes ?? 0) / limitOf(tenant, "quota-bytes")} />` },
-  { name: "Connections", cell: ({ load: own }) => number(own?.connections), kind: "number" },
-  { name: "Watches", cell: ({ load: own }) => number(own?.watches), kind: "number" },
+  { name: "Connections", cell: ({ load: counts }) => number(counts?.connections), kind: "number" },
+  { name: "Watches", cell: ({ load: counts }) => number(counts?.watches), kind: "number" },
   { name: "Requests/s", cell: ({ rates }) => rate(rates.requests), kind: "number" },
   { name: "Rejected/s", cell: ({ rates }) => rate(rates.refused_requests), kind: "number" },
 ];

@@ -116,15 +116,15 @@ impl Contender {
     }
 
     fn entered(&mut self, response: &TxnResponse) -> Next {
-        let [own, Some(oldest)] = &response.rows[..] else {
+        let [existing, Some(oldest)] = &response.rows[..] else {
             return Next::Lost;
         };
-        self.created = match own {
+        self.created = match existing {
             None => response.revision,
-            Some(own) => own.created,
+            Some(existing) => existing.created,
         };
-        if let (Some(own), Some(proposal)) = (own, &self.proposal)
-            && own.value != proposal
+        if let (Some(existing), Some(proposal)) = (existing, &self.proposal)
+            && existing.value != proposal
         {
             let mut txn = self.check();
             let put = Op::put(&self.key, proposal.clone(), self.lease);

@@ -105,7 +105,11 @@ fn only_new_keys_are_forecast_to_fill_the_quota() {
         "The key count is not growing",
     );
     (1..=30).for_each(write);
-    page_with(member.client.number, "growth/", "The quota will be reached in");
+    page_with(
+        member.client.number,
+        "growth/",
+        "The quota will be reached in",
+    );
 }
 
 #[test]
