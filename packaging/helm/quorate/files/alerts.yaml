@@ -1,8 +1,8 @@
-# Alert rules for Prometheus. docs/guide/monitoring.md says how to use them.
+# Prometheus alerting rules. See docs/guide/monitoring.md.
 #
-# Alerts that etcd has as well have the same names, so that routes and runbooks for them stay valid.
-# The rules apply to all jobs whose name contains "etcd" or "quorate". Give the targets of read
-# replicas the label role="replica".
+# Alerts shared with etcd keep etcd's names, so existing routes and runbooks still work.
+# The rules apply to all jobs whose name contains "etcd" or "quorate". Label read replica targets
+# with role="replica".
 groups:
   - name: quorate-cluster
     rules:
@@ -11,8 +11,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} members do not respond"
-          action: Look at the logs of the missing members, and restart or replace them.
+          summary: "{{ $labels.job }}: {{ $value }} members are down"
+          action: Check their logs, then restart or replace them.
       - alert: etcdInsufficientMembers
         expr: |
           sum by (job) (up{job=~".*(etcd|quorate).*", role!="replica"})
@@ -20,16 +20,16 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: only {{ $value }} members respond, which is no majority"
-          action: Writes fail until a majority runs. Start the missing members, or see "Recover from losing a majority" in the guide.
-      # A pod that is Pending has no address, so Prometheus has no target for it, and `up` no 0.
+          summary: "{{ $labels.job }}: quorum lost, only {{ $value }} members are up"
+          action: Writes are failing. Start the missing members, or see "Something went wrong" in the guide.
+      # A Pending pod has no address, so Prometheus has no target for it and `up` is never 0.
       - alert: QuorateMemberUnreachable
         expr: max by (job, Remote) (etcd_network_active_peers{job=~".*(etcd|quorate).*"}) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: no member has a connection to member {{ $labels.Remote }}"
-          action: Run `quoratectl cluster status`, which names it. On Kubernetes, look for a pod that is Pending.
+          summary: "{{ $labels.job }}: member {{ $labels.Remote }} is unreachable from all peers"
+          action: Run `quoratectl status` to identify it. On Kubernetes, look for a Pending pod.
       - alert: QuorateTooFewVoters
         expr: |
           max by (job) (quorate_cluster_size{job=~".*(etcd|quorate).*"}
@@ -37,8 +37,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the cluster has {{ $value }} fewer voters than its size"
-          action: Start the missing servers. One that runs but cannot join says why in its log.
+          summary: "{{ $labels.job }}: the cluster has {{ $value }} fewer voters than configured"
+          action: Start the missing servers. If a server is running but cannot join, check its log.
       - alert: QuorateNoMembers
         expr: |
           absent(up{job=~".*(etcd|quorate).*"})
@@ -47,22 +47,22 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no voting member reports metrics"
-          action: Check that the servers run, and that Prometheus finds them. A server that is not a member says why in its log.
+          summary: "{{ $labels.job }}: no voting member is reporting metrics"
+          action: Check that the servers are running and being scraped. If one has not joined, check its log.
       - alert: etcdNoLeader
         expr: etcd_server_has_leader{job=~".*(etcd|quorate).*"} == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: member {{ $labels.instance }} has no leader"
-          action: Check that the members reach each other on their peer ports, and that a majority runs.
+          action: Check that a majority of members are up and can reach each other's peer ports.
       - alert: etcdHighNumberOfLeaderChanges
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total{job=~".*(etcd|quorate).*"}[15m])) >= 4
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the leader changed {{ $value }} times in 15 minutes"
-          action: Look for slow disks, an overloaded host or a bad network, or raise the election timeout.
+          action: Look for slow disks, an overloaded host or network problems, or raise the election timeout.
       - alert: etcdMemberCommunicationSlow
         expr: |
           histogram_quantile(0.99,
@@ -70,15 +70,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: round trips from {{ $labels.instance }} to member {{ $labels.To }} take {{ $value }} s"
+          summary: "{{ $labels.job }}: p99 round-trip time from {{ $labels.instance }} to member {{ $labels.To }} is {{ $value }}s"
           action: Check the network between these members.
       - alert: QuorateClocksDiffer
         expr: abs(quorate_clock_drift_seconds{job=~".*(etcd|quorate).*"}) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the clocks of {{ $labels.instance }} and member {{ $labels.To }} differ by {{ $value }} s"
-          action: Check the time synchronization of both hosts.
+          summary: "{{ $labels.job }}: clock skew between {{ $labels.instance }} and member {{ $labels.To }} is {{ $value }}s"
+          action: Check time synchronization (NTP) on both hosts.
 
   - name: quorate-requests
     rules:
@@ -93,8 +93,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} % of the {{ $labels.grpc_method }} calls to {{ $labels.instance }} fail"
-          action: The member's log and the clients' errors say why.
+          summary: "{{ $labels.job }}: {{ $value }}% of {{ $labels.grpc_method }} calls to {{ $labels.instance }} are failing"
+          action: Check the member's log and the errors that clients report.
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: |
           100 * sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{
@@ -106,8 +106,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} % of the {{ $labels.grpc_method }} calls to {{ $labels.instance }} fail"
-          action: The member's log and the clients' errors say why.
+          summary: "{{ $labels.job }}: {{ $value }}% of {{ $labels.grpc_method }} calls to {{ $labels.instance }} are failing"
+          action: Check the member's log and the errors that clients report.
       - alert: etcdGRPCRequestsSlow
         expr: |
           histogram_quantile(0.99, sum by (job, instance, grpc_service, grpc_method, le) (
@@ -117,15 +117,15 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: 1 % of the {{ $labels.grpc_method }} calls to {{ $labels.instance }} take over {{ $value }} s"
-          action: Compare with the durations of syncs and round trips. If these are short, look for clients that read long ranges.
+          summary: "{{ $labels.job }}: p99 latency of {{ $labels.grpc_method }} calls to {{ $labels.instance }} is {{ $value }}s"
+          action: Check fsync and peer latency. If both are normal, look for large range reads.
       - alert: etcdHighNumberOfFailedProposals
         expr: increase(etcd_server_proposals_failed_total{job=~".*(etcd|quorate).*"}[15m]) > 5
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} writes through {{ $labels.instance }} failed in 15 minutes"
-          action: They timed out, or their member stopped. Look for changes of the leader and slow disks.
+          action: The writes timed out or the member stopped. Look for leader changes and slow disks.
 
   - name: quorate-disk
     rules:
@@ -134,22 +134,22 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: syncs of the log of {{ $labels.instance }} take {{ $value }} s"
-          action: Every write waits for them. Give the log a faster disk, or one that it does not share.
+          summary: "{{ $labels.job }}: p99 WAL fsync latency on {{ $labels.instance }} is {{ $value }}s"
+          action: Every write waits for an fsync. Move the log to a faster or dedicated disk.
       - alert: etcdHighFsyncDurations
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|quorate).*"}[5m])) > 1
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: syncs of the log of {{ $labels.instance }} take {{ $value }} s"
-          action: Every write waits for them. Give the log a faster disk, or one that it does not share.
+          summary: "{{ $labels.job }}: p99 WAL fsync latency on {{ $labels.instance }} is {{ $value }}s"
+          action: Every write waits for an fsync. Move the log to a faster or dedicated disk.
       - alert: etcdHighCommitDurations
         expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*(etcd|quorate).*"}[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: syncs of checkpoints of {{ $labels.instance }} take {{ $value }} s"
-          action: No request waits for them, but a restart replays a longer log. Look for other users of this disk.
+          summary: "{{ $labels.job }}: p99 checkpoint fsync latency on {{ $labels.instance }} is {{ $value }}s"
+          action: Requests are not blocked, but restarts take longer. Check for other I/O on this disk.
       # etcd's metrics are sums over all stores, which would hide a full default store.
       - alert: etcdDatabaseQuotaLowSpace
         expr: |
@@ -160,8 +160,8 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} uses {{ $value }} % of its quota"
-          action: When it is full, writes are refused. Compact the history, delete keys, or raise --quota-backend-bytes.
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is using {{ $value }}% of its quota"
+          action: Writes will be rejected at 100%. Compact the history, delete keys, or raise --quota-backend-bytes.
       - alert: etcdExcessiveDatabaseGrowth
         expr: |
           (predict_linear(quorate_default_store_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)
@@ -172,27 +172,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} will reach its quota within four hours"
-          action: Find the prefix that grows, and the client that writes it.
+          action: Find out which prefix is growing and which client is writing to it.
       - alert: QuorateDiskFull
         expr: quorate_disk_short{job=~".*(etcd|quorate).*"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} is full"
-          action: Writes are refused until there is space. Free some, and the member resumes by itself.
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is out of disk space"
+          action: Writes are being rejected. Free up disk space and they will resume automatically.
       - alert: QuorateBackgroundWorkStuck
         expr: quorate_work_stuck_seconds{job=~".*(etcd|quorate).*"} + quorate_work_failures{job=~".*(etcd|quorate).*"} > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the {{ $labels.work }} of {{ $labels.instance }} is stuck or keeps failing"
-          action: Run `quoratectl doctor`, which names the cause.
+          summary: "{{ $labels.job }}: the {{ $labels.work }} task on {{ $labels.instance }} is stuck or keeps failing"
+          action: Run `quoratectl doctor` to find the cause.
       - alert: QuorateDiskStalls
         expr: increase(quorate_disk_stalls_total{job=~".*(etcd|quorate).*"}[30m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} completed no write for an election timeout"
-          action: If the member was the leader, it transferred its leadership if it could. Check the disk and its controller.
+          summary: "{{ $labels.job }}: disk writes on {{ $labels.instance }} stalled for at least an election timeout"
+          action: Check the disk and its controller. A stalled leader tries to transfer leadership.
 
   - name: quorate-state
     rules:
@@ -201,8 +201,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the state of {{ $labels.instance }} is not trusted, so it serves no clients"
-          action: It takes over the state of another member by itself. If that does not happen, its log says what is missing.
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is quarantined and not serving clients"
+          action: It should repair itself from another member. If it does not, check its log.
       - alert: QuorateCorruptionRepaired
         expr: |
           increase(quorate_values_repaired_total{job=~".*(etcd|quorate).*"}[1h])
@@ -210,7 +210,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} found corrupt data and repaired it from another member"
-          action: Nothing is lost, but its disk or memory is probably faulty. Replace them soon.
+          action: No data was lost, but the disk or memory is probably faulty. Replace it soon.
       - alert: QuorateCertificateExpires
         expr: |
           quorate_certificate_expiry_timestamp_seconds{job=~".*(etcd|quorate).*"} - time()
@@ -218,14 +218,14 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the certificate --{{ $labels.flag }} of {{ $labels.instance }} expires within 30 days"
-          action: Replace the file; from a file of authorities, remove those that are no longer used. The member reads it again by itself.
+          summary: "{{ $labels.job }}: the --{{ $labels.flag }} certificate on {{ $labels.instance }} expires within 30 days"
+          action: Renew the certificate, or remove unused CAs from the bundle. No restart is needed.
       - alert: QuorateAuditLinesLost
         expr: increase(quorate_audit_lines_lost_total{job=~".*(etcd|quorate).*"}[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} could not write lines of its audit log"
-          action: Requests are still served. Check the disk of --audit-log; the member's log has the cause.
+          summary: "{{ $labels.job }}: {{ $labels.instance }} dropped audit log entries"
+          action: Requests are still served. Check the member's log and the --audit-log disk.
       - alert: QuorateBackupOld
         expr: |
           time() - max by (job) (quorate_backup_timestamp_seconds{job=~".*(etcd|quorate).*"}
@@ -234,11 +234,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the last backup is older than 15 minutes"
-          action: Run `quoratectl backup status`, which prints the cause.
+          action: Run `quoratectl backup status` to find the cause.
       - alert: QuorateBackupFailing
         expr: max by (job) (quorate_backup_failing{job=~".*(etcd|quorate).*"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the leader cannot upload the log or a full copy"
-          action: Run `quoratectl backup status`, which prints the cause.
+          action: Run `quoratectl backup status` to find the cause.
