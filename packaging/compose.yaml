@@ -1,4 +1,4 @@
-# Three members of Quorate on one machine. docs/guide/compose.md explains how to use them.
+# A three-member Quorate cluster on one machine. See docs/guide/compose.md.
 name: quorate
 
 x-container: &container
@@ -19,25 +19,25 @@ x-member: &member
   depends_on:
     secret: {condition: service_completed_successfully}
   restart: unless-stopped
-  # Longer than the 20 s for which a member waits if the quorum needs it.
+  # A member delays shutdown by up to 20s if stopping would break quorum.
   stop_grace_period: 30s
   tmpfs: [/tmp]
   healthcheck:
-    # This needs a quorum, too, but unlike `endpoint health`, no login.
+    # Requires quorum like `endpoint health`, but works without credentials.
     test: [CMD, quoratectl, auth, status]
     interval: 2s
     timeout: 10s
     start_period: 1m
 
 services:
-  # Creates the secret of the members at the first start, and ends.
+  # Generates the join secret on first start, then exits.
   secret:
     <<: *container
     command: [quorate, util, secret, /etc/quorate/join-secret]
     network_mode: none
     volumes: ["secret:/etc/quorate"]
 
-  # The ports are published only to this machine, because the cluster has no password at first.
+  # Ports are bound to localhost because authentication is off by default.
   quorate-0:
     <<: *member
     hostname: quorate-0

@@ -8,19 +8,19 @@
 Name: quorate
 Version: %{version}
 Release: 1
-Summary: Distributed key-value store with etcd's APIs
+Summary: Distributed key-value store compatible with etcd
 License: Apache-2.0
 Requires: systemd
 
 %description
-Stores configuration, locks and the state of other systems on one or more machines. Clients and tools for etcd work
-unchanged.
+Stores configuration, locks and the state of other systems on one or more machines.
+Existing etcd clients and tools work unchanged.
 
-The package contains the server quorate, its command line client quoratectl, and quorate-fleet, which runs commands on
-a set of machines.
+This package contains the quorate server, the quoratectl command-line client,
+and quorate-fleet, which runs commands on a set of machines.
 
 %package etcd
-Summary: Commands etcd, etcdctl and etcdutl that run Quorate
+Summary: Drop-in etcd, etcdctl and etcdutl commands for Quorate
 BuildArch: noarch
 Requires: quorate
 Provides: etcd

@@ -1,20 +1,20 @@
-# docs/guide/helm.md explains how to use these values. Those that Bitnami's chart of etcd has as
-# well have the same names. files/unsupported.yaml lists those of its values that are refused.
+# See docs/guide/helm.md. Values shared with Bitnami's etcd chart have the same names.
+# files/unsupported.yaml lists the Bitnami values that this chart rejects.
 
 # Shared with a parent chart.
 global:
-  # Replaces image.registry.
+  # Overrides image.registry.
   imageRegistry: ""
   # Added to image.pullSecrets.
   imagePullSecrets: []
-  # The first replaces persistence.storageClass, and the second is its default.
+  # storageClass overrides persistence.storageClass; defaultStorageClass is the fallback.
   storageClass: ""
   defaultStorageClass: ""
 
-# The number of members, 1 to 9. Change it with `helm upgrade`, never with `kubectl scale`.
+# Number of members, 1 to 9. Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
 
-# Members that serve all requests without a vote, behind the Service NAME-replicas. 0 to 64.
+# Number of non-voting members, 0 to 64. They serve all requests through the NAME-replicas Service.
 readReplicas: 0
 
 image:
@@ -22,11 +22,11 @@ image:
   # `localhost`.
   registry: ""
   repository: localhost/quorate
-  # Default: the version of the chart.
+  # Default: the chart version.
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets.
+  # Secret names.
   pullSecrets: []
 
 nameOverride: ""
@@ -36,7 +36,7 @@ clusterDomain: cluster.local
 # Lets `helm template` and `--dry-run` generate secrets. They differ each time: never apply them.
 preview: false
 
-# The secret with which members recognise each other and encrypt their traffic.
+# Shared secret that authenticates members and encrypts peer traffic.
 joinSecret:
   # Default: a generated Secret, which `helm uninstall` keeps.
   existingSecret: ""
@@ -44,8 +44,8 @@ joinSecret:
 
 auth:
   rbac:
-    # Create the user root and enable authentication in a cluster that has no users. A cluster that
-    # has users is never changed, so a new value here does not change the password: for that, see
+    # Create the root user and enable authentication if the cluster has no users. Existing users
+    # are never modified, so editing these values does not change the password. To rotate it, see
     # docs/guide/helm-runbook.md.
     create: true
     # Default: a generated password, which `helm uninstall` keeps.
@@ -53,24 +53,24 @@ auth:
     existingSecret: ""
     # Default: etcd-root-password.
     existingSecretPasswordKey: ""
-  # TLS for clients. Without existingSecret and certManager, the chart generates a certificate
-  # authority and a certificate, which are valid for ten years.
+  # Client TLS. Unless existingSecret or certManager is set, the chart generates a CA and a
+  # certificate, both valid for ten years.
   tls:
     enabled: false
     existingSecret: ""
-    # The keys in the Secret. Defaults: tls.crt, tls.key, and ca.crt unless the Secret is an
-    # existing one. Without an authority, the chart's clients trust the public ones.
+    # Key names in the Secret. Defaults: tls.crt, tls.key and (except with existingSecret) ca.crt.
+    # If there is no CA, the chart's clients trust the public CAs.
     certFilename: ""
     certKeyFilename: ""
     caFilename: ""
-    # Refuse clients without a certificate of the authority.
+    # Require a client certificate signed by the CA.
     clientCertAuth: false
-    # Further DNS names for a certificate that the chart or cert-manager creates.
+    # Additional DNS names for a certificate that the chart or cert-manager creates.
     extraHosts: []
     certManager:
       # For example {kind: ClusterIssuer, name: internal}. It must write ca.crt into the Secret.
       issuerRef: {}
-  # Bitnami's names for the same. With secureTransport, they replace auth.tls.
+  # Bitnami's equivalents. They override auth.tls if secureTransport is true.
   client:
     secureTransport: false
     existingSecret: ""
@@ -82,17 +82,17 @@ auth:
 service:
   type: ClusterIP
   annotations: {}
-  # Pods always listen on 2379, 2380 and 2381. Only the Services of single pods have the last two.
+  # Pods always listen on 2379, 2380 and 2381. Only the per-pod Services expose the last two.
   ports:
     client: 2379
     peer: 2380
     metrics: 2381
 
 persistence:
-  # Without it, a member loses its data with its pod, and copies it from the others.
+  # If false, a member loses its data when its pod is deleted, and resyncs from the others.
   enabled: true
   size: 8Gi
-  # Default: that of the Kubernetes cluster. "-" for none.
+  # Default: the cluster's default StorageClass. Use "-" for none.
   storageClass: ""
   accessModes: [ReadWriteOnce]
   annotations: {}
@@ -102,17 +102,17 @@ persistence:
 backup:
   # s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.
   to: ""
-  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT.
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT.
   existingSecret: ""
-  # A Secret whose key `backup-key` encrypts the backup. Keep a copy outside of Kubernetes.
+  # A Secret whose `backup-key` entry encrypts the backup. Keep a copy outside of Kubernetes.
   encryptionSecret: ""
   interval: 6h
   retention: 168h
-  # Restore the backup by itself after all volumes were lost.
+  # Restore from the backup automatically if all volumes are lost.
   restoreIfEmpty: false
 
-# Start a new release from the backup of another one, which is only read. It uses the Secrets under
-# `backup`, and has no effect on a cluster that has data.
+# Initialize a new release from another release's backup, which is not modified. Uses the Secrets
+# under `backup`. Ignored if the cluster already has data.
 restore:
   from: ""
   # A revision, or a time such as "2026-12-24T18:30:00Z".
@@ -120,33 +120,33 @@ restore:
   # Default: the newest.
   generation: 0
 
-# Tenants to create or change after each installation and upgrade. A tenant that is removed from the
-# list is not deleted. For example, with the flags of `quoratectl tenant create` as limits:
+# Tenants (preview) to create or update on each install and upgrade. Removing a tenant from the list
+# does not delete it. Limits are named after the `quoratectl tenant create` flags. For example:
 #   - {name: shop, open: false, limits: {quota-bytes: 1GiB, max-keys: 200000}}
 tenants: []
-# The host name NAME.DOMAIN selects the tenant NAME. The DNS records are yours to create.
+# Clients reach tenant NAME at NAME.DOMAIN. You must create the DNS records yourself.
 tenantDomain: ""
 
 # A Job that copies a running etcd with `quorate migrate`.
 migration:
-  # Client URLs of etcd, separated by commas.
+  # Comma-separated etcd client URLs.
   from: ""
   # copy, then cutOver, then confirmSwitch. abort lets etcd accept writes again.
   step: copy
-  # For each step after the copy.
+  # Timeout for each step after the copy.
   timeout: 1h
-  # A Secret with the password of etcd's user root, if etcd has authentication.
+  # A Secret with etcd's root password, if etcd has authentication enabled.
   existingSecret: ""
   existingSecretPasswordKey: etcd-root-password
-  # Copy etcd's users and roles. Until they are copied, which precedes the keys, the empty cluster
-  # has no password. auth.rbac must have the password of etcd's root.
+  # Copy etcd's users and roles. They are copied before any keys; until then, the empty cluster has
+  # no password. The password in auth.rbac must match etcd's root password.
   copyUsers: false
   # A Secret that is mounted at /etc/quorate/from, for --from-cacert and the like.
   tlsSecret: ""
   extraArgs: []
 
 metrics:
-  # These two need the Prometheus operator.
+  # serviceMonitor and prometheusRule require the Prometheus Operator.
   serviceMonitor:
     enabled: false
     interval: 30s
@@ -154,23 +154,23 @@ metrics:
   prometheusRule:
     enabled: false
     additionalLabels: {}
-  # A ConfigMap for the sidecar of Grafana's chart.
+  # A ConfigMap for Grafana's dashboard sidecar.
   dashboard:
     enabled: false
     labels: {grafana_dashboard: "1"}
 
-# off, read or write.
+# Web console access: off, read or write.
 console: read
 autoCompactionMode: ""
 autoCompactionRetention: ""
-# Further settings, as in [{name: ETCD_QUOTA_BACKEND_BYTES, value: "8589934592"}].
+# Additional settings, such as [{name: ETCD_QUOTA_BACKEND_BYTES, value: "8589934592"}].
 extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# A member that the quorum needs delays its stop for up to 10 s less than this.
+# If stopping would break quorum, a member delays shutdown for up to this period minus 10s.
 terminationGracePeriodSeconds: 60
-# How long `helm upgrade` waits for the removal of members.
+# How long `helm upgrade` waits for members to be removed.
 resizeTimeout: 4m
 
 updateStrategy:
@@ -183,32 +183,32 @@ rollout:
   # Delete unready pods that have an outdated template and a persistent volume.
   repair: true
 
-# For the pods of all Jobs, and of `helm test`.
+# Settings for all Job pods and the `helm test` pod.
 jobs:
-  # How long they wait, unless resizeTimeout or migration.timeout applies. 50 s later, Kubernetes
-  # ends them, also if they never started. Keep the sum below Helm's --timeout.
+  # Job timeout, unless resizeTimeout or migration.timeout applies. Kubernetes terminates the Job
+  # 50s later, even if it never started. Keep the total below Helm's --timeout.
   timeout: 4m
   resources:
     requests: {cpu: 10m, memory: 32Mi}
-  # For example, to keep out the sidecar of a service mesh.
+  # For example, to disable service mesh sidecar injection.
   podAnnotations: {}
   podLabels: {}
 
-# Admits only members and replicas to the peer port.
+# Restricts the peer port to members and replicas.
 networkPolicy:
   enabled: false
   # If false, clients must be in this namespace, with the label NAME-client: "true".
   allowExternal: true
-  # Who may read metrics, as in the `from` of a rule. Default: all.
+  # Sources allowed to scrape metrics, in NetworkPolicy `from` syntax. Default: all.
   metricsFrom: []
   extraIngress: []
 
 # Lets a drain evict only one member at a time.
 pdb:
   create: true
-# soft prefers different nodes for the members, hard requires them. `affinity` replaces it.
+# soft prefers different nodes for the members, hard requires them. `affinity` overrides this.
 podAntiAffinityPreset: soft
-# The same for zones. `topologySpreadConstraints` replaces it.
+# The same for zones. `topologySpreadConstraints` overrides this.
 zoneSpreadPreset: soft
 affinity: {}
 nodeSelector: {}

@@ -1,9 +1,9 @@
-# Values of Bitnami's chart of etcd that this chart does not implement. Each is refused unless it is
-# empty, false, or `except`. With `except: true`, false is refused.
+# Bitnami etcd chart values that this chart does not implement. Each is rejected unless it is empty,
+# false, or equal to `except`. With `except: true`, false is rejected.
 disasterRecovery.enabled: {advice: "set backup.to and backup.restoreIfEmpty"}
-startFromSnapshot.enabled: {advice: "set restore.from for a backup of Quorate, or migration.from for a running etcd"}
+startFromSnapshot.enabled: {advice: "set restore.from for a Quorate backup, or migration.from for a running etcd"}
 volumePermissions.enabled: {advice: "set podSecurityContext.fsGroup, or set runAsUser there to the owner of the volumes"}
-persistence.existingClaim: {advice: "each member needs its own claim. To copy the data of etcd, set migration.from"}
+persistence.existingClaim: {advice: "each member needs its own claim. To copy data from etcd, set migration.from"}
 persistentVolumeClaimRetentionPolicy.enabled: {advice: "create and delete such claims yourself"}
 extraVolumeClaimTemplates: {advice: "create and delete such claims yourself"}
 defrag.enabled: {advice: "remove it. Quorate needs no defragmentation"}
@@ -24,10 +24,10 @@ args: {advice: "set extraEnvVars"}
 logLevel: {except: info, advice: "set ETCD_LOG_LEVEL in extraEnvVars"}
 image.debug: {advice: "set ETCD_LOG_LEVEL in extraEnvVars"}
 maxProcs: {advice: "set ETCD_CLIENT_THREADS in extraEnvVars"}
-initialClusterState: {except: new, advice: "remove it. Members form, join and resize their cluster themselves"}
-initialClusterToken: {except: etcd-cluster-k8s, advice: "remove it. Members form, join and resize their cluster themselves"}
-removeMemberOnContainerTermination: {advice: "remove it. Members form, join and resize their cluster themselves"}
-preUpgradeJob.enabled: {advice: "remove it. Members form, join and resize their cluster themselves"}
+initialClusterState: {except: new, advice: "remove it. Members form, join and resize the cluster automatically"}
+initialClusterToken: {except: etcd-cluster-k8s, advice: "remove it. Members form, join and resize the cluster automatically"}
+removeMemberOnContainerTermination: {advice: "remove it. Members form, join and resize the cluster automatically"}
+preUpgradeJob.enabled: {advice: "remove it. Members form, join and resize the cluster automatically"}
 podManagementPolicy: {except: Parallel, advice: "remove it, or set updateStrategy.type=OnDelete"}
 updateStrategy.rollingUpdate.partition: {advice: "remove it, or set updateStrategy.type=OnDelete"}
 updateStrategy.rollingUpdate.maxUnavailable: {except: 1, advice: "remove it, or set updateStrategy.type=OnDelete"}
@@ -42,11 +42,11 @@ containerPorts.peer: {except: 2380, advice: "set service.ports"}
 commonLabels: {advice: "set podLabels and jobs.podLabels"}
 commonAnnotations: {advice: "set podAnnotations and jobs.podAnnotations"}
 namespaceOverride: {advice: "pass --namespace"}
-serviceAccount.create: {advice: "create the account yourself, and set serviceAccountName"}
-serviceAccount.name: {advice: "create the account yourself, and set serviceAccountName"}
-serviceAccount.annotations: {advice: "create the account yourself, and set serviceAccountName"}
-pdb.minAvailable: {except: 51%, advice: "set pdb.create=false, and create your own budget"}
-pdb.maxUnavailable: {except: 1, advice: "set pdb.create=false, and create your own budget"}
+serviceAccount.create: {advice: "create the ServiceAccount yourself and set serviceAccountName"}
+serviceAccount.name: {advice: "create the ServiceAccount yourself and set serviceAccountName"}
+serviceAccount.annotations: {advice: "create the ServiceAccount yourself and set serviceAccountName"}
+pdb.minAvailable: {except: 51%, advice: "set pdb.create=false, and create your own PodDisruptionBudget"}
+pdb.maxUnavailable: {except: 1, advice: "set pdb.create=false, and create your own PodDisruptionBudget"}
 metrics.enabled: {advice: "set metrics.serviceMonitor.enabled. Port 2381 always serves metrics"}
 metrics.podMonitor.enabled: {advice: "set metrics.serviceMonitor.enabled. Port 2381 always serves metrics"}
 metrics.prometheusRule.rules: {advice: "create these objects yourself"}

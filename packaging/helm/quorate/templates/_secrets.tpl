@@ -78,7 +78,7 @@ source: {{ empty .Values.auth.tls.certManager.issuerRef | ternary "chart" "cert-
 {{- $old := lookup "v1" "Secret" $.Release.Namespace $name }}
 {{- /* Helm replaces the object of a hook without checking who owns it. */}}
 {{- if and $old (ne (dig "metadata" "labels" "app.kubernetes.io/instance" "" $old) $.Release.Name) }}
-{{- fail (printf "the Secret %s does not belong to this release: name it as an existingSecret, or set fullnameOverride" $name) }}
+{{- fail (printf "Secret %s does not belong to this release: pass it as an existingSecret, or set fullnameOverride" $name) }}
 {{- end }}
 {{- $data := $old.data | default dict }}
 {{- range $key, $value := last . }}

@@ -6,7 +6,7 @@
 {{- $isOfRelease := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
 {{- /* Helm would delete one of another name. Only a parent chart can keep both. */}}
 {{- if and $isEtcd (or (eq .metadata.name $name) (and $isOfRelease $.Chart.IsRoot)) }}
-{{- fail (printf "the StatefulSet %s runs etcd, which this would take offline: install Quorate under another name, with migration.from. See \"Migrate from etcd\" in docs/guide/helm.md" .metadata.name) }}
+{{- fail (printf "StatefulSet %s is running etcd, and this release would take it offline: install Quorate under another name, with migration.from. See \"Migrate from etcd\" in docs/guide/helm.md" .metadata.name) }}
 {{- end }}
 {{- end }}
 {{- /* The size is part of the data, and an installation has no running cluster to resize. */}}
@@ -14,20 +14,20 @@
 {{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members") | dig "data" "ETCD_CLUSTER_SIZE" "0" | int }}
 {{- range until $size }}
 {{- if and (ne $size (int $.Values.replicaCount)) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) }}
-{{- fail (printf "the claims data-%s-* have a cluster of size %d: install with replicaCount=%d, and then change it with helm upgrade. For an empty cluster, delete the claims" $name $size $size) }}
+{{- fail (printf "PVCs data-%s-* belong to a %d-member cluster: install with replicaCount=%d, and then change it with helm upgrade. To start with an empty cluster, delete the PVCs" $name $size $size) }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- if eq (base .Values.image.repository) "etcd" }}
-{{- fail (printf "%s is an image of etcd: set image.registry, image.repository and image.tag to one of Quorate" .Values.image.repository) }}
+{{- fail (printf "%s is an etcd image: set image.registry, image.repository and image.tag to a Quorate image" .Values.image.repository) }}
 {{- end }}
 {{- $maxLength := empty .Values.readReplicas | ternary 46 44 }}
 {{- if gt (len $name) $maxLength }}
-{{- fail (printf "the name is too long for the names of pods and Jobs: set fullnameOverride to at most %d characters" $maxLength) }}
+{{- fail (printf "the name is too long for pod and Job names: set fullnameOverride to at most %d characters" $maxLength) }}
 {{- end }}
 {{- with include "quorate.tls" . | fromYaml }}
 {{- if and .clientCertAuth (not .ca) }}
-{{- fail "client certificates need an authority: set caFilename" }}
+{{- fail "client certificates require a CA: set caFilename" }}
 {{- end }}
 {{- end }}
 {{- if and .Values.backup.restoreIfEmpty (not .Values.backup.to) }}
@@ -38,13 +38,13 @@
 {{- fail "auth.rbac.enabled=false turns authentication off, but a password is set: set auth.rbac.enabled=true" }}
 {{- end }}
 {{- if and (eq (toString $rbac.enabled) "true") (not $rbac.create) }}
-{{- fail "auth.rbac.create=false turns authentication off, but auth.rbac.enabled is true: set both alike" }}
+{{- fail "auth.rbac.create=false turns authentication off, but auth.rbac.enabled is true: set both to the same value" }}
 {{- end }}
 {{- /* The server drops it from its file, but clients get the password from a variable. */}}
 {{- with include "quorate.rootPassword" . | fromYaml }}
 {{- $password := and (not $rbac.existingSecret) $rbac.rootPassword | default (include "quorate.secretValue" (list $ .)) }}
 {{- if regexMatch "[\r\n]" $password }}
-{{- fail (printf "the password of root has a line break, so clients could not log in: remove it from auth.rbac.rootPassword or the Secret %s" .name) }}
+{{- fail (printf "the root password has a line break, so clients could not log in: remove it from auth.rbac.rootPassword or the Secret %s" .name) }}
 {{- end }}
 {{- end }}
 {{- $tls := include "quorate.tls" . | fromYaml }}
@@ -52,25 +52,25 @@
 {{- fail "client certificates would not be checked: set auth.tls.enabled with auth.tls.clientCertAuth, or auth.client.secureTransport with auth.client.enableAuthentication" }}
 {{- end }}
 {{- if and .Values.tenants (not (or (include "quorate.rootPassword" .) $tls.clientCertAuth)) }}
-{{- fail "every client could act as the operator of the tenants: set auth.rbac.create or auth.tls.clientCertAuth" }}
+{{- fail "tenants require authentication, or any client could administer them: set auth.rbac.create or auth.tls.clientCertAuth" }}
 {{- end }}
 {{- if and .Values.migration.from .Values.migration.copyUsers (not .Values.migration.existingSecret) }}
-{{- fail "migration.copyUsers needs migration.existingSecret. For an etcd without users, set auth.rbac.create=false instead" }}
+{{- fail "migration.copyUsers needs migration.existingSecret. If etcd has no users, set auth.rbac.create=false instead" }}
 {{- end }}
 {{- if and .Values.migration.from .Values.migration.copyUsers .Values.migration.existingSecret }}
 {{- if not (and (include "quorate.rootPassword" .) (or $rbac.existingSecret $rbac.rootPassword)) }}
-{{- fail "migration.copyUsers copies etcd's root: set auth.rbac.existingSecret to the Secret with its password" }}
+{{- fail "migration.copyUsers copies etcd's root user: set auth.rbac.existingSecret to the Secret with its password" }}
 {{- end }}
 {{- end }}
 {{- if ne (empty .Values.restore.from) (empty .Values.restore.at) }}
 {{- fail "set restore.from and restore.at together: a backup, and a revision or a time such as 2026-12-24T18:30:00Z" }}
 {{- end }}
 {{- if and .Values.restore.from (eq (clean .Values.restore.from) (.Values.backup.to | default "" | clean)) }}
-{{- fail "restore.from creates another cluster, which needs another backup.to, or none" }}
+{{- fail "restore.from creates a separate cluster: use another backup.to location, or unset it" }}
 {{- end }}
 {{- /* A drill that copies the values of a release would repeat its step on the real etcd. */}}
 {{- if and .Values.restore.from .Values.migration.from }}
-{{- fail "restore.from and migration.from both fill a new cluster: set only one of them" }}
+{{- fail "restore.from and migration.from are mutually exclusive: set only one of them" }}
 {{- end }}
 {{- range list $name (print $name "-replica") }}
 {{- $size := lookup "apps/v1" "StatefulSet" $.Release.Namespace . | dig "metadata" "annotations" "quorate/volume-size" "" }}
@@ -104,6 +104,6 @@
 {{- $missing = append $missing (print "auth." (.Values.auth.client.secureTransport | ternary "client" "tls") ".existingSecret") }}
 {{- end }}
 {{- with $missing }}
-{{- fail (printf "without access to Kubernetes, as in helm template and Argo CD, each rendering would replace the secrets: set %s. To only read the objects, set preview=true" (join " and " .)) }}
+{{- fail (printf "without cluster access (as in helm template or Argo CD), every render would regenerate the secrets: set %s. To just inspect the manifests, set preview=true" (join " and " .)) }}
 {{- end }}
 {{- end }}

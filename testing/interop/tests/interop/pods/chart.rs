@@ -96,7 +96,7 @@ fn invalid_values_are_refused_with_their_name() {
         ("backup.restoreIfEmty=true", "restoreIfEmty"),
         ("backup.restoreIfEmpty=true", "needs backup.to"),
         ("migration.step=finish", "step"),
-        ("image.repository=bitnamilegacy/etcd", "is an image of etcd"),
+        ("image.repository=bitnamilegacy/etcd", "is an etcd image"),
         (
             "auth.tls.enabled=true,auth.tls.existingSecret=a,auth.tls.clientCertAuth=true",
             "caFilename",
