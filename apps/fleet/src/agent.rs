@@ -46,7 +46,7 @@ const TAIL_BYTES: u64 = 64 << 10;
 
 #[derive(clap::Args)]
 pub(crate) struct Flags {
-    /// The machine's id, instead of the content of /etc/machine-id.
+    /// Machine ID. Defaults to the contents of /etc/machine-id.
     #[arg(long, value_parser = name)]
     machine: Option<String>,
     /// A label that units can require; may be repeated.
@@ -54,13 +54,13 @@ pub(crate) struct Flags {
     labels: Vec<(String, String)>,
     #[command(flatten)]
     launch: launch::Flags,
-    /// Seconds until other machines take over its work after a failure.
+    /// Seconds before this machine's work is rescheduled if it fails.
     #[arg(long = "ttl", default_value_t = 10, value_name = "TTL", value_parser = clap::value_parser!(i64).range(2..))]
     ttl_s: i64,
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {
-    let (label, value) = text.split_once('=').ok_or("write it as LABEL=VALUE")?;
+    let (label, value) = text.split_once('=').ok_or("expected LABEL=VALUE")?;
     Ok((label.to_owned(), value.to_owned()))
 }
 
@@ -88,7 +88,7 @@ impl Agent {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         self.flags.launch.create_directories()?;
         if !geteuid().is_root() {
-            note!("warning: units run as this agent's user; as root, it would give each its own");
+            note!("warning: units share the agent's user; run the agent as root to isolate them");
             // Otherwise units could read the password from this process's environment and memory.
             if !quorate_os::hide_memory()? {
                 note!("warning: on this system, units can read this agent's environment");
@@ -116,7 +116,10 @@ impl Agent {
             let name = key("machines", &self.id);
             let labels = json(&Labels::from_iter(self.flags.labels.clone()));
             let announce = || Contender::campaign(&name, session.lease(), labels.clone());
-            note!("{}: waiting until no other agent has this name", self.id);
+            note!(
+                "{}: waiting for another agent to release this name",
+                self.id
+            );
             let name = tokio::select! {
                 biased;
                 () = end() => return Ok(session.close().await?),
@@ -127,7 +130,7 @@ impl Agent {
             note!("{}: accepting work", self.id);
             tokio::select! {
                 biased;
-                _ = name.lost() => note!("lease lost: all commands are killed"),
+                _ = name.lost() => note!("lease lost: killing all commands"),
                 () = self.serve(&session, &mut end) => return Ok(session.close().await?),
             }
         }

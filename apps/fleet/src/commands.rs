@@ -58,7 +58,7 @@ pub(crate) async fn set(client: &Client, names: &[String], started: bool) -> Res
 pub(crate) async fn destroy(client: &Client, names: &[String]) -> Result<(), Failure> {
     for name in names {
         if !change(client, name, |_| Ok(None)).await? {
-            note!("there is no unit {name}");
+            note!("unit {name} not found");
         }
     }
     settle(client, names).await
@@ -113,14 +113,14 @@ async fn settle(client: &Client, names: &[String]) -> Result<(), Failure> {
         fleet.print_status(name)?;
     }
     settled.unwrap_or_else(|_| {
-        let text = format!("not finished after {SETTLE_TIMEOUT:?}; the fleet keeps trying");
+        let text = format!("timed out after {SETTLE_TIMEOUT:?}; still trying in the background");
         Err(Failure::error(text))
     })?;
     let mut runs = fleet.runs.iter();
     match runs.find(|(instance, run)| names.contains(&instance.unit) && run.state.is_failure()) {
         Some((instance, _)) => Err(Failure::error(format!(
-            "{instance} has failed: correct the unit and submit it again; `journal {instance}` \
-             prints its output"
+            "{instance} failed: check its output with `journal {instance}`, then fix and resubmit \
+             the unit"
         ))),
         None => Ok(()),
     }
@@ -130,7 +130,7 @@ fn describe(run: &Run) -> String {
     let (machine, restarts) = (&run.machine, run.restarts);
     let result = match &run.state {
         State::Starting => return format!("is starting on {machine}"),
-        State::Running => return format!("runs on {machine}, restarted {restarts} times"),
+        State::Running => return format!("is running on {machine} (restarts: {restarts})"),
         State::Exited { code } => format!("exited on {machine} with code {code}"),
         State::Failed { error } => format!(
             "failed on {machine}: {}",
@@ -139,7 +139,7 @@ fn describe(run: &Run) -> String {
     };
     match run.is_final {
         true => result,
-        false => format!("{result}; will be restarted (restarted {restarts} times)"),
+        false => format!("{result}; will be restarted (restarts: {restarts})"),
     }
 }
 
@@ -192,7 +192,7 @@ impl Fleet {
         if instances.is_empty() {
             writeln!(stdout(), "{name} is stopped")?;
         } else if !self.is_led {
-            writeln!(stdout(), "no engine is running, so nothing is assigned")?;
+            writeln!(stdout(), "no engine is running, so nothing is scheduled")?;
         }
         for instance in instances {
             let status = match (self.runs.get(&instance), self.plan.get(&instance)) {
@@ -203,9 +203,9 @@ impl Fleet {
                     describe(run)
                 }
                 (Some(run), Some(_)) => format!("{} (an earlier version)", describe(run)),
-                (Some(run), None) => format!("is being stopped on {}", run.machine),
+                (Some(run), None) => format!("is stopping on {}", run.machine),
                 (None, Some(work)) => format!("is starting on {}", work.machine),
-                (None, None) => "waits for a machine that can run it".to_owned(),
+                (None, None) => "is waiting for an eligible machine".to_owned(),
             };
             writeln!(stdout(), "{instance} {status}")?;
         }
@@ -215,7 +215,7 @@ impl Fleet {
 
 pub(crate) async fn list_units(client: &Client) -> Result<(), Failure> {
     let fleet = Fleet::read(client).await?;
-    let mut rows = vec![["UNIT", "WANTED", "RUNS", "COMMAND"].map(str::to_owned)];
+    let mut rows = vec![["UNIT", "DESIRED", "RUNNING", "COMMAND"].map(str::to_owned)];
     for (name, unit) in &fleet.units {
         let runs = fleet.runs.iter();
         let runs =
@@ -226,7 +226,7 @@ pub(crate) async fn list_units(client: &Client) -> Result<(), Failure> {
             Some(_) => fleet.desired(name).to_string(),
         };
         let command = unit.as_ref().map(|unit| unit.command.join(" "));
-        let command = command.unwrap_or_else(|| "invalid: submit it again".to_owned());
+        let command = command.unwrap_or_else(|| "invalid: resubmit the unit".to_owned());
         // Keeps multi-line scripts in one row of the table.
         let command = command.replace(char::is_control, " ");
         rows.push([name.clone(), desired, runs.count().to_string(), command]);
@@ -236,7 +236,7 @@ pub(crate) async fn list_units(client: &Client) -> Result<(), Failure> {
 
 pub(crate) async fn list_machines(client: &Client) -> Result<(), Failure> {
     let fleet = Fleet::read(client).await?;
-    let mut rows = vec![["MACHINE", "RUNS", "LABELS"].map(str::to_owned)];
+    let mut rows = vec![["MACHINE", "RUNNING", "LABELS"].map(str::to_owned)];
     for (id, labels) in &fleet.machines {
         let runs = fleet.runs.values();
         let runs = runs.filter(|run| run.machine == *id && run.state == State::Running);
@@ -259,7 +259,7 @@ pub(crate) async fn status(client: &Client, name: &str) -> Result<(), Failure> {
 pub(crate) async fn journal(client: &Client, instance: &Instance) -> Result<(), Failure> {
     let fleet = Fleet::read(client).await?;
     if !fleet.plan.contains_key(instance) {
-        let text = format!("{instance} is not running: its output is in --dir of its last agent");
+        let text = format!("{instance} is not running: its output is in its last agent's --dir");
         return Err(Failure::error(text));
     }
     let session = client.session(Duration::from_secs(10)).await?;
@@ -268,7 +268,7 @@ pub(crate) async fn journal(client: &Client, instance: &Instance) -> Result<(), 
     let output = timeout(SETTLE_TIMEOUT, output(client, instance, session.lease())).await;
     session.close().await?;
     let output = output.unwrap_or_else(|_| {
-        let text = format!("the agent that runs {instance} does not respond");
+        let text = format!("the agent running {instance} is not responding");
         Err(Failure::error(text))
     });
     Ok(stdout().write_all(&output?)?)

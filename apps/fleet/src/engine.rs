@@ -43,7 +43,7 @@ async fn lead(client: &Client) -> Result<Infallible, Failure> {
     };
     let done = tokio::select! {
         biased;
-        () = session.expired() => Err(Failure::error("the lease has expired")),
+        () = session.expired() => Err(Failure::error("the lease expired")),
         done = leads => done,
     };
     session.close().await?;
@@ -56,7 +56,7 @@ async fn assign(client: &Client, leadership: &LockGuard) -> Result<(), Failure> 
     let fleet = Fleet::read(client).await?;
     let plan = schedule(&fleet.units, &fleet.machines, &fleet.plan);
     for (name, _) in fleet.units.iter().filter(|(_, unit)| unit.is_none()) {
-        note!("unit {name} is invalid and keeps running as before: submit it again");
+        note!("unit {name} is invalid; leaving its instances unchanged until resubmitted");
     }
     // Each change with the condition that the assignment is unchanged.
     let mut changes = Vec::new();
@@ -89,7 +89,7 @@ async fn assign(client: &Client, leadership: &LockGuard) -> Result<(), Failure> 
         let response = client.idempotent_txn(&txn).await?;
         match (response.succeeded, &response.rows[..]) {
             (true, _) => {}
-            (false, [None]) => return Err(Failure::error("another engine leads")),
+            (false, [None]) => return Err(Failure::error("another engine is the leader")),
             // Another client has changed an assignment: read everything again.
             (false, _) => return Ok(()),
         }

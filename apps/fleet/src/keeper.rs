@@ -83,7 +83,7 @@ pub(crate) fn wait_for_start(report: ChildStdout) -> io::Result<()> {
     BufReader::new(report).read_line(&mut line)?;
     match &line[..] {
         "\n" => Ok(()),
-        "" => Err(io::Error::other("its keeper process has ended")),
+        "" => Err(io::Error::other("its keeper process exited")),
         error => Err(io::Error::other(error.trim_end())),
     }
 }
@@ -123,8 +123,8 @@ impl Event {
 }
 
 fn spawn(launch: &Launch) -> io::Result<Child> {
-    let (program, arguments) = (launch.command.split_first())
-        .ok_or_else(|| io::Error::other("the command has no program"))?;
+    let (program, arguments) =
+        (launch.command.split_first()).ok_or_else(|| io::Error::other("the command is empty"))?;
     let mut command = Command::new(program);
     command
         .args(arguments)

@@ -28,13 +28,13 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 #[derive(clap::Args)]
 #[group(skip)]
 pub(crate) struct Flags {
-    /// Directory for the output of commands, and for the directories of units.
+    /// Directory for command output and unit directories.
     #[arg(long, default_value = "/var/lib/quorate-fleet")]
     pub(crate) dir: PathBuf,
-    /// A user that units may name as their `user`; may be repeated.
+    /// Allow units to run as this user; may be repeated.
     #[arg(long = "allow-user", value_name = "NAME")]
     allowed_users: Vec<String>,
-    /// User and group ids for units that name no user. Ids that have a name are skipped.
+    /// UID and GID range for units without a `user`. IDs of existing accounts are skipped.
     #[arg(long, value_name = "FIRST-LAST", default_value = "50000-59999", value_parser = id_range)]
     unit_ids: RangeInclusive<u32>,
 }
@@ -45,7 +45,7 @@ fn id_range(text: &str) -> Result<RangeInclusive<u32>, &'static str> {
         Some((Ok(first), Ok(last))) if 0 < first && first <= last && last < u32::MAX => {
             Ok(first..=last)
         }
-        _ => Err("write it as FIRST-LAST, such as 50000-59999"),
+        _ => Err("expected FIRST-LAST, such as 50000-59999"),
     }
 }
 
@@ -123,12 +123,12 @@ impl Flags {
             Err(io::Error::other(text))
         };
         if !self.allowed_users.contains(name) {
-            return refuse("the agent has no --allow-user for it");
+            return refuse("not permitted by the agent's --allow-user");
         }
         match User::from_name(name)? {
-            None => refuse("this machine has no such user"),
+            None => refuse("no such user on this machine"),
             Some(user) if geteuid().is_root() || user.uid == geteuid() => Ok(user),
-            Some(_) => refuse("the agent does not run as root"),
+            Some(_) => refuse("the agent is not running as root"),
         }
     }
 

@@ -49,29 +49,29 @@ struct Cli {
 enum Command {
     /// Assign work to machines. Run several: one is active, and another takes over if it fails.
     Engine,
-    /// Run the work that is assigned to this machine.
+    /// Run the work assigned to this machine.
     Agent(agent::Flags),
-    /// Write units from files: web.json is the unit `web`.
+    /// Create or update units from files (web.json defines unit `web`).
     Submit {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Start units, and wait until they run.
+    /// Start units and wait until they are running.
     Start(Names),
-    /// Stop units, and wait until all their instances have ended.
+    /// Stop units and wait for all instances to exit.
     Stop(Names),
     /// Stop and delete units.
     Destroy(Names),
     /// List all units.
     ListUnits,
-    /// List the machines that accept work.
+    /// List the available machines.
     ListMachines,
-    /// Print where a unit runs, or why it does not.
+    /// Show where a unit is running, or why it is not.
     Status {
         #[arg(value_parser = name)]
         unit: String,
     },
-    /// Print the end of an instance's output: `web/2`, or `web` for the first instance.
+    /// Show an instance's recent output: `web/2`, or `web` for the first instance.
     Journal {
         instance: Instance,
     },

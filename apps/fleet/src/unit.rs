@@ -74,7 +74,7 @@ pub(crate) enum InvalidUnit {
     File(#[from] std::io::Error),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("`command` has no program")]
+    #[error("`command` is empty")]
     NoProgram,
     #[error("`command` and `environment` are longer than 10,000 bytes: use a script")]
     CommandTooLong,
@@ -82,11 +82,11 @@ pub(crate) enum InvalidUnit {
     RelativeDirectory,
     #[error("`environment` has a name that is empty or contains `=`")]
     VariableName,
-    #[error("`count` is {0}, not 1 to 1000")]
+    #[error("`count` must be from 1 to 1000, got {0}")]
     Count(u32),
-    #[error("{0:?} is not the number of an instance")]
+    #[error("{0:?} is not a valid instance number")]
     Number(String),
-    #[error("{0:?} is not a name: use letters, digits, -, _, . and @, without . at the start")]
+    #[error("invalid name {0:?}: use letters, digits, -, _, . and @, and do not start with a dot")]
     Name(String),
 }
 
@@ -183,7 +183,7 @@ mod tests {
         assert!(unknown.contains("unknown field `cuont`"), "{unknown}");
         assert!(unknown.contains("line 2"), "{unknown}");
         assert!(wrong("{}").contains("missing field `command`"));
-        assert!(wrong(r#"{"command": [""]}"#).contains("has no program"));
+        assert!(wrong(r#"{"command": [""]}"#).contains("`command` is empty"));
         let long = "a".repeat(10_000);
         assert!(wrong(&format!(r#"{{"command": ["{long}"]}}"#)).contains("a script"));
         let long = long.repeat(100);

@@ -51,8 +51,8 @@ struct Document {
 /// Why a place was not taken or released.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
 pub enum SemaphoreError {
-    /// All places are taken: try again later.
-    #[error("semaphore is at 0: all places are taken")]
+    /// All slots are taken: try again later.
+    #[error("semaphore is at 0: all slots are taken")]
     NoneFree,
     /// This holder already has a place.
     #[error("holder exists")]
@@ -64,9 +64,7 @@ pub enum SemaphoreError {
 
 /// The document is invalid: it was edited by hand, or another program uses the key.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{key} is not a valid semaphore: {error}. Correct it, or delete it to start with one place and no holders"
-)]
+#[error("{key} is not a valid semaphore: {error}. Fix it, or delete it to reset to one free slot")]
 pub struct InvalidSemaphore {
     key: String,
     error: serde_json::Error,
@@ -198,7 +196,7 @@ impl Document {
         let (free, max) = (document.free, document.max);
         let count = document.holders.as_ref().map_or(0, BTreeSet::len);
         if max.checked_sub(count as i64) != Some(free) {
-            let text = format!("{free} of {max} places are free, but there are {count} holders");
+            let text = format!("{free} of {max} slots are free, but there are {count} holders");
             return Err(serde_json::Error::custom(text));
         }
         Ok(document)

@@ -54,7 +54,7 @@ impl Fleet {
         unit["command"] = json!(["sh", "-c", format!("{script}; echo END; exec sleep 1000")]);
         self.submit(name, &unit);
         let started = self.run(&["start", name]).success();
-        assert!(started.contains("runs on a"), "{started}");
+        assert!(started.contains("is running on a"), "{started}");
         wait_for("the output", || {
             let output = self.run(&["journal", name]).success();
             output.strip_suffix("END\n").map(str::to_owned)
@@ -156,7 +156,7 @@ fn a_command_that_cannot_start_or_keeps_exiting_is_not_reported_as_running() {
     fleet.submit("unit", &json!({"command": ["false"], "started": true}));
     wait_until("the exit code of a restarted command", || {
         let status = fleet.run(&["status", "unit"]).success();
-        status.contains("with code 1; will be restarted") && !status.contains("restarted 0 times")
+        status.contains("with code 1; will be restarted") && !status.contains("restarts: 0")
     });
 }
 
