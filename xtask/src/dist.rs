@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
 use quorate_tools::needs::{CARGO_CYCLONEDX, PACKERS, ZIG};
 use quorate_tools::{self as tools, cargo, git, search_path, workspace};
@@ -29,10 +29,16 @@ pub(crate) struct Dist {
     /// Pack the programs in this directory instead of building them. They may need a newer glibc.
     #[arg(long)]
     programs: Option<PathBuf>,
+    /// Only build the programs. This does not need root.
+    #[arg(long, conflicts_with = "programs")]
+    no_pack: bool,
 }
 
 impl Dist {
     pub(crate) fn run(self) -> Result<()> {
+        if self.no_pack {
+            return build().map(drop);
+        }
         PACKERS.install()?;
         let programs = self.programs.map_or_else(build, Ok)?;
         let dir = directory();
@@ -63,17 +69,59 @@ pub(crate) fn programs() -> Result<PathBuf> {
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their
 /// directory.
 fn build() -> Result<PathBuf> {
-    let [server, clients @ ..] = PROGRAMS.map(|(package, _)| format!("--package={package}"));
-    pgo::build(zigbuild()?.arg(server), &programs()?.join("quorate"))?;
-    tools::run(zigbuild()?.args(clients))?;
+    let remap = |mapping| format!("--remap-path-prefix={mapping}");
+    let flags = path_mappings()?.into_iter().map(remap).chain(pgo::flag()?);
+    tools::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
     programs()
 }
 
-fn zigbuild() -> Result<Command> {
+/// `FROM=TO` for each directory whose path would otherwise end up in panic messages.
+fn path_mappings() -> Result<[String; 3]> {
+    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
+    let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo")));
+    Ok([
+        format!("{}=/quorate", workspace::root().display()),
+        format!("{}=/target", workspace::target().display()),
+        format!("{}=/cargo", home.context("set CARGO_HOME")?.display()),
+    ])
+}
+
+/// Builds a clone of this commit in another directory, and compares its programs with [`programs`].
+pub(crate) fn reproduce() -> Result<()> {
+    let clone = workspace::empty_dir("reproduce")?;
+    tools::run(git(&["clone", "--quiet", "."]).arg(&clone))?;
+    let mut build = cargo(&["xtask", "dist", "--no-pack"]);
+    tools::run(build.current_dir(&clone).env_remove("CARGO_TARGET_DIR"))?;
+    let rebuilt = clone.join("target").join(tools::host()?).join("dist");
+    for name in ["quorate", "quoratectl", "quorate-fleet"] {
+        let (first, second) = (programs()?.join(name), rebuilt.join(name));
+        ensure!(
+            fs::read(&first)? == fs::read(&second)?,
+            "{} differs from {}",
+            first.display(),
+            second.display()
+        );
+        println!("{name} is identical in both builds");
+    }
+    Ok(fs::remove_dir_all(clone)?)
+}
+
+/// The command that builds all programs with these compiler flags.
+pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
     let mut build = cargo(&["zigbuild", "--profile", "dist", "--target"]);
     build.arg(format!("{}.{GLIBC}", tools::host()?));
-    let commit = tools::output(&mut git(&["rev-parse", "--short", "HEAD"]))?;
-    build.env("QUORATE_GIT_SHA", commit.trim());
+    build.args(PROGRAMS.map(|(package, _)| format!("--package={package}")));
+    build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
+    let c_flags = path_mappings()?.map(|mapping| format!("-ffile-prefix-map={mapping}"));
+    build.env("CFLAGS", c_flags.join(" "));
+    // The packages are stripped anyway. mimalloc embeds the date of the build.
+    build.envs([
+        ("CARGO_PROFILE_DIST_DEBUG", "false"),
+        ("CARGO_INCREMENTAL", "0"),
+        ("SOURCE_DATE_EPOCH", "0"),
+    ]);
+    let commit = tools::output(&mut git(&["rev-parse", "HEAD"]))?;
+    build.env("QUORATE_GIT_SHA", &commit[..8]);
     build.env("PATH", search_path(&[&ZIG.install()?]));
     Ok(build)
 }

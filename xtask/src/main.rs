@@ -46,6 +46,8 @@ enum Task {
     },
     /// Build a tarball, a .deb, an .rpm and a container image in target/packages.
     Dist(dist::Dist),
+    /// Record the profile for optimising the packaged server, in packaging/pgo.
+    Pgo,
     /// Check everything that a release needs, build its packages, and print the remaining steps.
     Release {
         /// Leave out the soak, which takes hours and 40 GB of disk space.
@@ -77,6 +79,7 @@ fn main() -> Result<()> {
         Task::Sim(sim) => sim.run(),
         Task::Bench { options } => run(pgo::bench()?.args(options)),
         Task::Dist(dist) => dist.run(),
+        Task::Pgo => pgo::train(),
         Task::Release { no_soak } => release::run(no_soak),
         Task::Packages(tests) => {
             setup::install(&release::NEEDS).and_then(|()| tests.run("release"))

@@ -1,35 +1,70 @@
-//! Builds the server with profile-guided optimisation: first with counters, then with the counts of
-//! a training run.
+//! `cargo xtask pgo`: records the profile with which the packaged server is optimised.
+//!
+//! No two training runs count the same. So the profile is committed, and builds are reproducible.
 //!
 //! Decision: docs/decisions/012-packages.md.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use quorate_tools::needs::LLVM_PROFDATA;
 use quorate_tools::{self as tools, cargo, workspace};
 
-/// Runs `build` twice, which writes `server`. The counts apply only to the same command: cargo
-/// derives the names of symbols from it.
-pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
+use crate::dist::{self, VERSION};
+
+/// The committed profile. It applies to one version and target, because cargo derives symbol names
+/// from both.
+pub(crate) fn archive() -> Result<PathBuf> {
+    let name = format!("packaging/pgo/{VERSION}-{}.profdata.xz", tools::host()?);
+    Ok(workspace::root().join(name))
+}
+
+/// Builds an instrumented server, runs the training load, and writes [`archive`].
+pub(crate) fn train() -> Result<()> {
     let profdata = profdata()?;
-    let mut run =
-        |flags: &[&str]| tools::run(build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")));
-    println!("building the server with counters");
     // zig cannot link the library that writes the counters.
-    run(&["-Cprofile-generate", "-Clinker=cc"])?;
+    let flags = ["-Cprofile-generate", "-Clinker=cc"].map(String::from);
+    tools::run(dist::zigbuild(&flags)?.arg("--bin=quorate"))?;
     let counts = workspace::empty_dir("pgo")?;
     let mut train = bench()?;
-    train.args(["--train", "--server"]).arg(server);
+    train
+        .args(["--train", "--server"])
+        .arg(dist::programs()?.join("quorate"));
     tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
-    let profile = counts.join("server.profdata");
+    let profile = archive()?.with_extension("");
+    fs::create_dir_all(profile.with_file_name(""))?;
     let mut merge = Command::new(profdata);
     merge.arg("merge").arg("-o").arg(&profile);
     tools::run(merge.args(workspace::files(&counts, "profraw")?))?;
-    println!("building the server with their counts");
-    run(&[&format!("-Cprofile-use={}", profile.display())])
+    tools::run(Command::new("xz").args(["-9", "--force"]).arg(profile))
+}
+
+/// Unpacks the profile, and returns the compiler flag that uses it; `None` if there is no profile.
+pub(crate) fn flag() -> Result<Option<String>> {
+    let archive = archive()?;
+    if !archive.exists() {
+        println!("building without a profile; `cargo xtask pgo` records one");
+        return Ok(None);
+    }
+    let unpacked = Command::new("xz")
+        .arg("-dc")
+        .arg(&archive)
+        .output()
+        .context("cannot start xz")?;
+    ensure!(
+        unpacked.status.success(),
+        "cannot unpack {}",
+        archive.display()
+    );
+    let profile = workspace::target().join("server.profdata");
+    // A newer file would rebuild every crate.
+    if !fs::read(&profile).is_ok_and(|bytes| bytes == unpacked.stdout) {
+        fs::write(&profile, unpacked.stdout)?;
+    }
+    Ok(Some(format!("-Cprofile-use={}", profile.display())))
 }
 
 /// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU
