@@ -31,8 +31,9 @@ jobs:
           init-shell: none
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$PWD"
-      # The soak needs more time and disk space than a hosted runner has. It precedes the tag.
-      - run: cargo xtask release --no-soak
+      # The other steps precede the tag. They need more time and disk space than a hosted runner
+      # has, and version 1 of control groups.
+      - run: cargo xtask release advisories dist reproduce e2e packages
       - name: Check that the tag is the version of the packages
         run: ls target/packages/quorate-"${GITHUB_REF_NAME#v}"-linux-*.tar.gz
       - uses: actions/upload-artifact@v4

@@ -53,7 +53,7 @@ const PHASES: [&[Lane]; 2] = [
 ];
 
 /// What the test target `full` needs.
-const E2E_NEEDS: [Need; 2] = [needs::IP, needs::SCRIPT];
+pub(crate) const E2E_NEEDS: [Need; 2] = [needs::IP, needs::SCRIPT];
 
 /// What the tests of [`INTEROP`] need.
 const NEEDS: [Need; 8] = [

@@ -49,11 +49,7 @@ enum Task {
     /// Record the profile for optimising the packaged server, in packaging/pgo.
     Pgo,
     /// Check everything that a release needs, build its packages, and print the remaining steps.
-    Release {
-        /// Leave out the soak, which takes hours and 40 GB of disk space.
-        #[arg(long)]
-        no_soak: bool,
-    },
+    Release(release::Release),
     /// Run the tests of the packages, of the guide's commands, and of an upgrade. Needs root.
     Packages(tiers::Tests),
     /// Build the documentation as a book for browsers, in target/book.
@@ -80,7 +76,7 @@ fn main() -> Result<()> {
         Task::Bench { options } => run(pgo::bench()?.args(options)),
         Task::Dist(dist) => dist.run(),
         Task::Pgo => pgo::train(),
-        Task::Release { no_soak } => release::run(no_soak),
+        Task::Release(release) => release.run(),
         Task::Packages(tests) => {
             setup::install(&release::NEEDS).and_then(|()| tests.run("release"))
         }

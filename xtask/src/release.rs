@@ -1,7 +1,7 @@
 //! `cargo xtask release`: the checklist for a release.
 
 use anyhow::{Result, ensure};
-use clap::Parser as _;
+use clap::{Parser as _, ValueEnum};
 use quorate_tools::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
 use quorate_tools::{self as tools, workspace};
 
@@ -9,33 +9,82 @@ use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};
 use crate::setup::{self, Setup};
 use crate::soak::Soak;
-use crate::tiers;
+use crate::{pgo, tiers};
 
 /// What the test target `release` needs.
 pub(crate) const NEEDS: [Need; 4] = [CONTAINERS, IP, PACKERS, RELEASE];
 
-pub(crate) fn run(no_soak: bool) -> Result<()> {
-    check_version()?;
-    ci::advisories()?;
-    Setup::default().run()?;
-    setup::install(&NEEDS)?;
-    Ci::default().run()?;
+#[derive(clap::Args)]
+pub(crate) struct Release {
+    /// Run only these steps. Those after `dist` use the programs and packages that it has built.
+    steps: Vec<Step>,
+}
 
-    // All further tests use the programs that are published.
-    Dist::default().run()?;
-    let programs = dist::programs()?;
-    for target in ["quick", "full", "interop", "release"] {
-        tools::run(tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()))?;
+#[derive(Clone, Copy, ValueEnum)]
+enum Step {
+    /// Check the dependencies for security advisories.
+    Advisories,
+    /// Run the checks of every change.
+    Ci,
+    /// Build the packages.
+    Dist,
+    /// Build the programs again in another directory, and compare them.
+    Reproduce,
+    /// Run all end-to-end tests.
+    E2e,
+    /// Run all tests with other software.
+    Interop,
+    /// Test the packages, the guide's commands, and an upgrade and a rollback.
+    Packages,
+    /// Run the long tests and the fuzzers. Takes hours and 40 GB of disk space.
+    Soak,
+}
+
+impl Release {
+    pub(crate) fn run(self) -> Result<()> {
+        check_version()?;
+        if !self.steps.is_empty() {
+            return self.steps.iter().try_for_each(|step| step.run());
+        }
+        ensure!(
+            pgo::archive()?.exists(),
+            "{VERSION} has no profile: run `cargo xtask pgo`, and commit the result"
+        );
+        Step::value_variants()
+            .iter()
+            .try_for_each(|step| step.run())?;
+        println!(
+            "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
+             git tag v{VERSION} && git push origin v{VERSION}\n\n\
+             Then add this version and commit to testdata/releases.txt, and set the next version."
+        );
+        Ok(())
     }
-    if !no_soak {
-        Soak::parse_from(["soak", "--programs", &programs.to_string_lossy()]).run()?;
+}
+
+impl Step {
+    fn run(self) -> Result<()> {
+        let programs = dist::programs()?;
+        let test = |target| {
+            tools::run(tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()))
+        };
+        match self {
+            Self::Advisories => ci::advisories(),
+            Self::Ci => Ci::default().run(),
+            Self::Dist => Dist::default().run(),
+            Self::Reproduce => dist::reproduce(),
+            Self::E2e => {
+                setup::install(&ci::E2E_NEEDS)?;
+                ["quick", "full"].into_iter().try_for_each(test)
+            }
+            Self::Interop => Setup::default().run().and_then(|()| test("interop")),
+            Self::Packages => setup::install(&NEEDS).and_then(|()| test("release")),
+            Self::Soak => {
+                Setup::default().run()?;
+                Soak::parse_from(["soak", "--programs", &programs.to_string_lossy()]).run()
+            }
+        }
     }
-    println!(
-        "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
-         git tag v{VERSION} && git push origin v{VERSION}\n\n\
-         Then add this version and commit to testdata/releases.txt, and set the next version."
-    );
-    Ok(())
 }
 
 /// Checks that everything is committed, and that the version is new and has a date in CHANGELOG.md.
