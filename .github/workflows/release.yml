@@ -1,4 +1,5 @@
-# Tests a tagged version, and publishes its packages as a draft release.
+# Tests a tagged version, and publishes its packages and its chart as a draft release. Everything
+# that is published gets a signed attestation of its origin.
 #
 # The images are published, too, if the repository has the variables IMAGE (REGISTRY/OWNER/NAME) and
 # IMAGE_USER, and the secret IMAGE_PASSWORD. The one for kubeadm becomes IMAGE/etcd. If the registry
@@ -14,7 +15,12 @@ permissions:
 
 jobs:
   packages:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - {runner: ubuntu-24.04, steps: advisories dist reproduce e2e packages}
+          - {runner: ubuntu-24.04-arm, steps: dist reproduce e2e}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 360
     container:
       image: rust:1.95-bookworm
@@ -33,37 +39,73 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       # The other steps precede the tag. They need more time and disk space than a hosted runner
       # has, and version 1 of control groups.
-      - run: cargo xtask release advisories dist reproduce e2e packages
+      - run: cargo xtask release ${{ matrix.steps }}
       - name: Check that the tag is the version of the packages
         run: ls target/packages/quorate-"${GITHUB_REF_NAME#v}"-linux-*.tar.gz
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: ${{ runner.arch }}
           path: target/packages
 
   publish:
     needs: packages
     runs-on: ubuntu-24.04
     permissions:
+      attestations: write
       contents: write
+      id-token: write
+    env:
+      IMAGE: ${{ vars.IMAGE }}
+      ETCD_IMAGE: ${{ vars.ETCD_IMAGE || format('{0}/etcd', vars.IMAGE) }}
     steps:
+      - uses: actions/checkout@v5
       - uses: actions/download-artifact@v5
         with:
-          name: packages
+          path: built
+      - name: Collect the packages, and pack the chart
+        run: |
+          mkdir release
+          # A file without an architecture in its name comes from amd64.
+          cp built/ARM64/* release
+          cp built/X64/* release
+          sed -i "s,repository: localhost/quorate,repository: ${IMAGE:-localhost/quorate}," packaging/helm/quorate/values.yaml
+          helm package packaging/helm/quorate --destination release
+          cd release
+          rm SHA256SUMS
+          sha256sum -- * > SHA256SUMS
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: release/*
       - name: Create the draft
         env:
           GH_TOKEN: ${{ github.token }}
-          GH_REPO: ${{ github.repository }}
-        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
-      - name: Publish the images
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." release/*
+      - name: Publish the images for both architectures
+        id: images
         if: vars.IMAGE != ''
         env:
-          IMAGE: ${{ vars.IMAGE }}
-          ETCD_IMAGE: ${{ vars.ETCD_IMAGE }}
           IMAGE_USER: ${{ vars.IMAGE_USER }}
           IMAGE_PASSWORD: ${{ secrets.IMAGE_PASSWORD }}
         run: |
-          skopeo login --username "$IMAGE_USER" --password-stdin "${IMAGE%%/*}" <<< "$IMAGE_PASSWORD"
-          skopeo copy "oci-archive:$(ls quorate-*.oci.tar)" "docker://$IMAGE:${GITHUB_REF_NAME#v}"
-          name=$(tar -xOf etcd-*.oci.tar ./manifest.json | jq -r '.[0].RepoTags[0]')
-          skopeo copy "oci-archive:$(ls etcd-*.oci.tar)" "docker://${ETCD_IMAGE:-$IMAGE/etcd}:${name##*:}"
+          podman login --username "$IMAGE_USER" --password-stdin "${IMAGE%%/*}" <<< "$IMAGE_PASSWORD"
+          push() {
+            podman manifest create "$1-list"
+            for archive in release/"$1"-*.oci.tar; do
+              podman manifest add "$1-list" "oci-archive:$archive"
+              name=$(tar -xOf "$archive" ./manifest.json | jq -r '.[0].RepoTags[0]')
+            done
+            podman manifest push --all --digestfile digest "$1-list" "docker://$2:${name##*:}"
+            echo "$1=$(cat digest)" >> "$GITHUB_OUTPUT"
+          }
+          push quorate "$IMAGE"
+          push etcd "$ETCD_IMAGE"
+      - uses: actions/attest-build-provenance@v3
+        if: vars.IMAGE != ''
+        with:
+          subject-name: ${{ env.IMAGE }}
+          subject-digest: ${{ steps.images.outputs.quorate }}
+      - uses: actions/attest-build-provenance@v3
+        if: vars.IMAGE != ''
+        with:
+          subject-name: ${{ env.ETCD_IMAGE }}
+          subject-digest: ${{ steps.images.outputs.etcd }}
