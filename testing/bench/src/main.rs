@@ -362,6 +362,10 @@ impl Bench {
     ) -> Result<()> {
         println!("starting and filling both servers");
         let mut sides = start(programs, if set == Set::Three { 3 } else { 1 })?;
+        if set == Set::V2 && !sides.iter().all(Side::serves_v2) {
+            println!("skipping the v2 cases: etcd 3.6 has removed that API");
+            return Ok(());
+        }
         if set == Set::Raft {
             sides.retain(|side| side.name != "etcd");
             for member in sides.iter_mut().flat_map(Side::members_mut) {

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
 
 use super::cases::{HUNDRED, KEYS};
-use quorate_testkit::{Member, grpc, start_all, try_wait_for};
+use quorate_testkit::{Member, grpc, http, start_all, try_wait_for};
 use quorate_tools::workspace;
 use serde_json::json;
 
@@ -148,6 +148,10 @@ impl Side {
         let (code, text) = runtime.block_on(grpc::call(self.port(), &path, &body, &[]))?;
         ensure!(code == 0, "{method}: {text}");
         Ok(began.elapsed())
+    }
+
+    pub(super) fn serves_v2(&self) -> bool {
+        !http::get(self.port(), "/v2/keys").is_ok_and(|response| response.status == 404)
     }
 
     pub(super) fn port(&self) -> u16 {
