@@ -44,10 +44,13 @@ impl Settings {
         }
         let value = flag.kind.canonical(value)?;
         if !flag.has_effect && !flag.is_default(&value) {
-            self.warn_once(format!(
-                "--{} does nothing in Quorate: {}",
-                flag.name, flag.doc
-            ));
+            // `layout` still uses this directory to lock etcd out.
+            let effect = if flag.name == "wal-dir" {
+                "does not move the log"
+            } else {
+                "has no effect"
+            };
+            self.warn_once(format!("--{} {effect}: {}", flag.name, flag.doc));
         }
         self.values.insert(flag.name, value);
         Ok(())

@@ -334,11 +334,13 @@ const ANCIENT: &str = "it is a flag of etcd 0.4, which etcd ignores too";
 /// help.
 ///
 /// They are accepted so that unit files and scripts for etcd start Quorate unchanged. Each one that
-/// is set causes the warning "--FLAG does nothing in Quorate: REASON". To give a flag an effect,
+/// is set causes the warning "--FLAG has no effect: REASON". To give a flag an effect,
 /// move its row to [`GROUPS`].
 #[rustfmt::skip]
 pub(super) const INERT: &[Flag] = &[
-    inert("wal-dir", Text, "", "the log is the database, and is in the data directory"),
+    inert("wal-dir", Text, "",
+        "Quorate keeps its log in the data directory; when it replaces etcd in place, it only \
+         checks that --wal-dir has no etcd log, and leaves a marker there to lock etcd out"),
     inert("snapshot-count", Uint, "10000", "it takes checkpoints by bytes written, not by a number of requests"),
     inert("max-snapshots", Uint, "5", SNAPSHOTS),
     inert("max-wals", Uint, "5", SNAPSHOTS),

@@ -184,7 +184,12 @@ fn a_flag_has_an_effect_or_causes_one_warning() {
                 assert_eq!(config == without, unchanged.contains(&flag.name), "{given}");
             }
         } else {
-            let warning = format!("--{} does nothing in Quorate: {}", flag.name, flag.doc);
+            let effect = if flag.name == "wal-dir" {
+                "does not move the log"
+            } else {
+                "has no effect"
+            };
+            let warning = format!("--{} {effect}: {}", flag.name, flag.doc);
             // Each value is the default of some etcd version.
             let expected = (flag.name != "pre-vote").then_some(warning);
             assert_eq!(warnings, Vec::from_iter(expected));
