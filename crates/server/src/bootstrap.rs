@@ -124,7 +124,7 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
 /// [`BootError::Settings`], also if two URLs can only be compared by resolving their names.
 pub fn plan_offline(config: &Config) -> Result<Plan, BootError> {
     let InitialCluster::Static(members) = &config.initial_cluster else {
-        let text = "the members must be named by --initial-cluster".to_owned();
+        let text = "the members must be listed in --initial-cluster".to_owned();
         return Err(BootError::Settings(text));
     };
     rules::check_advertised_text(config, members)?;

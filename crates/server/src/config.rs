@@ -165,7 +165,7 @@ fn read_config_file(
         .collect();
     if !ignored.is_empty() {
         settings.warn_once(format!(
-            "all settings are read from {}; ignored: {}",
+            "reading all settings from {}; ignoring {}",
             path.display(),
             ignored.join(", ")
         ));

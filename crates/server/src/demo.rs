@@ -78,7 +78,7 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
                 // The wait for the next tick would count as a part of the pause.
                 ticks.reset_immediately();
             }
-            b'w' if !cluster.wipe()? => _ = print("not wiping: two members must be ready")?,
+            b'w' if !cluster.wipe()? => _ = print("cannot wipe: two members must be ready")?,
             b'r' => cluster.restart()?,
             b'q' => return Ok(true),
             _ => {}
@@ -191,7 +191,7 @@ impl Cluster {
                 let log = fs::read_to_string(self.dir.join(format!("{name}.log")))?;
                 let last = log.lines().last().unwrap_or_default();
                 return Err(io::Error::other(format!(
-                    "member {name} cannot start: {last}"
+                    "member {name} failed to start: {last}"
                 )));
             }
         }
@@ -204,11 +204,11 @@ impl Cluster {
         let keys = match io::stdin().is_terminal() {
             true => "k: kill the leader   r: restart dead members   w: wipe a member   q: quit",
             false => {
-                "On standard input, k kills the leader, r restarts dead members, w wipes one, and q quits."
+                "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
             }
         };
         format!(
-            "Three members run on this machine. Their data is deleted at the end.\n\n  \
+            "Running a local three-member cluster. Its data is deleted on exit.\n\n  \
              Console:  {first}/ui/\n  \
              Clients:  {urls}\n  \
              Try:      curl '{first}/v2/keys/services?recursive=true'\n            \
@@ -230,7 +230,7 @@ impl Cluster {
     fn status(&self) -> String {
         let described = self.members.iter().map(|member| {
             let role = member.role();
-            format!("{} {role}", member.name)
+            format!("{}: {role}", member.name)
         });
         Vec::from_iter(described).join("   ")
     }
@@ -238,10 +238,10 @@ impl Cluster {
     fn kill_leader(&mut self) -> io::Result<()> {
         let roles: Vec<_> = self.members.iter().map(Member::role).collect();
         let find = |role| roles.iter().position(|other| *other == role);
-        let Some(leader) = find("leads") else {
+        let Some(leader) = find("leader") else {
             return Ok(());
         };
-        self.failover = find("follows").map(|survivor| Failover {
+        self.failover = find("follower").map(|survivor| Failover {
             killed_at: Instant::now(),
             survivor,
             failed_writes: 0,
@@ -270,9 +270,7 @@ impl Cluster {
             failover.failed_writes,
         );
         self.failover = None;
-        Some(format!(
-            "writes paused for {pause_ms} ms, and {failed} failed"
-        ))
+        Some(format!("writes paused for {pause_ms} ms, {failed} failed"))
     }
 
     /// Deletes the data of a dead member, or else of a follower, and starts it again. Returns false
@@ -283,7 +281,7 @@ impl Cluster {
         let follower = || {
             self.members
                 .iter()
-                .position(|member| member.role() == "follows")
+                .position(|member| member.role() == "follower")
         };
         let index = missing.or_else(follower);
         let Some(index) =
@@ -370,10 +368,10 @@ impl Member {
 
     fn role(&self) -> &'static str {
         match self.request("GET", "/v2/stats/self", "") {
-            Ok(stats) if stats.contains("StateLeader") => "leads",
-            Ok(response) if is_waiting(&response) => "is empty",
-            Ok(_) => "follows",
-            Err(_) => "is down",
+            Ok(stats) if stats.contains("StateLeader") => "leader",
+            Ok(response) if is_waiting(&response) => "empty",
+            Ok(_) => "follower",
+            Err(_) => "down",
         }
     }
 

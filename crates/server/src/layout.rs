@@ -45,8 +45,8 @@ impl Takeover {
             let contents = dir.recover(is_called_as_etcd())?;
             if contents.is_ours() && contents.has_etcd_log {
                 tracing::warn!(
-                    "found etcd's files beside Quorate's; serving Quorate's data, without anything \
-                     that was written to that etcd"
+                    "found both etcd and Quorate data; serving Quorate's, which does not include \
+                     any writes made to that etcd"
                 );
             }
             let mut start = plan::start(contents, is_called_as_etcd())?;
@@ -87,7 +87,7 @@ impl Takeover {
         match result {
             // A member must start on a full disk, too.
             Err(error) if !self.is_import => {
-                tracing::warn!(%error, "the directory has no marker: do not start etcd on it");
+                tracing::warn!(%error, "failed to write marker; do not start etcd on this data");
                 Ok(())
             }
             result => result,

@@ -64,7 +64,7 @@ impl LocalRequest {
     pub(crate) fn send(&self, path: &Path, content: &str) -> Result<String, String> {
         let path = &layout::files(path).map_err(|error| error.to_string())?;
         data_dir::check(path)
-            .map_err(|error| format!("{error}: run this beside a member that has data"))?;
+            .map_err(|error| format!("{error}: run this on a member that has data"))?;
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
         if DirLock::take(&disk).is_ok() {
             return Err(format!(
@@ -97,7 +97,7 @@ impl LocalRequest {
                 ));
             }
         }
-        Err("the server has not finished the command: see its log".to_owned())
+        Err("timed out waiting for the server: check its log".to_owned())
     }
 
     /// Waits for a request, and returns its content.
@@ -123,7 +123,7 @@ impl LocalRequest {
         tracing::warn!("quorate util {}: {text}", self.command);
         let result = path.join(self.file).with_extension("result");
         if let Err(error) = fs::write(result, format!("{text}\n")) {
-            tracing::error!(%error, "could not write the result of the command");
+            tracing::error!(%error, "failed to write command result");
         }
     }
 }

@@ -54,7 +54,7 @@ pub enum LoggingError {
         source: io::Error,
     },
     /// The process has a log already.
-    #[error("the log was set up twice")]
+    #[error("logging was initialized twice")]
     Twice,
 }
 

@@ -104,7 +104,7 @@ fn print_examples(config: &Config) {
     };
     let url = &listen.url;
     let mut text = format!(
-        "\nQuorate {} serves clients on {url}; its data is in {}.\n",
+        "\nQuorate {} is listening on {url}. Data directory: {}\n",
         version::QUORATE_VERSION,
         config.member.data_dir.display(),
     );
@@ -113,7 +113,7 @@ fn print_examples(config: &Config) {
             "Try:\n\n  \
              curl {url}/v2/keys/greeting -X PUT -d value=hello\n  \
              curl {url}/v2/keys/greeting\n  \
-             curl '{url}/v2/keys/greeting?wait=true'        # then change it from elsewhere\n  \
+             curl '{url}/v2/keys/greeting?wait=true'        # waits for the next change\n  \
              etcdctl --endpoints {url} get --prefix /\n"
         );
     }

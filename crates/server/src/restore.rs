@@ -106,7 +106,8 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
         if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
             note(
-                "a revision is one of the default store: tenants return to the time of that write",
+                "--at refers to a revision of the default store; tenants are restored to the time \
+                 of that write",
             );
         }
         Ok((restored, command.member.options()))
@@ -119,7 +120,7 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     });
     let (cluster, next) = created.map_err(|error| error as Box<dyn Error>)?;
     let backup_to = next.map_or("an empty location for --backup-to".to_owned(), |next| {
-        format!("the same location for --backup-to, where it writes {next}")
+        format!("the same location for --backup-to, where the cluster will write {next}")
     });
     let summary = cluster.summary();
     cluster.notes.into_iter().for_each(note);
@@ -179,7 +180,7 @@ pub(crate) fn restore_founder(
     }
     let (summary, next) = (cluster.summary(), founding.generation);
     Ok(format!(
-        "{source} of the backup as {summary}, which writes {next}"
+        "{source} of the backup as {summary}, which will write {next}"
     ))
 }
 
@@ -201,7 +202,9 @@ pub(crate) fn restore_source(
     // A founder that reads the backup a moment later could find more writes.
     if is_beyond_end(at, &catalog, UPLOAD_DELAY) {
         let periods = periods(&catalog);
-        return Err(format!("it has not reached {at}: choose an earlier time\n{periods}").into());
+        return Err(
+            format!("the backup has not reached {at}: choose an earlier time\n{periods}").into(),
+        );
     }
     let cluster = write(plan, path, |journal| {
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
@@ -254,7 +257,9 @@ fn choose_generation(
     }
     if generations.len() > 1 {
         let count = generations.len();
-        note(format!("restoring {chosen} of {count}; --list shows all"));
+        note(format!(
+            "restoring {chosen} of {count}; use --list to see them all"
+        ));
     }
     Ok(chosen)
 }
@@ -333,7 +338,7 @@ fn write_checkpoint(
     let is_incomplete = head.is_incomplete();
     let reason = "`quorate migrate` had not copied all keys";
     if is_incomplete && tenants.heads.is_empty() {
-        return Err(format!("{reason} at that moment: restore a later one").into());
+        return Err(format!("{reason} at that point: choose a later one with --at").into());
     }
     restore_tenants(options, state_machine.state(), &mut tenants, &mut notes)?;
     let versions = Cursor::of_versions(&head).with_tenants(tenants);
@@ -347,7 +352,9 @@ fn write_checkpoint(
     };
     // The tenants need their restore. A mirror must keep the revision of its source.
     if is_incomplete {
-        notes.push(format!("{reason} into the default store: finish that"));
+        notes.push(format!(
+            "{reason} into the default store: finish the migration"
+        ));
         (options.bump_revision, options.mark_compacted) = (0, false);
     }
     options.apply(&mut head, &mut notes)?;
@@ -378,18 +385,19 @@ fn restore_tenants(
         let is_mirror = state.get(*id).is_some_and(|store| store.mirror().is_some());
         let warning = match tenant.phase {
             Phase::Filling(job) => Some(format!(
-                "had the unfinished job {job}: see `quoratectl job list`"
+                "had an unfinished job ({job}): see `quoratectl job list`"
             )),
             Phase::Prepared(job) => Some(format!(
-                "was moving here in job {job}. If it was served after that moment, its later \
-                 writes are lost. See `quoratectl job list`"
+                "was being moved to this cluster (job {job}). Any writes it accepted after the \
+                 restore point are lost. See `quoratectl job list`"
             )),
             Phase::Held(job) => Some(format!(
-                "was moving away in job {job}, and is suspended now. If that move has succeeded, \
-                 delete the tenant here. Otherwise, resume it"
+                "was being moved to another cluster (job {job}) and is now suspended. If the move \
+                 succeeded, delete the tenant here; otherwise, resume it"
             )),
             Phase::Serving if is_mirror => Some(
-                "was being copied from etcd at that moment: finish that, or delete it".to_owned(),
+                "was being migrated from etcd: finish the migration or delete the tenant"
+                    .to_owned(),
             ),
             Phase::Serving | Phase::Moved(_) => None,
         };
@@ -400,7 +408,7 @@ fn restore_tenants(
             let room = (Revision::MAX_ASSIGNED.get()).saturating_sub(head.revision.get());
             if options.bump_revision > room {
                 notes.push(format!(
-                    "the revision of tenant {} can grow by only {room}: restart its clients",
+                    "tenant {}'s revision can only be bumped by {room}: restart its clients",
                     tenant.name
                 ));
             }
@@ -412,8 +420,9 @@ fn restore_tenants(
         } else if !tenant.is_listed() && (options.bump_revision > 0 || options.mark_compacted) {
             // A later attempt of the move may take the copy over, and continue at its revision.
             notes.push(format!(
-                "--bump-revision and --mark-compacted skip the copy of tenant {}. If a move makes \
-                 it serve, restart all clients that have used it here: its revision goes back",
+                "--bump-revision and --mark-compacted do not apply to the inactive copy of tenant \
+                 {}. If a move activates it, its revision will go backward: restart all clients \
+                 that used it on this cluster",
                 tenant.name
             ));
         }
@@ -423,8 +432,8 @@ fn restore_tenants(
     let count = heads.filter(|(_, tenant, _)| tenant.is_listed()).count();
     if count > 0 {
         notes.push(format!(
-            "restored {count} tenants. Delete any that have moved to another cluster since that \
-             moment"
+            "restored {count} tenants. Delete any that have moved to another cluster since the \
+             restore point"
         ));
     }
     Ok(())
@@ -442,7 +451,7 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
                     .time;
                 format!(
                     "{error}. To restore the writes before it, use --at={}. If the cluster has \
-                     tenants, that may lose most of their writes: use --at={} or a little less",
+                     tenants, that may lose most of their writes: use --at={} or slightly earlier",
                     end.revision,
                     rfc3339(time.0)
                 )
@@ -451,7 +460,7 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
         },
         BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
         BackupError::NotCovered(_) => format!(
-            "{error}: choose another moment with --at\n{}",
+            "{error}: choose another revision or time with --at\n{}",
             periods(catalog)
         ),
         _ => error.to_string(),

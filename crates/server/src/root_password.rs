@@ -37,7 +37,7 @@ pub enum RootPasswordError {
     #[error("cannot read --root-password-file {0}: {1}")]
     Read(PathBuf, #[source] io::Error),
     /// It is empty, too long, or has several lines.
-    #[error("--root-password-file {0} must have one line of 1 to {MAX_BYTES} bytes")]
+    #[error("--root-password-file {0} must contain a single line of 1 to {MAX_BYTES} bytes")]
     Invalid(PathBuf),
 }
 
@@ -78,7 +78,7 @@ impl RootPassword {
                 Err(unavailable) => unavailable.to_string(),
             };
             if logged.as_ref() != Some(&error) {
-                tracing::warn!(error, "cannot create root yet; not serving clients");
+                tracing::warn!(error, "cannot create root user yet; not serving clients");
                 logged = Some(error);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -100,8 +100,8 @@ impl RootPassword {
         let compared = &node.metrics().passwords_compared;
         if let Ok(false) = passwords.verify(ROOT, Some(hash), &self.0, compared).await {
             tracing::warn!(
-                "--root-password-file does not match the password of root. Correct the file, or \
-                 run `quorate util reset-root-password` beside this member"
+                "--root-password-file does not match the root password. Fix the file, or run \
+                 `quorate util reset-root-password` on this member"
             );
         }
     }
@@ -133,7 +133,7 @@ impl RootPassword {
             .propose(&Requester::Member, operation)
             .await?;
         if is_last && outcome.result.is_ok() {
-            tracing::info!("enabled authentication, with the password of --root-password-file");
+            tracing::info!("enabled authentication using --root-password-file");
         }
         Ok(outcome.result.map(drop))
     }
@@ -151,7 +151,7 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
         RESET_ROOT_PASSWORD.receive(data_dir).await;
         let text = match reset(node, file.to_owned()).await {
             Ok(()) => RESET_ROOT_PASSWORD.success.to_owned(),
-            Err(error) => format!("cannot reset the password of root: {error}"),
+            Err(error) => format!("cannot reset the root password: {error}"),
         };
         let data_dir = data_dir.clone();
         let _ = spawn_blocking(move || RESET_ROOT_PASSWORD.respond(&data_dir, &text)).await;
@@ -165,7 +165,7 @@ async fn reset(node: &Node, file: PathBuf) -> Result<(), Box<dyn Error + Send + 
     let password = spawn_blocking(move || RootPassword::read(&file)).await??;
     node.reader().read_index().await?;
     if stored_hash(node).await.is_none() {
-        return Err("root does not exist, or was created with --no-password".into());
+        return Err("the root user does not exist or was created with --no-password".into());
     }
     let hash = node.logins().identities().passwords.hash(ROOT, &password.0);
     let operation = Operation::Auth(Change::SetPassword {

@@ -58,7 +58,7 @@ pub enum ServeError {
     #[error("the member stopped: {0}")]
     Halted(String),
     /// The threads for clients cannot be created.
-    #[error("cannot start the threads for clients: {0}")]
+    #[error("cannot start client threads: {0}")]
     Threads(#[source] std::io::Error),
     /// Traces cannot be sent.
     #[error(transparent)]
@@ -260,9 +260,7 @@ impl Server<'_> {
             let published = tokio::time::timeout(LEADER_WAIT_TIMEOUT, &mut publishing).await;
             let is_published = published.ok().transpose()?.is_some();
             if !is_published {
-                tracing::warn!(
-                    "no leader yet: serving only what needs none until there is a quorum"
-                );
+                tracing::warn!("no leader yet; serving only requests that do not need a quorum");
             }
             let opening = async {
                 if let Some(password) = &self.root_password {
@@ -342,13 +340,16 @@ async fn wait_for_quorum(node: &Node, limit: Duration) {
         tokio::time::sleep(limit.min(node.config().election_timeout / 2)).await;
         tracing::warn!(
             limit_s = limit.as_secs(),
-            "not stopping yet: the quorum needs this member until another one is back; a second signal stops it now"
+            "delaying shutdown: this member is needed for quorum until another one returns; send \
+             a second signal to stop now"
         );
         std::future::pending().await
     };
     tokio::select! {
         () = node.handover().wait_until_dispensable() => {}
-        () = tokio::time::sleep(limit) => tracing::warn!("stopping, although the cluster may lose its quorum"),
+        () = tokio::time::sleep(limit) => {
+            tracing::warn!("stopping anyway; cluster may lose quorum");
+        }
         () = shutdown::reached(Phase::Stopping) => {}
         () = waiting => {}
     }

@@ -117,7 +117,7 @@ async fn handle_signals(mut signals: Signals) -> i32 {
     enter(Phase::Signalled);
     let mut name = signals.next_after_duplicates().await;
     if is_in(Phase::WaitingForQuorum) {
-        tracing::info!("received {name}: no longer waiting for the quorum");
+        tracing::info!("received {name}: no longer waiting for quorum");
         enter(Phase::Stopping);
         name = signals.next_after_duplicates().await;
     }
@@ -133,7 +133,7 @@ async fn wait_for_deadline(quorum_wait: Duration, limit: Duration) {
     sleep(limit).await;
     tracing::error!(
         limit_s = limit.as_secs(),
-        "the shutdown timed out, probably because a disk hangs: exiting without a clean shutdown"
+        "shutdown timed out, probably due to a hung disk: exiting without a clean shutdown"
     );
 }
 

@@ -24,9 +24,9 @@ use quorate_member::handshake::restored_cluster_id;
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_node::{data_dir, random};
 
-const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO has the backup of the old cluster. The new one could \
-    not write there, and --restore-if-empty would later bring the old one back. Pass \
-    --new-generation, or unset ETCD_BACKUP_TO if this is a test";
+const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup. The new cluster \
+    would be unable to write there, and --restore-if-empty could later bring back the old data. \
+    Pass --new-generation, or unset ETCD_BACKUP_TO if this is a test";
 
 /// Executes a command and prints its result.
 pub fn run(command: &UtilCommand) -> ExitCode {
@@ -107,7 +107,7 @@ fn import(command: &Import) -> Done {
     let (file, wal_dir) = (&command.file, command.wal_dir.as_deref());
     if file.is_dir() {
         if layout::is_ours(file)? {
-            let error = "this is already Quorate's data directory: start the server on it";
+            let error = "this is already a Quorate data directory: start the server on it";
             return Err(named(file, &error).into());
         }
         let prefix = (!command.without_v2).then_some(&*command.v2_prefix);
@@ -115,15 +115,16 @@ fn import(command: &Import) -> Done {
         return restore(file, &command.restore, &database, Some(etcd_dir));
     }
     if wal_dir.is_some() || !command.v2_prefix.is_empty() {
-        let error = "--wal-dir and --v2-prefix need etcd's data directory, and this is a file";
+        let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
         return Err(named(file, &error).into());
     }
     let database = etcd_files::open(file, HashCheck::IfPresent)?;
     if !etcd_files::has_hash(&database)? {
         note(named(
             file,
-            &"this database comes without its write-ahead log: the last acknowledged writes may be missing, and v2 \
-              keys are not in it. To import everything, pass etcd's data directory, which contains member/",
+            &"importing a database without its write-ahead log: recent acknowledged writes may be \
+                missing, and v2 keys are not included. To import everything, pass etcd's data \
+                directory (the one that contains member/)",
         ));
     }
     restore(file, &command.restore, &database, None)
@@ -138,7 +139,7 @@ fn restore(
     let config = command.config()?;
     let (plan, directory) = (bootstrap::plan_offline(&config)?, &config.member.data_dir);
     match (command.new_generation, command.backup_to.is_empty()) {
-        (true, true) => return Err("--new-generation needs ETCD_BACKUP_TO".into()),
+        (true, true) => return Err("--new-generation requires ETCD_BACKUP_TO".into()),
         (false, false) if !command.join.is_empty() => {
             return Err(ABANDONS_BACKUP.into());
         }
@@ -162,7 +163,7 @@ fn restore(
         if command.new_generation {
             let location = command.location(&command.backup_to).open()?;
             let generation = location.register_restored(cluster, imported.revision)?;
-            note(format!("the new cluster writes {generation} of the backup"));
+            note(format!("the new cluster will write backup {generation}"));
         }
         Ok((imported, cluster))
     };
@@ -202,7 +203,7 @@ fn explain(error: ImportError, file: &Path, data_dir: &Path) -> String {
 fn revert(data_dir: &Path) -> Done {
     layout::revert(data_dir)?.into_iter().for_each(note);
     print(format!(
-        "{} is etcd's data directory: start etcd on it, without --wal-dir",
+        "{} is now an etcd data directory: start etcd on it without --wal-dir",
         data_dir.display()
     ))
 }
@@ -211,24 +212,25 @@ fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
     data_dir::check(data_dir)?;
     let disk = FsDisk::open(data_dir)?;
     let _lock = DirLock::take_to_read(&disk)?;
-    let identity = Identity::load(&disk)?.ok_or("the data directory has no identity")?;
+    let identity = Identity::load(&disk)?.ok_or("the data directory has no identity file")?;
     let exported = etcd_files::export(disk, identity.directory, tenant, file)?;
     if !exported.tenants.is_empty() {
         note(format!(
-            "warning: the file has only the default store. Export each tenant with --tenant: {}",
+            "warning: the snapshot contains only the default store. Export each tenant with \
+             --tenant: {}",
             exported.tenants.join(" ")
         ));
     }
     if let Some(damage) = exported.damage {
         let (file, revision) = (file.display(), exported.revision);
         return Err(format!(
-            "the log is damaged ({damage}), so {file} has revision {revision}, and may lack later \
-             writes: export another member, or restore a backup, unless this is all that is left"
+            "the log is corrupt ({damage}), so {file} stops at revision {revision} and may be \
+             missing later writes. If possible, export another member or restore a backup instead"
         )
         .into());
     }
     print(format!(
-        "{} holds revision {} in {} bytes",
+        "{} holds revision {} ({} bytes)",
         file.display(),
         exported.revision,
         exported.bytes

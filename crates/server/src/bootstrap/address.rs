@@ -66,7 +66,7 @@ async fn resolve_one(url: Url, deadline: Instant) -> Result<String, Difference> 
             .map(|all| all.first().copied())
         {
             Ok(Some(address)) => return Ok(format!("{}://{address}", url.scheme)),
-            Ok(None) => "it has no address".to_owned(),
+            Ok(None) => "no addresses found".to_owned(),
             Err(error) => error.to_string(),
         };
         if Instant::now() + RETRY_INTERVAL >= deadline {

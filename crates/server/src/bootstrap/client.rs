@@ -28,7 +28,7 @@ pub(crate) struct Client(pub(crate) Arc<Tls>);
 pub(crate) enum RequestError {
     #[error("{}", with_causes(.0.as_ref()))]
     Failed(Box<dyn Error + Send + Sync>),
-    #[error("no answer within {} s", .0.as_secs_f32())]
+    #[error("no response within {} s", .0.as_secs_f32())]
     Timeout(Duration),
 }
 

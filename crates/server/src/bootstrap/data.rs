@@ -63,9 +63,10 @@ fn check_only_member(
         });
     }
     Ok(Some(format!(
-        "--initial-cluster={setting} is ignored: the data in {directory} is that of a cluster with the only member \
-         {member}. To add the others to this cluster, use `quoratectl member add`. To create a new cluster without \
-         this data, stop the server, run `rm -r {directory}`, and start it again"
+        "--initial-cluster={setting} is ignored: the data in {directory} belongs to a cluster \
+         whose only member is {member}. To add the other members, use `quoratectl member add`. To \
+         discard this data and create a new cluster, stop the server, run `rm -r {directory}`, \
+         and start it again"
     )))
 }
 
@@ -87,14 +88,15 @@ fn check_size(
     let size = (state.membership().cluster_size()).map_or(founders, |size| size.voters);
     Ok(if ids.len() == 1 && size < founders {
         Some(format!(
-            "the data is that of a cluster of one, so --cluster-size is ignored. To let empty servers join it, run \
-             `quoratectl cluster resize {founders}`. A server that has such data, too, is a cluster of its own: \
-             empty its data directory"
+            "--cluster-size is ignored because the data belongs to a single-member cluster. To \
+             let empty servers join, run `quoratectl cluster resize {founders}`. Any other server \
+             that already has data is a separate cluster: empty its data directory first"
         ))
     } else {
         (size > founders * 2).then(|| format!(
-            "the cluster has grown to {size} members: set --cluster-size={size} on all servers. With {founders}, the first \
-             servers could form a second cluster if they lose their data while they cannot reach the others"
+            "the cluster has grown to {size} members: set --cluster-size={size} on all servers. \
+             With {founders}, the first servers could form a second cluster if they lose their \
+             data while cut off from the others"
         ))
     })
 }
@@ -110,9 +112,9 @@ pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String
     (has_never_had_leader && members.len() > 1).then(|| {
         let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
         format!(
-            "--initial-cluster={setting} is ignored: the data in {directory} was created with other settings, for a \
-             cluster of {}, which has not had a leader yet. If these settings were wrong, stop the server, run \
-             `rm -r {directory}`, and start it again",
+            "--initial-cluster={setting} is ignored: the data in {directory} was created with \
+             different settings, for a cluster ({}) that has never elected a leader. If those \
+             settings were wrong, stop the server, run `rm -r {directory}`, and start it again",
             members.join(",")
         )
     })

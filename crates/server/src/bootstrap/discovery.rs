@@ -36,7 +36,8 @@ const MAX_DOUBLINGS: u32 = 7;
 pub enum DiscoveryError {
     /// The token was never created, or has expired.
     #[error(
-        "discovery: size key not found: {0}/_config/size does not exist; is the token right, and not too old?"
+        "discovery: size key not found: {0}/_config/size does not exist; check that the token is \
+         correct and has not expired"
     )]
     SizeNotFound(String),
     /// The size of the cluster is not a positive number.
@@ -44,8 +45,9 @@ pub enum DiscoveryError {
     BadSize(String),
     /// This member has already registered.
     #[error(
-        "discovery: found duplicate id: this member has already registered under this token. If its \
-         cluster is running, start it with its old data directory; else get a new token"
+        "discovery: found duplicate id: this member has already registered under this token. If \
+         its cluster is running, start the member with its old data directory; otherwise, get a \
+         new token"
     )]
     DuplicateId,
     /// Two members have the same name.
@@ -156,7 +158,7 @@ impl<R: Registry> Session<R> {
                 return self.cluster(&entries[..size]);
             }
             tracing::info!(
-                "found {} of {size} members by discovery; waiting for the others",
+                "found {} of {size} members through discovery; waiting for the others",
                 entries.len()
             );
             self.retry("wait", || self.registry.wait(index)).await?;

@@ -12,9 +12,9 @@ pub enum BootError {
     Settings(String),
     /// According to the cluster, this member has already started once.
     #[error(
-        "member {id:x} has already been bootstrapped: the cluster at {url} knows it as started, and \
-         its data directory is empty. If the data is lost, remove the member, add it again, and start \
-         it with --initial-cluster-state=existing"
+        "member {id:x} has already been bootstrapped: the cluster at {url} reports that it has \
+         started before, but its data directory is empty. If the data is lost, remove the member, \
+         add it again, and start it with --initial-cluster-state=existing"
     )]
     Bootstrapped {
         /// This member.
@@ -48,10 +48,10 @@ pub enum BootError {
     },
     /// The server ran before it was configured, and created a cluster of its own.
     #[error(
-        "the data in {directory} was created for another cluster, whose only member is {member}, but \
-         --initial-cluster is {setting}. The server probably ran before it was configured. Nothing was written to \
-         this data: to create the new cluster, run `rm -r {directory}`, and start the server again. To keep the old \
-         cluster, correct --initial-cluster"
+        "the data in {directory} was created for another cluster, whose only member is {member}, \
+         but --initial-cluster is {setting}. The server was probably started before it was \
+         configured, and holds no keys. To create the new cluster, run `rm -r {directory}` and \
+         restart the server. To keep the old cluster, fix --initial-cluster"
     )]
     OtherData {
         /// The data directory.
@@ -63,9 +63,9 @@ pub enum BootError {
     },
     /// As [`Self::OtherData`], with `--join`.
     #[error(
-        "the data in {0} was created for a cluster of one, without --join. The server probably ran \
-         before it was configured. Nothing was written to this data: run `rm -r {0}`, and start the \
-         server again"
+        "the data in {0} was created for a single-member cluster, without --join. The server was \
+         probably started before it was configured, and holds no keys. Run `rm -r {0}` and \
+         restart the server"
     )]
     Unconfigured(String),
     /// The other members run etcd.
@@ -79,8 +79,8 @@ pub enum BootError {
     Mismatch(String),
     /// The cluster of the discovery token is full and refuses another learner.
     #[error(
-        "the discovered cluster is full, and {url} refuses this member as a learner: {reason}. \
-         Add it to the cluster, and start it with --initial-cluster-state=existing"
+        "the discovered cluster is full, and {url} rejected this member as a learner: {reason}. \
+         Add the member to the cluster and start it with --initial-cluster-state=existing"
     )]
     NoLearner {
         /// The peer URL of the member that refused.

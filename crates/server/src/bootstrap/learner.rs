@@ -52,7 +52,8 @@ pub(super) async fn join(
             }
         }
         tracing::warn!(
-            "the discovered cluster is full, and adds this member as a learner once it is running; retrying in {} s ({})",
+            "discovered cluster is full and has not added this member as a learner yet; retrying \
+             in {} s ({})",
             RETRY_INTERVAL.as_secs(),
             failures.join("; ")
         );
@@ -65,7 +66,7 @@ fn plan(info: ClusterInfo, local_plan: &Plan) -> Result<Plan, BootError> {
     let peer_urls = &super::local_member(local_plan).peer_urls;
     let url = info.url;
     let Some(member) = info.members.iter().find(|one| one.peer_urls == *peer_urls) else {
-        let reason = "it was removed at once".to_owned();
+        let reason = "the learner was removed immediately after being added".to_owned();
         return Err(BootError::NoLearner { url, reason });
     };
     let member_id = member.id;

@@ -36,11 +36,11 @@ pub(super) enum InfoError {
     Request(#[from] RequestError),
     #[error("status {0}")]
     Status(u16),
-    #[error("no cluster ID: it is not the peer URL of an etcd")]
+    #[error("no cluster ID: not an etcd peer URL")]
     NoClusterId,
-    #[error("the list of its members cannot be read")]
+    #[error("invalid member list")]
     InvalidMembers,
-    #[error("it has no members yet")]
+    #[error("member list is still empty")]
     NoMembers,
 }
 
@@ -124,10 +124,9 @@ pub(super) async fn join(client: &Client, listed: &Plan) -> Result<Plan, BootErr
         return Err(error);
     }
     let reason = match failures.is_empty() {
-        true => {
-            "--initial-cluster has no other member; it must have all members, as printed by `member add`"
-                .to_owned()
-        }
+        true => "--initial-cluster has no other member; it must list all members, as printed by \
+            `member add`"
+            .to_owned(),
         false => failures.join("; "),
     };
     Err(BootError::Unreachable(format!(
@@ -162,7 +161,8 @@ async fn match_members(
     let unknown = match local_member {
         Some(_) => String::new(),
         None => format!(
-            "; {url} does not know this member's peer URLs {}: add it first with member add",
+            "; {url} does not know this member's peer URLs {}: add it first with `quoratectl \
+             member add`",
             super::local_member(listed).peer_urls.join(",")
         ),
     };
@@ -240,7 +240,7 @@ fn request_info(
                 .and_then(|response| read(&url, &response));
             match &mut info {
                 Ok(info) => info.is_etcd = is_etcd(&client.0, &url, limit).await,
-                Err(error) => tracing::debug!(url, %error, "no information about the cluster"),
+                Err(error) => tracing::debug!(url, %error, "failed to fetch cluster info"),
             }
             (url, info)
         });

@@ -71,7 +71,7 @@ async fn search(
     }
     if !search.members.contains_key(name) {
         return Err(BootError::Srv(format!(
-            "cannot find local etcd member {name:?} in SRV records: none has an address of \
+            "cannot find local etcd member {name:?} in SRV records: no record matches \
              --initial-advertise-peer-urls"
         )));
     }
@@ -103,14 +103,14 @@ impl Search<'_> {
             let address = match address(&host, port).await {
                 Ok(address) => address,
                 Err(reason) => {
-                    tracing::warn!("ignored {host}:{port} of {record}: {reason}");
+                    tracing::warn!("ignoring {host}:{port} from {record}: {reason}");
                     continue;
                 }
             };
             let name = match self.local_urls.get(&address) {
                 Some(url) if url.scheme != scheme => {
                     tracing::warn!(
-                        "ignored {host}:{port} of {record}: this member advertises {url}"
+                        "ignoring {host}:{port} from {record}: this member advertises {url}"
                     );
                     continue;
                 }
@@ -133,7 +133,7 @@ impl Search<'_> {
 enum QueryError {
     #[error("invalid name")]
     Name,
-    #[error("no answer within {} s", QUERY_TIMEOUT.as_secs())]
+    #[error("no response within {} s", QUERY_TIMEOUT.as_secs())]
     Timeout,
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -141,7 +141,7 @@ enum QueryError {
     Response(#[from] ParseError),
     #[error("no such host")]
     NoHost,
-    #[error("the DNS server responds with {0}")]
+    #[error("DNS server returned {0}")]
     Refused(Rcode),
     #[error("no such records")]
     NoRecords,
@@ -186,7 +186,7 @@ async fn local_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, 
 async fn address(host: &str, port: u16) -> io::Result<SocketAddr> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let addresses = dns::lookup(bare, port).await?;
-    let missing = || io::Error::new(io::ErrorKind::NotFound, "it has no address");
+    let missing = || io::Error::new(io::ErrorKind::NotFound, "no addresses found");
     addresses.first().copied().ok_or_else(missing)
 }
 

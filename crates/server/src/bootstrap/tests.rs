@@ -281,7 +281,8 @@ fn a_cluster_with_other_members_is_not_joined() {
         ),
         (
             leak([(7, "SELF", true)]),
-            "does not know this member's peer URLs http://127.0.0.1:1: add it first with member add",
+            "does not know this member's peer URLs http://127.0.0.1:1: add it first with \
+             `quoratectl member add`",
         ),
         (
             leak([(7, "SELF", true), (8, "http://127.0.0.1:3", true)]),
@@ -311,7 +312,7 @@ fn errors_include_the_reason_for_each_member() {
         "{error}"
     );
     let error = beside(5, &[], EXISTING).expect_err("no members");
-    assert!(error.contains(": it has no members yet)"), "{error}");
+    assert!(error.contains(": member list is still empty)"), "{error}");
     let error = refusal(EXISTING);
     assert!(
         error.contains("--initial-cluster has no other member"),

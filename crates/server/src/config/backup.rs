@@ -104,7 +104,7 @@ fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
         _ if text == "latest" => Ok(RecoveryTarget::Latest),
         (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
         (_, Some(time)) => Ok(RecoveryTarget::Time(UnixMs(time))),
-        _ => Err("expected a revision from 1, or a time with a zone, such as 2026-12-24T18:30:00Z"),
+        _ => Err("expected a positive revision or an RFC 3339 time, such as 2026-12-24T18:30:00Z"),
     }
 }
 
@@ -140,15 +140,18 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
         return Ok(None);
     };
     if settings.text("join").is_empty() {
-        return invalid("--restore-from needs --join: without it, use `quorate restore`");
+        return invalid("--restore-from requires --join; otherwise, use `quorate restore`");
     }
     if url.trim_end_matches('/') == settings.text("backup-to").trim_end_matches('/') {
-        return invalid("--restore-from creates another cluster, which needs its own --backup-to");
+        return invalid(
+            "--restore-from creates a separate cluster, which needs its own --backup-to",
+        );
     }
     let at = target(settings.text("restore-at")).ok();
     let Some(at) = at.filter(|at| *at != RecoveryTarget::Latest) else {
         return invalid(
-            "--restore-from needs --restore-at: a revision, or a time such as 2026-12-24T18:30:00Z",
+            "--restore-from requires --restore-at: a revision, or a time such as \
+             2026-12-24T18:30:00Z",
         );
     };
     let key_file = settings.optional("backup-key-file").map(KeyFile::new);

@@ -11,13 +11,13 @@ crates/server/src/config/table.rs. -->
 
 # Configuration
 
-A setting of the server is either a flag (`--data-dir=/srv/quorate`) or an environment variable
-(`ETCD_DATA_DIR=/srv/quorate`). The service of the packages reads the variables from
-`/etc/default/quorate`. As in etcd, it is an error to set both. A variable such as
-`QUORATE_DEFAULT_DATA_DIR` only replaces a default: the container image uses these.
+Configure the server with flags (`--data-dir=/srv/quorate`) or environment variables
+(`ETCD_DATA_DIR=/srv/quorate`). As in etcd, setting the same option both ways is an error. The
+packaged systemd service reads its variables from `/etc/default/quorate`. Variables such as
+`QUORATE_DEFAULT_DATA_DIR` only change a default; the container image uses them.
 
-Instead, all settings can be in a YAML or JSON file, which `--config-file` names. Its keys are the
-names of the flags without `--`, or those of etcd's file, such as `client-transport-security`:
+Alternatively, put all settings in a YAML or JSON file and pass it with `--config-file`. The keys
+are the flag names without `--`. etcd's sections, such as `client-transport-security`, work too:
 
 ```yaml
 name: m1
@@ -30,9 +30,9 @@ key-file: /etc/quorate/server.key
 
 | type | value |
 |---|---|
-| text | Any text, or one with the syntax in the description |
+| text | A string; see the description for its syntax |
 | path | A file or directory |
-| list | Texts separated by commas; also a list in a YAML file |
+| list | Comma-separated strings, or a YAML list |
 | urls | A list of URLs |
 | bool | `true` or `false`. `--debug` means `--debug=true` |
 | number | An integer |
@@ -40,20 +40,21 @@ key-file: /etc/quorate/server.key
 ";
 
 const INERT_HEADING: &str = "
-## Settings of etcd without an effect
+## etcd compatibility flags
 
-Quorate also accepts these flags of etcd 3.4 to 3.7, and their variables, so that you can start it
-with the settings of an etcd. If a value is not etcd's default, it logs a warning with the reason.
+Quorate accepts these etcd 3.4 to 3.7 flags and their variables, so an existing etcd configuration
+works unchanged. Setting one to anything but etcd's default logs a warning.
 
-| settings | why Quorate ignores them |
+| settings | why they do not apply |
 |---|---|
 ";
 
 fn text() -> String {
     let mut out = INTRODUCTION.to_owned();
     for (group, flags) in GROUPS {
-        out +=
-            &format!("\n## {group}\n\n| setting | type | default | meaning |\n|---|---|---|---|\n");
+        out += &format!(
+            "\n## {group}\n\n| setting | type | default | description |\n|---|---|---|---|\n"
+        );
         for flag in flags {
             let (name, variable) = (flag.name, flag.variable());
             let (kind, default, meaning) =

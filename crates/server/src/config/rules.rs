@@ -36,7 +36,7 @@ const DEFAULT_BCRYPT_COST: u32 = 10;
 pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     let proxy = settings.text("proxy");
     if proxy != "off" {
-        return invalid(format!("--proxy={proxy}: there is no v2 proxy in Quorate"));
+        return invalid(format!("--proxy={proxy}: Quorate has no v2 proxy"));
     }
     let name = settings.text("name").to_owned();
     if name.is_empty() {
@@ -165,7 +165,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
 fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingError> {
     if urls.is_empty() {
         if settings.is_set("join-secret-file") {
-            return invalid("--join-secret-file needs --join");
+            return invalid("--join-secret-file requires --join");
         }
         settings.warn_without(
             "join",
@@ -175,8 +175,8 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
     }
     if !settings.is_set("join-secret-file") {
         return invalid(
-            "--join needs --join-secret-file. Create one with `head -c 32 /dev/urandom | base64 > \
-             FILE`, and copy it to all servers",
+            "--join requires --join-secret-file. Create one with `head -c 32 /dev/urandom | \
+             base64 > FILE`, and copy it to all servers",
         );
     }
     let (size, restore_if_empty) = (
@@ -186,15 +186,16 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
     let addresses = Vec::from_iter(urls.iter().map(Url::authority));
     if !(1..=MAX_CLUSTER_SIZE).contains(&size) {
         return invalid(format!(
-            "--cluster-size must be from 1 to {MAX_CLUSTER_SIZE}"
+            "--cluster-size must be between 1 and {MAX_CLUSTER_SIZE}"
         ));
     } else if urls.len() < size as usize && !JoinSettings::is_dns_name(&addresses) {
         return invalid(format!(
-            "--cluster-size is {size}, but --join lists only {}: list an address for each server, or one DNS name for all",
+            "--cluster-size is {size}, but --join lists only {}: list an address for each server, \
+             or one DNS name that resolves to all of them",
             urls.len()
         ));
     } else if restore_if_empty && settings.text("backup-to").is_empty() {
-        return invalid("--restore-if-empty needs --backup-to");
+        return invalid("--restore-if-empty requires --backup-to");
     }
     for flag in [
         "initial-cluster",
@@ -203,7 +204,7 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
         "discovery-token",
     ] {
         if !settings.text(flag).is_empty() {
-            settings.warn_once(format!("--{flag} does nothing with --join"));
+            settings.warn_once(format!("--{flag} has no effect with --join"));
         }
     }
     settings
@@ -285,7 +286,7 @@ fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> 
     let srv = settings.optional("discovery-srv");
     let service_suffix = settings.text("discovery-srv-name").to_owned();
     if srv.is_none() && !service_suffix.is_empty() {
-        return invalid("--discovery-srv-name needs --discovery-srv");
+        return invalid("--discovery-srv-name requires --discovery-srv");
     }
     let registry = key_registry(settings);
     if registry.token.is_empty() != registry.endpoints.is_empty() {
@@ -354,7 +355,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
         ("periodic" | "", _) => {
             let retention = match text.parse::<u64>().map(|hours| hours.checked_mul(3_600)) {
                 Ok(Some(seconds)) => Duration::from_secs(seconds),
-                Ok(None) => return Err(bad(format!("{text} hours are too many"))),
+                Ok(None) => return Err(bad(format!("{text} hours is out of range"))),
                 Err(_) => duration::parse(text).map_err(|error| bad(error.to_string()))?,
             };
             Ok(match retention.is_zero() {
@@ -373,8 +374,9 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
                     // etcd reads the nanoseconds as revisions.
                     let revisions = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
                     settings.warn_once(format!(
-                        "--auto-compaction-retention={text} is a time, but --auto-compaction-mode=revision reads it as \
-                         {revisions} revisions, as in etcd: use --auto-compaction-mode=periodic, or a number"
+                        "--auto-compaction-retention={text} is a duration, but \
+                         --auto-compaction-mode=revision reads it as {revisions} revisions, as in \
+                         etcd: use --auto-compaction-mode=periodic, or a number"
                     ));
                     revisions
                 }
@@ -394,8 +396,8 @@ fn max_request_bytes(settings: &mut Settings) -> u64 {
     let bound = MAX_REQUEST_BYTES_BOUND;
     if bytes > bound {
         settings.warn_once(format!(
-            "--max-request-bytes={bytes} is limited to {bound}: a request must fit a log segment of \
-             every member"
+            "--max-request-bytes={bytes} is capped at {bound}: a request must fit in one log \
+             segment"
         ));
     }
     bytes.min(bound)
@@ -422,7 +424,7 @@ fn bcrypt_cost(settings: &mut Settings) -> u32 {
         Ok(cost @ 4..=31) => cost,
         _ => {
             settings.warn_once(format!(
-                "--bcrypt-cost={cost} is not from 4 to 31; using {DEFAULT_BCRYPT_COST}"
+                "--bcrypt-cost={cost} is not between 4 and 31; using {DEFAULT_BCRYPT_COST}"
             ));
             DEFAULT_BCRYPT_COST
         }
@@ -451,7 +453,7 @@ fn log_outputs(names: &[String]) -> Result<Vec<LogOutput>, SettingError> {
 fn unsafe_no_fsync(settings: &mut Settings) -> bool {
     let is_set: bool = settings.get("unsafe-no-fsync");
     if is_set && !settings.text("backup-to").is_empty() {
-        settings.warn_once("--unsafe-no-fsync is ignored, because --backup-to is set".to_owned());
+        settings.warn_once("--unsafe-no-fsync is ignored because --backup-to is set".to_owned());
         return false;
     }
     is_set
@@ -465,9 +467,9 @@ impl Restore {
     pub fn config(&self) -> Result<Config, SettingError> {
         if !self.join.is_empty() && self.initial_cluster.is_none() && !self.alone {
             return invalid(
-                "ETCD_JOIN is set, and this command on each machine would create several clusters. \
-                 Run it on one machine, with --alone. Then start all servers, the others with empty \
-                 data directories, and run `quoratectl cluster resize`",
+                "ETCD_JOIN is set, so running this command on every machine would create separate \
+                 clusters. Run it on one machine only, with --alone. Then start all servers (the \
+                 others with empty data directories) and run `quoratectl cluster resize`",
             );
         }
         let mut settings = Settings::default();

@@ -68,7 +68,7 @@ impl Settings {
         for name in options {
             let flag = table::find(name).expect("a row of the table");
             if self.is_set(name) && !flag.is_default(self.text(name)) {
-                self.warn_once(format!("--{name} does nothing without --{missing}"));
+                self.warn_once(format!("--{name} has no effect without --{missing}"));
             }
         }
     }
@@ -251,7 +251,7 @@ pub(super) fn misspelt_prefix(variable: &OsString, value: &OsString) -> Option<S
     // Other programs may have a variable with this name and other values.
     let is_valid = flag.kind.canonical(value.to_str()?).is_ok();
     (meant == flag.variable() && is_valid)
-        .then(|| format!("the environment variable {name} is ignored; did you mean {meant}?"))
+        .then(|| format!("ignoring environment variable {name}; did you mean {meant}?"))
 }
 
 /// The variables that begin with `ETCD_` and are not empty, sorted by name. Fails if one is not

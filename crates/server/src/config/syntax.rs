@@ -127,8 +127,8 @@ pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
 fn sign_method(name: &str) -> Result<Algorithm, SettingError> {
     name.parse().or_else(|_| {
         invalid(format!(
-            "invalid auth options: unknown sign-method {name:?}; supported are HS, RS and PS with 256, 384 or 512, \
-             ES256, ES384 and EdDSA"
+            "invalid auth options: unknown sign-method {name:?}; expected HS, RS and PS with 256, \
+             384 or 512, ES256, ES384 and EdDSA"
         ))
     })
 }
@@ -160,7 +160,8 @@ pub(super) fn log_level(word: &str) -> Result<Level, SettingError> {
 pub(super) fn tenant_domain(text: &str) -> Result<Option<TenantDomain>, SettingError> {
     match TenantDomain::parse(text) {
         None if !text.is_empty() => invalid(format!(
-            "{text:?} is not a domain: give a name such as etcd.example.com, without `*` or a port"
+            "{text:?} is not a domain: specify a name such as etcd.example.com, without `*` or a \
+             port"
         )),
         domain => Ok(domain),
     }
@@ -176,7 +177,7 @@ pub(super) fn client_threads(text: &str) -> Result<usize, SettingError> {
     match text.parse() {
         Ok(threads @ ..=MAX_CLIENT_THREADS) => Ok(threads),
         _ => invalid(format!(
-            "it must be auto, or a number up to {MAX_CLIENT_THREADS}"
+            "must be auto or a number up to {MAX_CLIENT_THREADS}"
         )),
     }
 }

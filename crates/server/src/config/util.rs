@@ -200,7 +200,7 @@ impl FromStr for Subject {
             chars.all(|char| char.is_ascii_alphanumeric() || others.contains(char))
         };
         if name.is_empty() || name.starts_with('.') || !all(name, "-_.@") {
-            return Err("a name has letters, digits, and - _ . @");
+            return Err("a name may contain only letters, digits and - _ . @");
         }
         let is_host = |(position, host): (usize, &String)| {
             // The first host is also used in URLs.
@@ -211,7 +211,7 @@ impl FromStr for Subject {
             host.parse::<IpAddr>().is_ok() || !name.is_empty() && all(name, "-.")
         };
         if !hosts.iter().enumerate().all(is_host) {
-            return Err("a host is an address or a name, without a port");
+            return Err("a host must be an IP address or a host name, without a port");
         }
         let name = name.to_owned();
         Ok(Self { name, hosts })
@@ -333,8 +333,8 @@ impl Restore {
     /// What the operator does next with the member of this name.
     pub fn next_step(&self, name: &str) -> String {
         match self.alone {
-            true => "start all servers, and run `quoratectl cluster resize` here".to_owned(),
-            false => format!("start it with --name={name} and the same peer URLs"),
+            true => "start all servers, then run `quoratectl cluster resize` here".to_owned(),
+            false => format!("start the server with --name={name} and the same peer URLs"),
         }
     }
 

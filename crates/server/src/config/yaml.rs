@@ -50,12 +50,12 @@ fn read_section(
         section
     };
     let Yaml::Mapping(entries) = node else {
-        return invalid(format!("{name} must have keys with values"));
+        return invalid(format!("{name} must be a mapping"));
     };
     let mut keys = BTreeSet::new();
     for (key, value) in entries {
         let Yaml::Representation(key, ..) = key else {
-            return invalid(format!("{name} has a key that is not text"));
+            return invalid(format!("{name} has a key that is not a string"));
         };
         let key = key.to_ascii_lowercase();
         let path = join(section, &key);
@@ -120,7 +120,7 @@ fn load(text: &str) -> Result<Option<Yaml<'_>>, SettingError> {
     }
     let mut documents = loader.into_documents();
     if documents.len() > 1 {
-        return invalid("it has more than one YAML document");
+        return invalid("the file has more than one YAML document");
     }
     Ok(documents.pop())
 }
@@ -178,7 +178,7 @@ fn scalar<'a>(node: &'a Yaml<'_>, key: &str) -> Result<&'a str, SettingError> {
     match node {
         Yaml::Representation(text, ..) => Ok(text),
         _ => invalid(format!(
-            "{key} must be text, a number, a boolean or a list of these"
+            "{key} must be a string, a number, a boolean or a list of these"
         )),
     }
 }

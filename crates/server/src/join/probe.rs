@@ -32,7 +32,7 @@ enum Event {
 pub(super) enum PostError {
     #[error(transparent)]
     Request(RequestError),
-    #[error("the response has the status {0}")]
+    #[error("HTTP status {0}")]
     Status(u16),
     #[error(transparent)]
     Invalid(Box<dyn Error + Send + Sync>),

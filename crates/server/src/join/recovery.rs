@@ -46,7 +46,7 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
             }
             Ok(()) => match accept(config, node.cluster_id()) {
                 Ok(()) => return,
-                Err(error) => format!("cannot take the request: {error}"),
+                Err(error) => format!("cannot accept the request: {error}"),
             },
             Err(refusal) => refusal.to_string(),
         };
@@ -121,7 +121,7 @@ fn old_cluster(config: &Config) -> Option<u64> {
 /// Informs the command if an earlier process has not finished a recovery.
 pub(crate) fn report_interruption(config: &Config) {
     if old_cluster(config).is_some() {
-        let text = "the server ended during the recovery. If it has no leader, repeat the command";
+        let text = "the server exited before it finished. If it has no leader, rerun the command";
         report(config, text);
     }
 }
@@ -133,20 +133,21 @@ pub(crate) async fn finish(config: &Config, cluster_id: u64) {
         return;
     };
     let mut text = format!(
-        "{}: this member now is the cluster {cluster_id:x}, and empty servers join it. A \
-         server with data of the old cluster must be emptied first",
+        "{}: this member is now the only member of cluster {cluster_id:x}. Empty servers will \
+         join automatically; wipe any server that still has data from the old cluster",
         FORCE_NEW_CLUSTER.success
     );
     if config.member.is_replica {
-        text += ". This replica votes now: once the others have joined, `quoratectl cluster \
-                 status` says how to hand its vote over";
+        text += ". This replica is now a voter: once the other servers have joined, `quoratectl \
+            status` shows how to make it a replica again";
     }
     let is_recovered = old_id != cluster_id;
     if let Some(backup) = config.member.backup.clone().filter(|_| is_recovered) {
         let begin = move || restore::begin_generation(&backup.location, old_id, cluster_id);
         if let Err(error) = blocking(begin).await {
             text += &format!(
-                ". The backup cannot continue in its location ({error}): choose an empty one"
+                ". Backups cannot continue in the current location ({error}): set --backup-to to \
+                 an empty one"
             );
         }
     }
@@ -162,7 +163,7 @@ pub(crate) fn refuse(config: &Config, reason: &str) {
     let _ = FORCE_NEW_CLUSTER.remove(&config.member.data_dir);
     report(
         config,
-        &format!("refused, and nothing was changed: {reason}"),
+        &format!("request rejected, nothing was changed: {reason}"),
     );
 }
 

@@ -42,7 +42,7 @@ const MISSED_HEARTBEATS: u32 = 4;
 pub enum JoinError {
     /// The machine has no address that other servers could use.
     #[error(
-        "cannot find this machine's address: no address of --join resolves, and there is no \
+        "cannot determine this machine's address: no --join address resolves and there is no \
          default route. Check the network, or set --initial-advertise-peer-urls and \
          --advertise-client-urls"
     )]
@@ -58,9 +58,9 @@ pub enum JoinError {
     Restore(Box<dyn Error + Send + Sync>),
     /// The moment that the founders have agreed on is damaged or gone.
     #[error(
-        "cannot restore the backup: {0}. `quorate restore --list` shows earlier moments and \
-         generations: restore one on one machine, with --alone. To begin without data, choose an \
-         empty location for --backup-to"
+        "cannot restore the backup: {0}. Find an earlier restore point or generation with \
+         `quorate restore --list`, and restore it on one machine with --alone. To start without \
+         data, set --backup-to to an empty location"
     )]
     Unrestorable(Box<dyn Error + Send + Sync>),
 }
@@ -298,7 +298,7 @@ async fn create(
         let Some((point, backup)) = restore.zip(config.backup.as_ref()) else {
             if restore.is_some() {
                 Agreement::remove(dir.disk())?;
-                let reason = "the founders had agreed to, but --backup-to is no longer set";
+                let reason = "--backup-to was unset after the servers agreed to restore it";
                 return Err(JoinError::Unrestorable(reason.into()));
             }
             dir.create_member(&config, &plan)?;

@@ -22,23 +22,24 @@ pub struct LayoutError {
 pub(super) enum Cause {
     #[error("it is in use by another process: stop that process first, or use another --data-dir")]
     InUse,
-    #[error("an etcd is running on it: stop etcd first")]
+    #[error("etcd is running on it: stop etcd first")]
     EtcdRuns,
     #[error(
-        "it belongs to an etcd cluster of {0} members, and Quorate cannot be a peer of etcd. \
-         Start etcd again, and copy the running cluster with `quorate migrate`, or remove the \
-         other members first. If they are lost, start etcd once with --force-new-cluster"
+        "it belongs to an etcd cluster of {0} members, and Quorate cannot replicate with etcd. \
+         Restart etcd, then either copy the cluster with `quorate migrate` or remove the other \
+         members. If they are lost, start etcd once with --force-new-cluster"
     )]
     SeveralMembers(usize),
     #[error("its member was removed from the etcd cluster: use the directory of a current member")]
     Removed,
     #[error(
-        "cannot exchange {0} atomically: {1}. It must not be a mount point, nor on NFS. \
-         The data is unchanged: `quorate util import` and `export` convert it to another place"
+        "cannot exchange {0} atomically: {1}. It must not be a mount point or on NFS. The data is \
+         unchanged; use `quorate util import` or `quorate util export` to convert a copy instead"
     )]
     Exchange(&'static str, io::Error),
     #[error(
-        "the import has failed: {0}. etcd's files are unchanged; `quorate util import` has options"
+        "import failed: {0}. etcd's files are unchanged; see `quorate util import --help` for \
+         more options"
     )]
     Import(#[from] ImportError),
     #[error(transparent)]

@@ -71,20 +71,20 @@ pub(super) enum Step {
 pub(super) enum Conflict {
     /// etcd's log is elsewhere, so etcd could not be locked out.
     #[error(
-        "it has etcd's database, but member/wal lacks its write-ahead log. If etcd ran with \
-         --wal-dir, move that directory to member/wal, and remove the flag"
+        "it contains an etcd database but no write-ahead log in member/wal. If etcd ran with \
+         --wal-dir, move that directory to member/wal and remove the flag"
     )]
     NoLog,
     /// No note would keep etcd from replaying that log.
     #[error(
-        "--wal-dir has a log of etcd, from which etcd could later serve old data. Move it away, \
-         or, to import it, put it in the place of member/wal"
+        "--wal-dir contains an etcd log, from which etcd could later serve stale data. Move it \
+         elsewhere, or move it to member/wal to import it"
     )]
     OtherLog,
     /// Both layouts have data.
     #[error(
-        "it has the data of two Quorate members, at the top and in member/quorate: move away the \
-         one that you do not need"
+        "it contains data from two Quorate members, one at the top level and one in \
+         member/quorate: move the one you do not need elsewhere"
     )]
     TwoLayouts,
     /// There is nothing to revert.

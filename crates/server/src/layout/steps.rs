@@ -243,7 +243,7 @@ impl LockedDir {
         let path = paths.find(|path| !path.exists()).unwrap_or_default();
         fs::rename(self.path(moving), &path)?;
         self.notes.push(format!(
-            "moved the files of {program} to {}; delete them when you no longer need them",
+            "moved the old {program} files to {}; delete them when you no longer need them",
             path.display()
         ));
         Ok(())

@@ -138,7 +138,7 @@ impl<'a> Ports<'a> {
     pub(super) async fn drain(mut self) {
         let drained = async { while self.listeners.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
-            tracing::warn!("closed connections that did not end by themselves");
+            tracing::warn!("closing connections still open after drain timeout");
         }
         self.close().await;
     }

@@ -14,7 +14,7 @@ use super::output::{Done, named, print};
 /// Creates the file, unless it exists.
 pub(super) fn create(file: &Path) -> Done {
     if file.exists() {
-        return print(named(file, &"exists already, and was not changed"));
+        return print(named(file, &"already exists; left unchanged"));
     }
     write(file).map_err(|error| named(file, &error))?;
     print(named(file, &"created"))

@@ -385,7 +385,7 @@ fn a_member_first_started_without_its_cluster_flags_does_not_serve_alone() {
         assert_eq!(restart(&alone, &[]).await, silent);
         for line in [three(1), three(9), joining(9)] {
             let refused = restart(&line, &[]).await.expect_err(&line);
-            let advice = format!("run `rm -r {data}`, and start the server again");
+            let advice = format!("run `rm -r {data}` and restart the server");
             assert!(refused.contains(&advice), "{refused}");
             assert!(refused.contains("m1=http://127.0.0.1:1, but"), "{refused}");
         }
@@ -454,7 +454,7 @@ fn correcting_a_peer_address_needs_a_new_data_directory() {
         assert_eq!(start(2).await, None);
         let warning = start(3).await.expect("other settings");
         let parts = [
-            "created with other settings",
+            "created with different settings",
             "http://127.0.0.1:2",
             "`rm -r ",
         ];

@@ -227,7 +227,7 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
     let mut lines_read = 0;
     // The numbers of leaders, followers and dead members to wait for, and the key to press then.
     for (expected, key) in [([1, 2, 0], "k"), ([1, 1, 1], "r"), ([1, 2, 0], "q")] {
-        let roles = ["leads", "follows", "is down"];
+        let roles = [": leader", ": follower", ": down"];
         let has_status = |line: &str| roles.map(|role| line.matches(role).count()) == expected;
         wait_until(&format!("the status {expected:?}"), || {
             assert!(demo.is_running(), "the demo ended before {expected:?}");

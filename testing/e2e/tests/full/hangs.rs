@@ -38,7 +38,7 @@ fn a_shutdown_with_a_hung_disk_times_out_and_loses_nothing() -> Result<()> {
     let mut member = member_with_hung_sync(dir.path())?;
     let output = member.stop();
     assert_eq!(output.code, Some(1), "{}", output.text);
-    assert!(output.text.contains("the shutdown timed out"));
+    assert!(output.text.contains("shutdown timed out"));
 
     std::fs::remove_file(member.path("stall"))?;
     member.restart();

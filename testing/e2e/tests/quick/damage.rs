@@ -49,7 +49,7 @@ fn an_export_of_a_damaged_log_saves_what_it_can_and_fails() -> Result<()> {
     };
     names(&export(&["--tenant=later"]), None)?;
     let text = export(&[]);
-    ensure!(text.contains("may lack later writes"), "{text}");
+    ensure!(text.contains("may be missing later writes"), "{text}");
     ensure!(damaged.path("exported").exists());
     names(&text, None)
 }

@@ -173,15 +173,15 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
     wait_until("a wiped member", || {
         let is_wiped = demo
             .log()
-            .split("leads")
+            .split(": leader")
             .skip(1)
-            .any(|later| later.contains("is empty"));
+            .any(|later| later.contains(": empty"));
         if !is_wiped
             && demo
                 .log()
                 .lines()
                 .last()
-                .is_some_and(|line| line.matches("follows").count() == 2)
+                .is_some_and(|line| line.matches(": follower").count() == 2)
         {
             demo.write("w");
         }
@@ -296,7 +296,7 @@ fn two_demos_that_start_at_once_use_different_ports() {
     });
     let is_shared = |url| urls[1].split(',').any(|other| other == url);
     assert!(!urls[0].split(',').any(is_shared), "{urls:?}");
-    demos.iter().for_each(|demo| demo.wait_for_log("leads"));
+    demos.iter().for_each(|demo| demo.wait_for_log(": leader"));
     for demo in &mut demos {
         demo.write("q");
         demo.wait().success();

@@ -312,7 +312,7 @@ fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
     let accepted = servers[0].data_dir().join("recover.cluster");
     fs::write(&accepted, format!("{cluster_id:x}")).unwrap();
     servers[0].restart();
-    servers[0].process().wait_for_log("repeat the command");
+    servers[0].process().wait_for_log("rerun the command");
     servers[0].process().wait_for_log("opened the data");
     servers[1..].iter_mut().for_each(Member::restart);
     wait_complete(&mut servers);
@@ -437,7 +437,7 @@ fn a_member_that_the_quorum_needs_stops_when_the_other_is_back_or_at_a_second_si
     let [mut first, mut second, mut third] = form(&["--shutdown-wait=1h"]);
     third.kill();
     second.signal(Signal::TERM);
-    second.process().wait_for_log("not stopping yet");
+    second.process().wait_for_log("delaying shutdown");
     wait_until("a write", || {
         second.try_call("kv/put", json!({"key": "YQ=="})).is_ok()
     });
@@ -445,11 +445,11 @@ fn a_member_that_the_quorum_needs_stops_when_the_other_is_back_or_at_a_second_si
     assert_eq!(second.process().wait().code, Some(0));
 
     first.signal(Signal::TERM);
-    first.process().wait_for_log("not stopping yet");
+    first.process().wait_for_log("delaying shutdown");
     // Signals right after the first one count as its duplicates.
     wait_until("the end of the wait", || {
         first.signal(Signal::TERM);
-        first.log().contains("no longer waiting for the quorum")
+        first.log().contains("no longer waiting for quorum")
     });
     let output = first.process().wait();
     // If this thread was delayed, its last signal has counted as a third one.
@@ -685,7 +685,7 @@ fn founders_restore_a_revision_of_another_cluster_only_once() {
 
     let from = format!("--restore-from={path}");
     for (flag, error) in [
-        ("--restore-at=latest", "needs --restore-at"),
+        ("--restore-at=latest", "requires --restore-at"),
         (&format!("--backup-to={path}"), "its own --backup-to"),
         ("--restore-at=2999-01-01T00:00:00Z", "an earlier time"),
     ] {

@@ -179,7 +179,7 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
     host.start_etcd();
     let data_dir = format!("--data-dir={}", host.path("").display());
     let [other] = Member::named(&host.link, ["default"]);
-    assert_failure(run(&mut other.command(&[&data_dir])), "an etcd is running");
+    assert_failure(run(&mut other.command(&[&data_dir])), "etcd is running");
     let learner = host.add_learner();
     host.assert_refusal(&[], "quorate migrate");
     host.assert_refusal(&["--force-new-cluster"], "of 2 members");
@@ -214,7 +214,7 @@ fn short_both_layouts_survive_an_etcd_beside_them() -> Result<()> {
         host.member.wait_ready();
         host.member.kill();
         host.util(&["verify"]).success();
-        assert_failure(host.util(&["import"]), "already Quorate's");
+        assert_failure(host.util(&["import"]), "already a Quorate");
         assert!(host.serves(second, &[]));
         assert_eq!(host.path("identity").exists(), !is_nested);
         assert!(host.path("member/etcd-1/member/snap/db").exists());
@@ -258,7 +258,7 @@ fn short_an_etcd_with_a_wal_dir_is_locked_out() -> Result<()> {
         .arg("-r")
         .args([&wal_dir, &host.path("member/wal")]))
     .success();
-    host.assert_refusal(&[&flag], "--wal-dir has a log");
+    host.assert_refusal(&[&flag], "--wal-dir contains an etcd log");
     remove(&wal_dir)?;
     for _ in 0..2 {
         assert!(host.serves(host.link.clone(), &[&flag]));

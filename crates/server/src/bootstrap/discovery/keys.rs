@@ -75,7 +75,7 @@ impl<'a> Keys<'a> {
             .await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let message = body["message"].as_str();
-        let message = message.unwrap_or("not a response of etcd's v3 API");
+        let message = message.unwrap_or("not an etcd v3 API response");
         let reason = || format!("status {}, {message}", response.status);
         match response.status {
             200 => Ok(body),

@@ -194,7 +194,7 @@ fn flags_and_variables_are_ignored_with_a_file() {
     let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
         warnings,
-        ["all settings are read from q.yaml; ignored: --name, ETCD_DATA_DIR, ETCD_NAME"]
+        ["reading all settings from q.yaml; ignoring --name, ETCD_DATA_DIR, ETCD_NAME"]
     );
 }
 
@@ -336,7 +336,7 @@ fn errors_name_the_key() {
     for (file, part) in [
         (
             "peer-transport-security: 3",
-            "peer-transport-security must have keys with values",
+            "peer-transport-security must be a mapping",
         ),
         (
             "discovery-config: {token: t}",
@@ -356,9 +356,9 @@ fn errors_name_the_key() {
         ),
         (
             "name: {a: b}",
-            "name must be text, a number, a boolean or a list of these",
+            "name must be a string, a number, a boolean or a list of these",
         ),
-        ("- name", "the file must have keys with values"),
+        ("- name", "the file must be a mapping"),
         ("[a]: b", "the file has a key that is not text"),
         ("name: a\nname: b", "duplicated key"),
         ("name: a\n---\nname: b", "more than one YAML document"),
@@ -430,7 +430,7 @@ fn both_tls_sections_have_etcds_keys() {
     assert_eq!(config.tls.self_signed_years, 3);
     let warnings = warnings.join("\n");
     for part in [
-        "--client-skip-client-san-verification does nothing",
+        "--client-skip-client-san-verification has no effect",
         "ignoring client auto TLS since certs given",
         "ignoring peer auto TLS since certs given",
     ] {

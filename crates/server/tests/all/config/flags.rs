@@ -311,7 +311,7 @@ fn a_variable_with_a_misspelt_prefix_gets_a_suggestion() {
         ("INITIAL_CLUSTER", "a=http://a:1", "ETCD_INITIAL_CLUSTER"),
     ] {
         let (_, warnings) = served(&[], &[(name, value)]);
-        let expected = format!("the environment variable {name} is ignored; did you mean {meant}?");
+        let expected = format!("ignoring environment variable {name}; did you mean {meant}?");
         assert_eq!(warnings, [expected]);
     }
     for (name, value) in [

@@ -133,7 +133,7 @@ fn the_initial_cluster_has_one_source() {
     assert_refused("--discovery d/t", "discovery: invalid URL \"d/t\"");
     assert_refused(
         "--discovery-srv-name x",
-        "--discovery-srv-name needs --discovery-srv",
+        "--discovery-srv-name requires --discovery-srv",
     );
     let existing = served("--initial-cluster-state existing").initial_cluster_state;
     assert_eq!(existing, ClusterState::Existing);
@@ -154,7 +154,7 @@ fn unsupported_settings_are_refused() {
             "--discovery-token t --discovery-endpoints d:1 --discovery http://d:1/t",
             "multiple discovery or bootstrap flags are set",
         ),
-        ("--proxy on", "--proxy=on: there is no v2 proxy in Quorate"),
+        ("--proxy on", "--proxy=on: Quorate has no v2 proxy"),
     ] {
         assert_refused(line, part);
     }
@@ -273,7 +273,7 @@ fn the_default_compaction_differs_from_disabled_compaction() {
         ),
         (
             "--auto-compaction-retention 18446744073709551615",
-            "hours are too many",
+            "hours is out of range",
         ),
         (
             "--auto-compaction-mode foo",
@@ -460,19 +460,19 @@ fn join_takes_addresses_in_order_and_changes_the_default_urls() {
         ["http://localhost:2379"]
     );
     for (line, part) in [
-        ("--join=a", "needs --join-secret-file"),
-        ("--join-secret-file=s", "needs --join"),
+        ("--join=a", "requires --join-secret-file"),
+        ("--join-secret-file=s", "requires --join"),
         ("--join=a,b --join-secret-file=s", "lists only 2"),
         ("--join=10.0.0.1 --join-secret-file=s", "lists only 1"),
         ("--join=a,b,a:2380 --join-secret-file=s", "listed twice"),
         ("--join=m1=http://a:1 --join-secret-file=s", "HOST:PORT"),
         (
             "--join=a --join-secret-file=s --cluster-size=0",
-            "from 1 to 15",
+            "between 1 and 15",
         ),
         (
             "--join=a --join-secret-file=s --restore-if-empty",
-            "needs --backup-to",
+            "requires --backup-to",
         ),
     ] {
         assert_refused(line, part);

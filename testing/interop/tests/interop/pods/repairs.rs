@@ -184,7 +184,7 @@ fn the_runbook_works() {
         backup_volume(&node)
     ));
     node.check_page("docs/guide/helm-runbook.md");
-    node.retry("kubectl logs quorate-2 | grep 'does not match the password of root'");
+    node.retry("kubectl logs quorate-2 | grep 'does not match the root password'");
     let claim = node.get("persistentvolumeclaim data-quorate-0");
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "10Gi");
 }
