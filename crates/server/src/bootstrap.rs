@@ -82,6 +82,8 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
         InitialCluster::Discovery(url) => (local_peer_urls(), url),
         InitialCluster::KeyDiscovery(registry) => (local_peer_urls(), &registry.token),
     };
+    // The IDs are hashes of the URLs and the token, so all members compute the same ones without
+    // talking to each other.
     let new = rules::new_cluster(name, &members, token)?;
     if config.initial_cluster_state == ClusterState::Existing {
         if matches!(
@@ -94,6 +96,8 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
         return peers::join(client, &new).await;
     }
     rules::check_advertised(config, &members).await?;
+    // A cluster restored from a snapshot has a different ID than the flags yield. Join it and fetch
+    // its state, instead of starting from an empty one.
     if let Some(cluster_id) = peers::refuse_running(client, &new).await? {
         return Ok(Plan {
             cluster_id,
@@ -115,6 +119,7 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
             discovery::join(Keys::new(registry)?, &new, &members, is_retry).await
         }
     };
+    // Plan again: the cluster ID depends on the full member list.
     rules::new_cluster(name, &discovered?, token)
 }
 

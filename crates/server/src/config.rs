@@ -113,6 +113,8 @@ pub fn parse(
     let misspelt = Vec::from_iter(misspelt);
     let variables = settings::etcd_variables(env.iter().cloned())?;
     let from_variable = || variables.iter().find(|(name, _)| name == FILE_VARIABLE);
+    // Look for a config file before reading the variables: with a file, they are ignored and must
+    // not cause conflicts.
     let path = settings
         .optional::<PathBuf>("config-file")
         .or_else(|| from_variable().map(|(_, value)| value.into()));
@@ -181,6 +183,7 @@ fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>
         .try_get_matches_from(args);
     match matches.and_then(|matches| C::from_arg_matches(&matches)) {
         Ok(command) => Ok(Ok(command)),
+        // clap reports a request for help as an error.
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
             // `--help` stays unwrapped: the manual pages are built from it.
             let text = error.to_string();

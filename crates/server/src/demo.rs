@@ -59,6 +59,7 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
             Some(key) = keys.recv() => key,
             _ = ticks.tick() => {
                 cluster.check_started()?;
+                // Pause the sample traffic during a failover, so that it does not delay the probe.
                 if cluster.failover.is_some() {
                     cluster.probe_failover().map(print).transpose()?;
                 } else if cluster.send(samples.next(unix_seconds())) {
@@ -155,6 +156,8 @@ impl Cluster {
     fn start(flags: &[String]) -> io::Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id()));
         fs::DirBuilder::new().mode(0o700).create(&dir)?;
+        // Build the value first: if a later step fails, dropping it kills the members and deletes
+        // the directory.
         let mut cluster = Self {
             dir,
             members: Vec::new(),
@@ -165,6 +168,7 @@ impl Cluster {
         };
         let ports = free_ports(match cluster.ports_lock {
             Some(_) => PORTS,
+            // Another demo has the usual ports. Port 0 lets the system choose.
             None => Default::default(),
         })?;
         let names = (1..).map(|number| format!("m{number}"));
@@ -186,6 +190,8 @@ impl Cluster {
     /// because its port was taken or a flag names no file.
     fn check_started(&mut self) -> io::Result<()> {
         for Member { name, process, .. } in &mut self.members {
+            // A member killed by a signal has no exit code, so pressing k does not count as a
+            // failure.
             let code = process.try_wait()?.and_then(|status| status.code());
             if !self.has_formed && code.is_some_and(|code| code != 0) {
                 let log = fs::read_to_string(self.dir.join(format!("{name}.log")))?;
@@ -224,6 +230,7 @@ impl Cluster {
         let member = &self.members[self.calls % self.members.len()];
         let response = member.call(call);
         self.has_formed |= response.starts_with("HTTP/1.1 2");
+        // A 4xx is final: retrying would block all later calls.
         response.starts_with("HTTP/1.1 2") || response.starts_with("HTTP/1.1 4")
     }
 

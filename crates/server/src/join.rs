@@ -29,6 +29,7 @@ pub(crate) async fn search(node: &Node) -> Infallible {
     let (mut pause, mut had_leader, mut has_advised) = (FIRST_PAUSE, Instant::now(), false);
     loop {
         if members.is_searching().await {
+            // The exchange works both ways: it also tells an empty server that this cluster exists.
             let local_status = members.server_status(None).await;
             let mut round = probe::Round::begin(
                 node.peers().tls(),
@@ -49,6 +50,8 @@ pub(crate) async fn search(node: &Node) -> Infallible {
             && had_leader.elapsed() > ADVICE_AFTER_ELECTIONS * config.election_timeout
         {
             has_advised = true;
+            // Run the command's checks first, so that the log never advises a command that would
+            // fail.
             match recovery::check(node).await {
                 Ok(()) => tracing::error!("the cluster has no quorum. {RECOVERY_ADVICE}"),
                 Err(refusal) => tracing::error!("this member has no leader: {refusal}"),

@@ -55,6 +55,8 @@ impl Takeover {
                 dir.wal_dir = std::path::absolute(wal_dir)?;
                 start.guard_wal_dir(paths::has_other_log(root, wal_dir)?)?;
             }
+            // Build the guard before running the steps, so that a failed import is cleaned up on
+            // drop.
             let mut takeover = Self {
                 dir,
                 before_serving: start.before_serving,
@@ -79,6 +81,7 @@ impl Takeover {
 
     /// Makes etcd refuse the directory from now on.
     pub(crate) fn lock_out_etcd(&mut self) -> Result<(), LayoutError> {
+        // A new member calls this twice. Taking the steps makes the second call a no-op.
         let steps = std::mem::take(&mut self.before_serving);
         let result = in_dir("take over", &self.dir.root.clone(), || self.dir.run(&steps));
         for note in self.dir.notes.drain(..) {
@@ -149,6 +152,7 @@ pub(crate) fn create<T, E: From<CreateError> + From<LayoutError>>(
     if !root.join(paths::MEMBER).exists() {
         data_dir::check_unused(root)?;
     }
+    // Note which directories are new, deepest first, so that a failure removes only those.
     let parents = files.ancestors().filter(|path| path.starts_with(root));
     let new_dirs: Vec<_> = parents.filter(|path| !path.exists()).collect();
     let written = data_dir::create(&files, write).inspect_err(|_| {
@@ -160,6 +164,7 @@ pub(crate) fn create<T, E: From<CreateError> + From<LayoutError>>(
         let mut dir = LockedDir::lock(root)?;
         dir.files = files;
         dir.run(&[Step::Mark])?;
+        // The parents of the nested directory may be new too, and must survive a power failure.
         if dir.files != root {
             for path in [root, &root.join("..")] {
                 fs::File::open(path)?.sync_all()?;

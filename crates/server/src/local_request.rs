@@ -66,6 +66,7 @@ impl LocalRequest {
         data_dir::check(path)
             .map_err(|error| format!("{error}: run this on a member that has data"))?;
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
+        // A running server holds this lock.
         if DirLock::take(&disk).is_ok() {
             return Err(format!(
                 "no server is running in {}: {}",
@@ -74,6 +75,7 @@ impl LocalRequest {
             ));
         }
         let request = path.join(self.file);
+        // Do not mistake an earlier command's result for this one's.
         let _ = fs::remove_file(request.with_extension("result"));
         // Not `replace_file`: the server may run as another user, and must be able to read it.
         let unfinished = request.with_extension("tmp");
@@ -85,11 +87,13 @@ impl LocalRequest {
         while began.elapsed() < RESULT_TIMEOUT {
             std::thread::sleep(RESULT_INTERVAL);
             let result = fs::read_to_string(request.with_extension("result")).unwrap_or_default();
+            // The result is not written atomically. The final newline shows that it is complete.
             match result.strip_suffix('\n') {
                 Some(text) if text.starts_with(self.success) => return Ok(text.to_owned()),
                 Some(text) => return Err(text.to_owned()),
                 None => {}
             }
+            // If the removal fails, the server has taken the request, so keep waiting.
             if began.elapsed() > ACCEPT_TIMEOUT && self.remove(path).is_ok() {
                 return Err(format!(
                     "the server did not respond, and nothing was changed. {}",

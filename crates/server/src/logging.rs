@@ -175,6 +175,7 @@ impl Queue {
         }
         let (began, (written, all_written)) = (Instant::now(), channel());
         let mut request = Waiting::Flush(written);
+        // Poll, because a bounded std channel has no send with a timeout.
         while let Err(TrySendError::Full(returned)) = self.waiting.try_send(request) {
             if began.elapsed() >= timeout {
                 break;
@@ -204,6 +205,7 @@ fn write_lines(
         state.progress.fetch_add(1, Relaxed);
         let count = state.lost_lines.load(Relaxed);
         if count > 0 && write(&lost_lines(format, count)).is_ok() {
+            // Subtract instead of resetting: more lines may have been dropped during the write.
             state.lost_lines.fetch_sub(count, Relaxed);
         }
         match waiting {
@@ -287,6 +289,7 @@ fn written(
             )
         }
         LogFormat::Console => {
+            // Tabs separate columns and newlines separate messages.
             let message = message.replace(['\n', '\t'], " ");
             let mut line = format!("{ts}\t{level}\t{caller}\t{message}");
             if let Some(json) = json.strip_prefix(',') {
@@ -343,6 +346,7 @@ impl Visit for Fields {
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
+        // JSON has no numbers for NaN and infinity.
         if value.is_finite() {
             self.push(field, &value);
         } else {

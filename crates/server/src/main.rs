@@ -82,6 +82,7 @@ fn run(config: Config, warnings: &[String]) -> ExitCode {
         }
         Err(error) => {
             tracing::error!("{error}");
+            // Otherwise the server would appear to exit without a reason.
             if !is_log_on_stderr {
                 util::note(&error);
             }

@@ -113,6 +113,7 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         Ok((restored, command.member.options()))
     };
     let created = layout::create(directory, |path| -> Result<_, RestoreError> {
+        // Register the generation inside the closure: if that fails, no data directory is left.
         let cluster = write(&plan, path, restore)?;
         let register = || location.register_restored(cluster.id, cluster.revision);
         let next = command.member.new_generation.then(register).transpose()?;
@@ -298,6 +299,7 @@ fn write(
     let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None)?;
     let (restored, options) = restore(&mut journal)?;
     let notes = write_checkpoint(options, restored, plan, &mut journal)?;
+    // Reading the files back verifies them, and yields the state that the cluster ID depends on.
     let values = DiskValues(disk.clone());
     let opened = Opened::read(
         disk.clone(),
@@ -308,6 +310,8 @@ fn write(
         &mut |_| {},
     )?;
     let state = opened.state_machine.state();
+    // Members restored from different states get different IDs, and so reject each other instead of
+    // diverging silently.
     let id = restored_cluster_id(
         plan.cluster_id,
         state.digest_with_history(),
@@ -343,6 +347,7 @@ fn write_checkpoint(
     restore_tenants(options, state_machine.state(), &mut tenants, &mut notes)?;
     let versions = Cursor::of_versions(&head).with_tenants(tenants);
     let mut head = Head {
+        // Membership and alarms describe the old cluster's machines, so they start afresh.
         members: plan.first_members().collect(),
         removed: Vec::new(),
         size: None,

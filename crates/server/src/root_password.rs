@@ -94,6 +94,7 @@ impl RootPassword {
         }
         let passwords = &node.logins().identities().passwords;
         let hash = stored_hash(node).await;
+        // A warning is not worth checking a hash with a very high bcrypt cost.
         let Some(hash) = hash.filter(|hash| !passwords.is_expensive(hash)) else {
             return;
         };
@@ -160,6 +161,7 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
 
 async fn reset(node: &Node, file: PathBuf) -> Result<(), Box<dyn Error + Send + Sync>> {
     let data_dir = node.config().data_dir.clone();
+    // Claim the request first. If the command has withdrawn it, nothing may change.
     spawn_blocking(move || RESET_ROOT_PASSWORD.remove(&data_dir)).await??;
     // The file may have changed since the start.
     let password = spawn_blocking(move || RootPassword::read(&file)).await??;

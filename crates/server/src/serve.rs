@@ -144,6 +144,7 @@ async fn serve<'a>(
     stop: Pin<&'a mut (dyn Future<Output = ()> + Send)>,
     ready: Ready<'a>,
 ) -> Result<(), ServeError> {
+    // Check the settings before touching the data directory, so that a typo leaves nothing behind.
     Tls::check(&config.tls)?;
     if let Some(backup) = &config.member.backup {
         backup.location.check()?;
@@ -162,6 +163,7 @@ async fn serve<'a>(
         stop,
         ready: Some(ready),
     };
+    // With --join, an expelled member or a forced new cluster restarts within this process.
     let mut end = None;
     while end != Some(End::Stopped) {
         end = Some(server.run_once(end).await?);
@@ -196,12 +198,16 @@ impl Server<'_> {
                 joined = join::wait(&server, &self.config, &tls, dir) => joined,
                 () = &mut self.stop => return Ok(End::Stopped),
             };
+            // The waiting server's handlers own the sockets, so close them and bind again for the
+            // member.
             ports.close().await;
             (dir, listeners) = (joined?, Listeners::bind(&self.config)?);
             Agreement::remove(dir.disk()).map_err(JoinError::from)?;
         }
         settings.force_new_cluster |= is_recovery;
         let running = match start_in(&self.config, settings, dir, tls, Some(&mut takeover)).await {
+            // The peers may have come back since the request was checked. Resume as a normal
+            // member.
             Err(ServeError::Open(OpenError::Force(error))) if is_recovery => {
                 let reason = match error {
                     ForceError::HasLeader(url) => RecoveryRefusal::HasLeader(url).to_string(),
@@ -256,6 +262,8 @@ impl Server<'_> {
         ports.listen_member(Role::Peer, listeners.peers, &grpc);
         ports.listen_member(Role::Metrics, listeners.metrics, &grpc);
         let serving = async {
+            // Prefer to open the client port with a leader, but do not wait forever: operators need
+            // to reach a member that has no quorum. Publishing continues after the timeout.
             let mut publishing = pin!(publish(config, &running));
             let published = tokio::time::timeout(LEADER_WAIT_TIMEOUT, &mut publishing).await;
             let is_published = published.ok().transpose()?.is_some();
@@ -263,6 +271,7 @@ impl Server<'_> {
                 tracing::warn!("no leader yet; serving only requests that do not need a quorum");
             }
             let opening = async {
+                // Enable authentication before the first client connection is accepted.
                 if let Some(password) = &self.root_password {
                     password.establish(&node).await;
                 }
@@ -285,6 +294,7 @@ impl Server<'_> {
             if let Some(password) = &self.root_password {
                 password.warn_if_different(&node).await;
             }
+            // The ports run in their own tasks. This future only completes with an error.
             std::future::pending::<Result<Infallible, ServeError>>().await
         };
         let mut is_stopping = false;
@@ -315,12 +325,16 @@ impl Server<'_> {
         };
         // The member may have ended for another reason while it waited for the quorum.
         let end = end.map(|end| if is_stopping { End::Stopped } else { end });
+        // Transfer leadership while the ports are still open, so that clients need not wait for an
+        // election timeout.
         node.handover().hand_over().await;
+        // An in-process restart must not start the watchdog's exit deadline.
         if !matches!(end, Ok(End::Expelled | End::Recover)) {
             shutdown::enter(Phase::Stopping);
             systemd::notify_stopping();
         }
         ports.stopping.send_replace(true);
+        // Let writes in flight complete, so that their clients get a definite result.
         node.handover().finish_writes().await;
         running.stop().await;
         ports.drain().await;
@@ -408,6 +422,7 @@ async fn start_in(
     takeover: Option<&mut Takeover>,
 ) -> Result<Running, ServeError> {
     match (&config.join, dir.has_member()) {
+        // With --join, `join::wait` has already created the member.
         (Some(_), _) => {}
         (None, true) => bootstrap::warn_of_ignored(config),
         (None, false) => {

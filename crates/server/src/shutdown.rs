@@ -55,7 +55,9 @@ pub fn start_watchdog(config: &Config) -> io::Result<impl Future<Output = ()> + 
     let quorum_wait = join.map_or(Duration::ZERO, |join| join.shutdown_wait);
     // One election timeout for the leader transfer, and one for the writes in flight.
     let limit = TIMEOUT + 2 * config.member.election_timeout;
+    // The watchdog needs its own runtime, because the server's may be the one that hangs.
     let runtime = quorate_net::runtime()?;
+    // Install the handlers before returning, so that no signal is missed while the thread starts.
     let signals = runtime.block_on(async { Signals::new() })?;
     PHASE.get_or_init(|| watch::Sender::new(Phase::Starting));
     let run = move || {
@@ -71,6 +73,7 @@ pub fn start_watchdog(config: &Config) -> io::Result<impl Future<Output = ()> + 
     let builder = thread::Builder::new().name("watchdog".to_owned());
     builder.spawn::<_, ()>(run)?;
     Ok(async {
+        // This runs on the first poll. Until then, nothing would react to a graceful stop.
         enter(Phase::Running);
         reached(Phase::Signalled).await;
     })

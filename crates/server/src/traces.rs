@@ -79,6 +79,8 @@ impl Exporter {
         let collector = config.collector.to_string();
         let runtime = quorate_net::runtime()?;
         let otlp = {
+            // tonic spawns its connection task on the current runtime, which must not be the
+            // server's.
             let _entered = runtime.enter();
             let builder = OtlpExporter::builder().with_tonic();
             builder.with_endpoint(&collector).build()?
@@ -105,6 +107,7 @@ impl Exporter {
 impl SpanExporter for Exporter {
     async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
         let count = spans.len();
+        // The SDK polls this on a plain thread, which has no tokio reactor.
         let sent = self.runtime.block_on(self.otlp.export(spans));
         sent.inspect_err(|error| self.report_lost(count, error))
     }

@@ -118,6 +118,7 @@ fn import(command: &Import) -> Done {
         let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
         return Err(named(file, &error).into());
     }
+    // Snapshots end with a hash. A file without one is a copy of etcd's member/snap/db.
     let database = etcd_files::open(file, HashCheck::IfPresent)?;
     if !etcd_files::has_hash(&database)? {
         note(named(
@@ -157,6 +158,8 @@ fn restore(
         };
         let imported = etcd_files::import(database, etcd_dir, target, command.options());
         let imported = imported.map_err(|error| explain(error, file, directory))?;
+        // The final ID depends on the data, so members restored from different snapshots reject
+        // each other.
         let cluster = restored_cluster_id(plan.cluster_id, imported.digest, imported.time);
         let updated = identity.set_cluster(&disk, cluster);
         updated.map_err(|error| named(directory, &error))?;
@@ -211,6 +214,7 @@ fn revert(data_dir: &Path) -> Done {
 fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
     data_dir::check(data_dir)?;
     let disk = FsDisk::open(data_dir)?;
+    // A running server could purge segments in the middle of the export.
     let _lock = DirLock::take_to_read(&disk)?;
     let identity = Identity::load(&disk)?.ok_or("the data directory has no identity file")?;
     let exported = etcd_files::export(disk, identity.directory, tenant, file)?;
@@ -221,6 +225,7 @@ fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
             exported.tenants.join(" ")
         ));
     }
+    // Keep the partial snapshot, but fail so that scripts do not take it for a complete one.
     if let Some(damage) = exported.damage {
         let (file, revision) = (file.display(), exported.revision);
         return Err(format!(

@@ -51,6 +51,7 @@ async fn resolve(urls: &[String], deadline: Instant) -> Result<Vec<String>, Diff
         let url = Url::parse(url)?;
         resolved.push(resolve_one(url, deadline).await?);
     }
+    // Addresses may sort differently than the names they replaced.
     resolved.sort();
     Ok(resolved)
 }

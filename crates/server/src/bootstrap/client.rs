@@ -90,6 +90,7 @@ impl Client {
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream.map_err(late)??)).await?;
+        // hyper does no I/O unless the connection is polled.
         tokio::spawn(connection);
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, MAX_BODY_BYTES).collect().await?;
@@ -103,6 +104,7 @@ impl Client {
 
 /// The server of the URL `base`, and the path of the request: that of `base`, followed by `path`.
 fn target(base: &str, path: &str) -> Result<(Url, PathAndQuery), InvalidUri> {
+    // The path of a Unix URL is the socket's, and must not end up in the request.
     let unix = Url::parse(base).ok().filter(|url| url.scheme.is_unix());
     let uri: Uri = match unix {
         Some(_) => path.parse()?,

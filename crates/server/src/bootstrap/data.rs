@@ -46,6 +46,7 @@ fn check_only_member(
         return Ok(None);
     };
     let mut members = state.members().values();
+    // A cluster that shrank to one member may legitimately still have its original flags.
     let removed = state.membership().removed();
     let (Some(local_member), None, true) = (members.next(), members.next(), removed.is_empty())
     else {
@@ -93,6 +94,7 @@ fn check_size(
              that already has data is a separate cluster: empty its data directory first"
         ))
     } else {
+        // The founders are now a minority, so the rest could keep a quorum while they start over.
         (size > founders * 2).then(|| format!(
             "the cluster has grown to {size} members: set --cluster-size={size} on all servers. \
              With {founders}, the first servers could form a second cluster if they lose their \

@@ -155,12 +155,15 @@ impl<R: Registry> Session<R> {
         loop {
             let (entries, index) = self.list().await?;
             if entries.len() >= size {
+                // Several members can race for the last slot. All of them see the same order, so
+                // they agree on who got it.
                 return self.cluster(&entries[..size]);
             }
             tracing::info!(
                 "found {} of {size} members through discovery; waiting for the others",
                 entries.len()
             );
+            // Waiting from the list's index also catches a registration that has happened since.
             self.retry("wait", || self.registry.wait(index)).await?;
         }
     }

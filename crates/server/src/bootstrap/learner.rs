@@ -39,6 +39,8 @@ pub(super) async fn join(
                 .send(&url, PATH, request, String::new(), REQUEST_TIMEOUT)
                 .await;
             let info = match response {
+                // A rejection is final. Other failures may only mean that the cluster is still
+                // forming.
                 Ok(response) if (400..500).contains(&response.status) => {
                     let reason = String::from_utf8_lossy(&response.body).trim().to_owned();
                     return Err(BootError::NoLearner { url, reason });
@@ -63,6 +65,7 @@ pub(super) async fn join(
 
 /// The plan of a learner that the cluster has added.
 fn plan(info: ClusterInfo, local_plan: &Plan) -> Result<Plan, BootError> {
+    // The cluster chose the learner's ID, so only the URLs identify it.
     let peer_urls = &super::local_member(local_plan).peer_urls;
     let url = info.url;
     let Some(member) = info.members.iter().find(|one| one.peer_urls == *peer_urls) else {

@@ -58,6 +58,7 @@ pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option
     let mut requests = request_info(client, new, NEW_TIMEOUT);
     let mut restored_id = None;
     while let Some(response) = requests.join_next().await {
+        // Unreachable peers are normal while a new cluster starts.
         let Ok((_, Ok(info))) = response else {
             continue;
         };
@@ -149,6 +150,8 @@ async fn match_members(
                 if entry.id == listed.member_id {
                     local_member = Some(one);
                 }
+                // Keep the cluster's ID for the member, but take the name from the flags: a member
+                // that has not started has none in the cluster.
                 members.push(MemberInfo {
                     name: entry.name.clone(),
                     ..one.clone()
@@ -179,6 +182,8 @@ async fn match_members(
     let local_member =
         local_member.expect("the lists have equal lengths, and each member is in both");
     let id = local_member.id;
+    // The member has run before and lost its data. Reusing its ID could let it vote twice in one
+    // term.
     if is_started(local_member) {
         let url = url.clone();
         return Err(BootError::Bootstrapped { id, url });
@@ -275,6 +280,7 @@ pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoEr
 fn read_member(value: &Value) -> Option<MemberInfo> {
     let urls = |field| {
         let all = match &value[field] {
+            // etcd omits the client URLs of a member that has not started.
             Value::Null => return Some(Vec::new()),
             other => other.as_array()?,
         };

@@ -122,6 +122,7 @@ fn settings<T>(text: String) -> Result<T, BootError> {
 /// See [`import_flags`](super::import_flags).
 pub(super) fn flags_of(plan: &Plan) -> String {
     let member = local_member(plan);
+    // These are the defaults, so no flags are needed.
     if plan.members.len() == 1
         && member.name == "default"
         && member.peer_urls == ["http://localhost:2380"]

@@ -55,6 +55,7 @@ async fn search(
             "" => service.to_owned(),
             suffix => format!("{service}-{suffix}"),
         };
+        // The trailing dot makes the name absolute.
         let record = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
         if let Err(reason) = search.add_service(scheme, &record).await {
             failures.push(format!(
@@ -63,6 +64,7 @@ async fn search(
         }
     }
     let name = &config.member.name;
+    // Most domains have only one of the two services, so a single failed query is not an error.
     if search.members.is_empty() {
         return Err(BootError::Srv(failures.join("; ")));
     }
@@ -116,6 +118,8 @@ impl Search<'_> {
                 }
                 Some(_) => self.config.member.name.clone(),
                 None => {
+                    // SRV records carry no member names. Each member publishes its real name when
+                    // it starts.
                     self.unnamed += 1;
                     (self.unnamed - 1).to_string()
                 }

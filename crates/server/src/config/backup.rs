@@ -111,6 +111,7 @@ fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
 /// Returns `None` if backups are disabled.
 pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, SettingError> {
     let Some(url) = settings.optional("backup-to") else {
+        // The key is also used to read --restore-from.
         if settings.text("restore-from").is_empty() {
             settings.warn_without("backup-to", &["backup-key-file"]);
         }
@@ -148,6 +149,7 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
         );
     }
     let at = target(settings.text("restore-at")).ok();
+    // Each founder reads the backup at a different time, so "latest" could differ between them.
     let Some(at) = at.filter(|at| *at != RecoveryTarget::Latest) else {
         return invalid(
             "--restore-from requires --restore-at: a revision, or a time such as \

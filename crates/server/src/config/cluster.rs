@@ -103,6 +103,7 @@ pub(super) fn parse_addresses(text: &str) -> Result<Vec<Url>, SettingError> {
     for entry in list::<Vec<_>>(text) {
         // The connections of servers that prove the secret always use TLS.
         let address = entry.rsplit("://").next().unwrap_or_default();
+        // Try HOST:PORT, then a host without a port, then a bare IPv6 address.
         let candidates = [
             address.to_owned(),
             format!("{address}:2380"),

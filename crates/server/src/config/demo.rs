@@ -56,8 +56,10 @@ pub(super) fn parse(
     settings.read_variables(&variables)?;
     let console = settings.values.entry("console");
     console.or_insert_with(|| "write".to_owned());
+    // Pass variables on as flags: the members start without any ETCD_* variables.
     let values = settings.values.iter();
     let flags = Vec::from_iter(values.map(|(name, value)| format!("--{name}={value}")));
+    // Validate here, so that a mistake is reported once and not buried in three logs.
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
     if !config.enable_v2 || !config.enable_grpc_gateway {
         let reason = "quorate demo needs --enable-v2 and --enable-grpc-gateway for its own client";

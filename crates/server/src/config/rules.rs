@@ -44,9 +44,11 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     }
     let (heartbeat_interval, election_timeout) = timing(settings)?;
     let join_urls = parse_addresses(settings.text("join"))?;
+    // This changes the defaults of the URL flags, so it must run before they are read.
     let join = join(settings, &join_urls)?;
     let initial_cluster = initial_cluster(settings)?;
     let auto_compaction = auto_compaction(settings)?;
+    // As in etcd, this rule applies to flags and variables, but not to the config file.
     let is_set = |flag| settings.is_set(flag) && !settings.is_file;
     if is_set("listen-client-urls") && !is_set("advertise-client-urls") {
         return invalid(
@@ -90,6 +92,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         unsafe_no_fsync: unsafe_no_fsync(settings),
         quota_bytes: match settings.get::<i64>("quota-backend-bytes") {
             0 => Some(DEFAULT_QUOTA_BYTES),
+            // A negative value disables the quota.
             bytes => u64::try_from(bytes).ok(),
         },
         history_memory_bytes: settings.get("history-memory-bytes"),
@@ -353,6 +356,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
             keep_at_least: 1_000,
         }),
         ("periodic" | "", _) => {
+            // As in etcd, a bare number means hours.
             let retention = match text.parse::<u64>().map(|hours| hours.checked_mul(3_600)) {
                 Ok(Some(seconds)) => Duration::from_secs(seconds),
                 Ok(None) => return Err(bad(format!("{text} hours is out of range"))),
@@ -439,6 +443,7 @@ fn log_outputs(names: &[String]) -> Result<Vec<LogOutput>, SettingError> {
             "stdout" => LogOutput::Stdout,
             file => LogOutput::File(file.into()),
         };
+        // Several names mean stderr, which must not get each line twice.
         if !outputs.contains(&output) {
             outputs.push(output);
         }
@@ -472,6 +477,7 @@ impl Restore {
                  others with empty data directories) and run `quoratectl cluster resize`",
             );
         }
+        // Use the server's rules, so that the member gets the IDs and defaults it will start with.
         let mut settings = Settings::default();
         for (flag, value) in [
             ("name", Some(&self.name)),

@@ -15,6 +15,7 @@ use super::settings::Settings;
 /// The settings for clients, whose flags have no prefix, or for members (`peer-`).
 pub(super) fn transport(settings: &Settings, prefix: &str) -> Transport {
     let flag = |name| format!("{prefix}{name}");
+    // etcd's naming is irregular: --cert-file has no prefix, but --client-crl-file does.
     let prefixed = |name| match prefix {
         "" => format!("client-{name}"),
         _ => flag(name),
@@ -177,6 +178,7 @@ fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), Sett
         if max == TlsVersion::Tls12 {
             return invalid("--cipher-suites has no supported suite for TLS 1.2");
         }
+        // No TLS 1.2 suite is left, and an empty list would enable the default ones.
         choice.min_version = TlsVersion::Tls13;
     }
     Ok(())

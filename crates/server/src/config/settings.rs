@@ -43,6 +43,7 @@ impl Settings {
             return Ok(());
         }
         let value = flag.kind.canonical(value)?;
+        // Generated configurations often spell out etcd's defaults, which deserve no warning.
         if !flag.has_effect && !flag.is_default(&value) {
             // `layout` still uses this directory to lock etcd out.
             let effect = if flag.name == "wal-dir" {
@@ -206,6 +207,7 @@ impl Settings {
                 .trim_start_matches("ETCD_")
                 .to_lowercase()
                 .replace('_', "-");
+            // The round trip rejects spellings such as ETCD_name, which etcd does not read either.
             let flag = table::find(&name).filter(|_| variable(&name) == *written);
             let Some(flag) = flag else {
                 // Do not log the value, which may be a password for another program.

@@ -111,6 +111,7 @@ pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
         Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
     );
     match (&public, &private) {
+        // HMAC has no public key: the same secret signs and verifies.
         (_, None) if is_secret => {
             invalid("missing key data: priv-key must be the file with the secret")
         }

@@ -73,6 +73,7 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
 pub(super) fn suggestion(name: &str, written: impl Fn(&str) -> String) -> String {
     let distance = |flag: &&str| strsim::osa_distance(name, flag);
     let closest = flags().map(|flag| flag.name).min_by_key(distance);
+    // Allow one typo per four characters, so that short flags do not match everything.
     let closest = closest.filter(|flag| distance(flag) <= flag.len() / 4);
     closest.map_or_else(String::new, |flag| {
         format!("; did you mean {}?", written(flag))

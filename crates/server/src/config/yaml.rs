@@ -62,6 +62,7 @@ fn read_section(
         if !keys.insert(key.clone()) {
             return invalid(format!("{name} has a duplicate key: {key}"));
         }
+        // etcd's sample file lists many keys without a value.
         if is_null(value) {
             continue;
         }
@@ -111,6 +112,7 @@ fn join(section: &str, key: &str) -> String {
 /// The only document of the text, with unparsed scalars. `None` for an empty text.
 fn load(text: &str) -> Result<Option<Yaml<'_>>, SettingError> {
     let mut loader = YamlLoader::<Yaml<'_>>::default();
+    // Keep scalars as written, so that a name such as `007` does not become a number.
     loader.early_parse(false);
     Parser::new_from_str(text)
         .load(&mut loader, true)

@@ -38,6 +38,7 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
         else {
             continue;
         };
+        // Resolve lazily: a server with explicit URLs should not wait for DNS.
         if candidates.is_none() {
             candidates = Some(local_addresses(&member.join_urls, &host_name).await);
         }
@@ -90,6 +91,7 @@ fn source(target: IpAddr) -> Option<IpAddr> {
         IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
     let socket = UdpSocket::bind((any, 0)).ok()?;
+    // Connecting a UDP socket only makes the kernel pick a route and a source address.
     socket.connect(SocketAddr::new(target, 2380)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }

@@ -79,6 +79,7 @@ impl Round {
             JoinSettings::is_dns_name(&Vec::from_iter(join_urls.iter().map(Url::authority)));
         for (entry, url) in join_urls.iter().enumerate() {
             if is_dns_name {
+                // One name stands for all servers, so each of its addresses is probed separately.
                 let (host, port) = (url.host.clone(), url.port);
                 round
                     .tasks
@@ -111,6 +112,7 @@ impl Round {
                         self.failures
                             .insert("--join".to_owned(), PostError::NoAddress);
                     }
+                    // All addresses come from the only entry of --join.
                     for address in addresses {
                         self.request(
                             Some(0),

@@ -34,6 +34,7 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
     let _ = FORCE_NEW_CLUSTER.remove(path);
     loop {
         let request = FORCE_NEW_CLUSTER.receive(path).await;
+        // Run both checks concurrently, to finish before the command withdraws its request.
         let (peers, backup) = tokio::join!(check(node), async {
             match request == IGNORE_BACKUP {
                 true => Ok(()),
@@ -68,6 +69,8 @@ pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
             .extend(Some(probe.status).filter(|status| status.peer_urls != local_status.peer_urls));
     }
     let mut failures = round.failures.iter();
+    // A server with a different secret is alive but cannot tell us its state, so it must not be
+    // taken for lost.
     let other_secret = failures.find(|(_, error)| error.is_other_secret());
     check_recovery(
         &local_status,
@@ -85,6 +88,8 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
     let (config, local_cluster_id) = (config.clone(), node.cluster_id());
     let local_end = (log_end.1, node.reader().revision().get());
     let end = blocking(move || {
+        // After an interrupted attempt, the member may have a new cluster ID that the backup has
+        // never seen.
         let cluster_id = old_cluster(&config).unwrap_or(local_cluster_id);
         backup
             .location
@@ -106,10 +111,14 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
 fn accept(config: &Config, cluster_id: u64) -> Result<(), Box<dyn Error>> {
     let path = &config.member.data_dir;
     let disk = FsDisk::open(path)?;
+    // Forcing a new cluster normally takes effect only once.
     ForceFlag::rearm(&disk)?;
+    // A repeated command must keep the ID recorded by the first attempt.
     if old_cluster(config).is_none() {
         replace_file(&disk, OLD_CLUSTER, format!("{cluster_id:x}").as_bytes())?;
     }
+    // Removing the file commits the request. If the command timed out and removed it first, this
+    // fails.
     Ok(FORCE_NEW_CLUSTER.remove(path)?)
 }
 
@@ -141,6 +150,7 @@ pub(crate) async fn finish(config: &Config, cluster_id: u64) {
         text += ". This replica is now a voter: once the other servers have joined, `quoratectl \
             status` shows how to make it a replica again";
     }
+    // An unchanged ID means that the attempt had no effect, and the old cluster is back.
     let is_recovered = old_id != cluster_id;
     if let Some(backup) = config.member.backup.clone().filter(|_| is_recovered) {
         let begin = move || restore::begin_generation(&backup.location, old_id, cluster_id);

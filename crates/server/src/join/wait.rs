@@ -125,6 +125,7 @@ impl WaitingServer {
         while let Some(probe) = round.next().await {
             let is_conclusive = self.joiner().is_conclusive(&probe.status);
             probes.push(probe);
+            // Do not wait for unreachable servers to time out once the outcome is known.
             if is_conclusive {
                 break;
             }
@@ -204,6 +205,7 @@ pub(crate) async fn wait(
         {
             step = Step::Wait(WaitReason::NoRoom(error.to_string()));
         }
+        // Follow the steps until one needs fresh statuses from another round.
         let reason = loop {
             step = match step {
                 Step::Wait(reason) => break reason,
@@ -213,6 +215,8 @@ pub(crate) async fn wait(
                 }
                 Step::Apply(url, application) => server.apply(tls, &url, &application).await,
                 Step::Record(agreement) => {
+                    // Persist first: other servers act on the agreement as soon as the status shows
+                    // it.
                     match &agreement {
                         Some(agreement) => agreement.save(dir.disk())?,
                         None => Agreement::remove(dir.disk())?,
@@ -247,6 +251,7 @@ pub(crate) async fn wait(
                 }
             };
         };
+        // Remember all recent lines, not just the last: reasons can alternate from round to round.
         let line = format!("{reason}{failures}");
         logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
         if !logged.iter().any(|(logged, _)| *logged == line) {
@@ -334,6 +339,7 @@ async fn report_if_slow<T>(
 ) -> T {
     let (began, mut step) = (Instant::now(), pin!(step));
     loop {
+        // The timeout only borrows the step, so expiring does not cancel it.
         if let Ok(result) = tokio::time::timeout(interval, &mut step).await {
             return result;
         }

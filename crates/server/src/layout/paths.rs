@@ -33,10 +33,12 @@ pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Con
     let nested = root.join(NESTED);
     let (has_note, has_database) = (root.join(NOTE).exists(), root.join(DATABASE).exists());
     let has_etcd_log = !logs(root)?.is_empty();
+    // The marker includes an empty database file, which is not etcd's.
     let has_etcd_database = has_database && !has_note;
     let has_flat_marker = root.join(MEMBER).is_file();
     let (is_nested, data) = match (data(root)?, data(&nested)?) {
         (Data::Absent, Data::Absent) => {
+            // There is no data yet. Stay with the layout that an earlier start has begun, if any.
             let is_begun = (has_note || nested.exists()) && !has_etcd_log && !has_etcd_database;
             let is_flat = has_flat_marker || (data_dir::is_begun(root) && !has_etcd_log);
             (!is_flat && (prefers_nested || is_begun), Data::Absent)
@@ -58,6 +60,7 @@ pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Con
 fn data(files: &Path) -> io::Result<Data> {
     let paths = list(files)?;
     let has = |name| paths.iter().any(|path| path.ends_with(name));
+    // The flag files come first: data files exist in those states too.
     Ok(if has(PROVISIONAL) {
         Data::Provisional
     } else if has(EXPORTED) {

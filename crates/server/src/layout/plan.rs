@@ -114,9 +114,11 @@ impl Start {
 pub(super) fn recover(contents: Contents) -> Vec<Step> {
     let has_log = contents.has_etcd_log;
     let mut steps = match contents.data {
+        // etcd is already locked out, so finish the import.
         Data::Provisional if contents.is_exchanged => vec![Step::ConfirmImport],
         // SWAP-1: etcd may have written since.
         Data::Provisional if has_log => vec![Step::DiscardImport],
+        // etcd's log is installed and etcd may have run since, so finish the revert.
         Data::Exported if has_log => vec![Step::RemoveExport, Step::Retire],
         Data::Live | Data::Exported if contents.has_export && !has_log => {
             vec![Step::CancelRevert, Step::RemoveExport]
@@ -156,6 +158,7 @@ pub(super) fn revert(contents: Contents) -> Result<Vec<Step>, Conflict> {
         Data::Absent => Err(Conflict::NoData),
         Data::Provisional | Data::Exported => Err(Conflict::NoLog),
         Data::Live => {
+            // etcd must not start on a half-written export. Installing its log lets it back in.
             let mut steps = lock_out(contents);
             steps.extend([
                 Step::Export,

@@ -69,6 +69,7 @@ impl LockedDir {
                 Err(TryLockError::Error(error)) => return Err(error.into()),
             }
         }
+        // File names begin with a fixed-width sequence number. etcd always locks the newest file.
         if let Some(newest) = logs.iter().max() {
             let file = File::open(newest)?;
             match fcntl_lock(&file, FlockOperation::NonBlockingLockShared) {
@@ -92,6 +93,7 @@ impl LockedDir {
     pub(super) fn run(&mut self, steps: &[Step]) -> Result<(), Cause> {
         for step in steps {
             self.perform(*step)?;
+            // Crash recovery infers progress from the files, so steps must reach the disk in order.
             self.sync(&self.path(MEMBER))?;
         }
         Ok(())
@@ -144,6 +146,7 @@ impl LockedDir {
             peer_urls: peer_urls.unwrap_or_else(|| self.peer_urls.clone()),
             ..MemberInfo::default()
         };
+        // Write the flag before any data, or a crash would leave a partial import that looks live.
         self.write(&self.files.join(PROVISIONAL), "")?;
         let disk = FsDisk::open(&self.files)?;
         let journal = JournalConfig::default();
@@ -169,6 +172,7 @@ impl LockedDir {
         for path in paths::member_files(&self.files)? {
             self.remove(&path)?;
         }
+        // Remove the flag last, so that an interrupted cleanup is repeated.
         self.remove_flag(PROVISIONAL)
     }
 
@@ -224,6 +228,7 @@ impl LockedDir {
     fn retire(&mut self) -> io::Result<()> {
         self.remove(&self.path(NOTE))?;
         for path in paths::member_files(&self.files)? {
+            // Spare segments hold no live data and are not worth keeping.
             if paths::has_extension(&path, &["spare"]) {
                 self.remove(&path)?;
             } else {

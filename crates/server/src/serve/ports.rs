@@ -83,6 +83,8 @@ impl<'a> Ports<'a> {
         let port = self.port(role, Router::new(role, api, grpc.clone()));
         let threads = match role {
             Role::Client => self.client_threads.clone(),
+            // These stay on the main thread, so that Raft messages do not queue behind client
+            // threads' work.
             Role::Peer | Role::Metrics => Arc::default(),
         };
         for listener in listeners {

@@ -21,6 +21,7 @@ const MEMBER: &str = "quorate-member";
 
 /// Creates the files, and prints what to do with them.
 pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
+    // Check all names first, so that a conflict leaves no partial output.
     for Subject { name, .. } in subjects {
         if [MEMBER, "ca"].contains(&name.as_str()) {
             return Err(format!("the name {name} is reserved: choose another one").into());
@@ -36,6 +37,7 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     let authority = open_authority(dir)?;
     let members = subjects.iter().filter(|subject| !subject.hosts.is_empty());
     let urls = members.map(|member| (member.name.clone(), url(&member.hosts[0], 2380)));
+    // A member added later needs the members from earlier runs in its initial cluster.
     let mut cluster = initial_cluster(dir);
     cluster.extend(urls);
     let cluster = Vec::from_iter(cluster.iter().map(|(name, url)| format!("{name}={url}")));
@@ -69,6 +71,7 @@ fn initial_cluster(dir: &Path) -> BTreeMap<String, String> {
 /// Reads the authority in a directory, or creates it.
 fn open_authority(dir: &Path) -> Result<Authority> {
     let [cert, key] = ["ca.crt", "ca.key"].map(|file| dir.join(file));
+    // If only one of the two exists, fail to read it instead of creating a mismatched pair.
     if cert.exists() || key.exists() {
         let (authority, warning) = Authority::read(&cert, &key)?;
         warning.into_iter().for_each(note);
@@ -99,6 +102,7 @@ fn create_member(authority: &Authority, dir: &Path, member: &Subject, cluster: &
     for dir in [&files, &etc.join("default")] {
         fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
     }
+    // Let clients on the member's host connect over loopback.
     let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let hosts = [&member.hosts[..], &local].concat();
     let [cert, key] = ["member.crt", "member.key"].map(|file| files.join(file));

@@ -33,6 +33,7 @@ fn write(file: &Path) -> io::Result<()> {
     let linked = fs::hard_link(&temporary, &file);
     fs::remove_file(temporary)?;
     linked?;
+    // Sync the directory to make the new name durable.
     File::open(file.with_file_name(""))?.sync_all()
 }
 

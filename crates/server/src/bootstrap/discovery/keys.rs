@@ -118,6 +118,7 @@ fn entry(kv: &Value) -> Option<Entry> {
     Some(Entry {
         id: text("key")?.rsplit('/').next()?.to_owned(),
         pairs: text("value")?,
+        // The JSON gateway encodes 64-bit integers as strings.
         created: kv["create_revision"].as_str()?.parse().ok()?,
     })
 }
@@ -148,6 +149,7 @@ impl Registry for Keys<'_> {
     async fn register(&self, id: &str, pairs: &str) -> Result<bool, Failure> {
         let key = BASE64.encode(format!("{}/members/{id}", self.prefix));
         let request = json!({
+            // A create revision of 0 means that the key does not exist.
             "compare": [{"key": key, "target": "CREATE", "result": "EQUAL", "create_revision": "0"}],
             "success": [{"request_put": {"key": key, "value": BASE64.encode(pairs)}}],
         });

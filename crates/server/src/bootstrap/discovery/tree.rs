@@ -33,6 +33,7 @@ impl<'a> Tree<'a> {
     /// Decodes the response to a GET of a key below the token. The key must exist.
     fn read(&self, response: Result<Response, RequestError>) -> Result<(Response, Value), Failure> {
         let (response, event) = decode(response?)?;
+        // 100 is the v2 error "Key not found".
         if response.status == 404 && event["errorCode"] == 100 {
             let url = self.url.to_owned();
             return Err(Failure::Final(DiscoveryError::SizeNotFound(url)));
@@ -87,6 +88,7 @@ impl Registry for Tree<'_> {
         let (response, event) = decode(response?)?;
         match (response.status, event["errorCode"].as_u64()) {
             (200 | 201, None) => Ok(true),
+            // 105 is the v2 error "Key already exists".
             (412, Some(105)) => Ok(false),
             _ => Err(bad_endpoint(&response)),
         }
@@ -103,6 +105,7 @@ impl Registry for Tree<'_> {
                 sleep(RETRY_DELAY).await;
                 Ok(())
             }
+            // A watch that times out is not a failure: nobody has registered.
             Err(_) if began.elapsed() >= WATCH_TIMEOUT => Ok(()),
             Err(error) => Err(error.into()),
         }
