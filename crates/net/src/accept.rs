@@ -130,8 +130,8 @@ impl<H: Handler> Port<H> {
                 tracing::warn!(
                     limit = self.counters.connections_bound.get(),
                     remote_addr = open.address_text(),
-                    "too many client connections: closing some for new ones; find their owner \
-                     with `quoratectl clients`, or raise the limits on open files and memory"
+                    "too many client connections; closing some to make room. Find the source with \
+                     `quoratectl clients`, or raise the open file and memory limits"
                 );
             }
         }

@@ -37,8 +37,10 @@ use crate::unread::Unread;
 use crate::{MemoryCharge, fast_path, panics};
 
 /// The response to a request whose head did not arrive in time.
-const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nContent-Type: text/plain; charset=utf-8\r\n\
-    Connection: close\r\nContent-Length: 52\r\n\r\nthe head of the request did not arrive in 20 seconds\n";
+const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\
+    Content-Type: text/plain; charset=utf-8\r\n\
+    Connection: close\r\nContent-Length: 59\r\n\r\n\
+    timed out after 20 seconds waiting for the request headers\n";
 
 /// The limit on hyper's read buffer, and so on the head of a request. A member allows one
 /// connection for twice as much memory.
@@ -122,7 +124,7 @@ pub(crate) async fn serve<H: Handler>(
     if protocol == Protocol::Tls {
         port.counters.tls.unexpected.increment();
         let from = stream.open.address;
-        tracing::warn!(remote_addr = %from, "rejected connection: TLS to an http URL");
+        tracing::warn!(remote_addr = %from, "rejected connection: TLS handshake on an http:// URL");
         return close_with(stream, TLS_TO_HTTP_PORT).await;
     }
     let (role, counters) = (port.role, port.counters.clone());
@@ -253,7 +255,7 @@ impl<H: Handler> Connection<H> {
                 () = close_with(tokio::io::join(read, Buffered(output)), &[]) => {}
                 () = shutdown(&mut self.stopping) => {}
             },
-            Err(error) => tracing::debug!(%error, %from, "connection ended"),
+            Err(error) => tracing::debug!(%error, %from, "connection closed"),
         }
     }
 
@@ -266,7 +268,7 @@ impl<H: Handler> Connection<H> {
         let (stage, stopping) = (&self.stage, &self.stopping);
         let served = fast_path::serve(stream, first, handler, client, stage, unread, stopping);
         let served = served.await.inspect_err(|error| {
-            tracing::debug!(%error, from = %self.stream.open.address, "connection ended");
+            tracing::debug!(%error, from = %self.stream.open.address, "connection closed");
         });
         let is_open = served.unwrap_or(false);
         if !is_open {
@@ -298,7 +300,7 @@ impl<H: Handler> Connection<H> {
             served
         });
         if let Err(error) = served.await {
-            tracing::debug!(%error, %from, "a peer's connection ended");
+            tracing::debug!(%error, %from, "peer connection closed");
         }
     }
 
@@ -330,7 +332,7 @@ impl<H: Handler> Connection<H> {
             served
         });
         if let Err(error) = served.await {
-            tracing::debug!(%error, %from, "connection ended");
+            tracing::debug!(%error, %from, "connection closed");
         }
         close_with(serving.into_stream(), &[]).await;
     }

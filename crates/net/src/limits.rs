@@ -62,7 +62,7 @@ pub fn max_open_files() -> Option<u64> {
 /// Lets this process open as many files as the system allows, as Go's runtime does for etcd.
 pub fn raise_max_open_files() {
     if let Err(error) = quorate_os::raise_open_file_limit() {
-        tracing::debug!(%error, "could not raise the limit of open files");
+        tracing::debug!(%error, "could not raise the open file limit");
     }
 }
 

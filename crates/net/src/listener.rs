@@ -25,7 +25,7 @@ pub struct ListenError {
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "; another program uses this address: stop it, or choose another URL"
+            "; another process is using this address: stop it or choose another URL"
         }
         _ => "",
     }

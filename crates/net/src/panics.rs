@@ -17,8 +17,8 @@ use http::Response;
 
 use crate::Counters;
 
-const MESSAGE: &str = "internal error: this is a bug in Quorate, and the member's log has the \
-    details. The request may have taken effect";
+const MESSAGE: &str = "internal error: this is a bug in Quorate; see the member's log for \
+     details. The request may have taken effect";
 
 type Panic = Box<dyn Any + Send>;
 

@@ -124,7 +124,8 @@ impl Tls {
         let secret_file = settings.join_secret_file.as_deref();
         if secret_file.is_some() && settings.max_version < TlsVersion::Tls13 {
             tracing::warn!(
-                "--tls-max-version does not apply to the join secret, which needs TLS1.3"
+                "--tls-max-version does not apply to join secret connections, which require TLS \
+                 1.3"
             );
         }
         let mut tls = Self {

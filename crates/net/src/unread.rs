@@ -95,7 +95,7 @@ impl Unread {
                 break;
             }
         }
-        let reason = "the client does not read its responses, and too many wait";
+        let reason = "the client is not reading its responses and the response buffers are full";
         Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason))
     }
 }

@@ -73,7 +73,7 @@ impl AuditLog {
         let mut ended = self.ended.clone();
         // Nothing is ever sent: `changed` returns when the thread drops the sender.
         if timeout(CLOSE_TIMEOUT, ended.changed()).await.is_err() {
-            tracing::error!("the file of the audit log blocks: its last lines are lost");
+            tracing::error!("timed out flushing the audit log; the last lines were lost");
         }
     }
 

@@ -84,7 +84,8 @@ impl Backups {
         let last = verified.catalog.last_index();
         if verified.problems.is_empty() && last < uploaded {
             verified.problems.push(format!(
-                "the backup ends with log entry {last}, but this member has uploaded {uploaded}"
+                "the backup ends with log entry {last}, but this member uploaded entries up to \
+                 {uploaded}"
             ));
         }
         Ok(verified)

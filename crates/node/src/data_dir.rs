@@ -33,11 +33,12 @@ const MOVING: &str = ".moving";
 pub enum NotDataDir {
     /// An import or a restore was interrupted.
     #[error(
-        "the import or restore into {} did not finish: run it again, or delete the directory", .0.display()
+        "the import or restore into {} did not finish: run it again, or delete the directory",
+        .0.display()
     )]
     Unfinished(PathBuf),
     /// It is an etcd data directory.
-    #[error("{} is etcd's data directory, not Quorate's", .0.display())]
+    #[error("{} is an etcd data directory, not a Quorate one", .0.display())]
     Etcd(PathBuf),
     /// It is neither Quorate's nor etcd's.
     #[error("{} is not a Quorate data directory", .0.display())]
@@ -57,8 +58,8 @@ pub enum CreateError {
     },
     /// The directory already contains files.
     #[error(
-        "data-dir {:?} exists, and is not empty: choose another one, or move all of it away with \
-        `mv {path} {path}.old`",
+        "data-dir {:?} exists and is not empty: choose another directory, or move this one aside \
+         with `mv {path} {path}.old`",
         .0.display().to_string(),
         path = shell_word(.0)
     )]
@@ -91,7 +92,7 @@ impl fmt::Display for WipeAdvice {
         write!(
             out,
             "To empty the data directory, run `rm -r {}`; unlike etcd, Quorate does not keep its \
-            files in the subdirectory `member`",
+             files in the `member` subdirectory",
             shell_word(&self.0)
         )
     }

@@ -140,7 +140,7 @@ impl EventLoop {
             log.stop()
         });
         if let Ok(Err(error)) = joined.await {
-            tracing::error!(%error, "could not write the last batch of the log");
+            tracing::error!(%error, "could not write the final log batch");
         }
     }
 

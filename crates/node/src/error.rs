@@ -20,15 +20,16 @@ pub enum Unavailable {
     #[error("request is too large")]
     TooLarge,
     /// Not done: the answer would be longer than this many bytes.
-    #[error("the response would be longer than {} MiB: request fewer keys", .0 >> 20)]
+    #[error("the response would exceed {} MiB: request fewer keys", .0 >> 20)]
     ResponseTooLong(u64),
     /// Not done: the tenant has reached a limit on this member, which has this value.
     #[error("{}", Refusal::Exceeded(*.0, *.1))]
     Exceeded(Limit, u64),
     /// Not done: the tenant's connections use all their memory on this member.
     #[error(
-        "too many requests: the tenant's connections use all their memory on this member. Read \
-         responses, send fewer requests at once, or ask the operator to raise memory-bytes"
+        "too many requests: the tenant's connections have reached their memory limit on this \
+         member. Read pending responses, send fewer concurrent requests, or ask the operator to \
+         raise memory-bytes"
     )]
     BuffersFull,
     /// Not done: see [`quorate_accounts::max_holding`].
@@ -39,7 +40,8 @@ pub enum Unavailable {
     ShareUsed,
     /// Not done: it would block other requests for too long; see [`quorate_store::CostLimits`].
     #[error(
-        "the txn examines the same keys too often, or too many values or leases: split it, or use smaller ranges"
+        "the txn is too expensive (overlapping ranges, or too many values or leases): split it or \
+         use smaller ranges"
     )]
     TooMuchWork,
     /// Not done: the leader did not append it to the log.
@@ -50,15 +52,15 @@ pub enum Unavailable {
     NoLeader,
     /// Not done: keys of another cluster are still being copied.
     #[error(
-        "this cluster is being copied from another one, and keys are missing: use the old cluster until \
-         `quorate migrate --cut-over` says that clients may switch"
+        "this cluster is a migration target and does not have all keys yet: use the old cluster \
+         until `quorate migrate --cut-over` reports that clients can switch"
     )]
     Incomplete,
     /// Not done: this member's state is quarantined.
     #[error("this member's state is being rebuilt")]
     Quarantined,
     /// Not done: this member cannot apply the cluster's changes.
-    #[error("this member does not receive the cluster's changes: use another endpoint")]
+    #[error("this member is not receiving updates from the cluster: use another endpoint")]
     Stalled,
     /// Not done: the store no longer exists, or its tenant is not active.
     #[error("{}", Refusal::Closed)]

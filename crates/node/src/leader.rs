@@ -57,10 +57,12 @@ impl Leadership {
         drop(seen);
         match (was_stalled, status.is_stalled) {
             (false, true) => tracing::warn!(
-                "this member cannot apply the cluster's changes, and sends its clients elsewhere; \
-                 check its disk, and its connection to the leader in both directions"
+                "this member cannot apply updates from the cluster and is turning clients away; \
+                 check its disk and its connectivity to and from the leader"
             ),
-            (true, false) => tracing::info!("this member applies the cluster's changes again"),
+            (true, false) => {
+                tracing::info!("this member resumed applying updates from the cluster")
+            }
             _ => {}
         }
         // Waiters choose their error by the cause, so wake them even if `is_lost` stays true.

@@ -191,7 +191,7 @@ impl Outbox {
     pub(crate) fn take(&self, out: &mut BytesMut) -> io::Result<usize> {
         let mut queue = self.queue();
         if queue.bytes > MAX_QUEUED {
-            let reason = "the peer does not read from the connection";
+            let reason = "the peer is not reading from the connection";
             return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
         }
         let mut taken = 0;

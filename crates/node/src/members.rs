@@ -95,7 +95,7 @@ impl Members {
                     name = application.name,
                     member_id = format!("{:x}", application.token),
                     peer_urls = application.peer_urls.join(","),
-                    "added a server that asked to join"
+                    "accepted join request"
                 ),
                 Ok(Err(refusal)) => return Verdict::Refused(refusal.to_string()),
                 Err(error) => return Verdict::Refused(error.to_string()),

@@ -129,16 +129,15 @@ impl Running {
         // Recovery may have removed or replaced some of the files that were mapped above.
         segments.unmap_removed();
         for corrupt in &opened.rejected {
-            tracing::warn!(%corrupt, "ignored corrupt data that this member can start without");
+            tracing::warn!(%corrupt, "ignored corrupt data that is not needed for startup");
         }
         if let Some(torn) = &opened.recovered.torn {
             tracing::warn!(
                 file = torn.file,
                 offset = torn.offset,
                 last_index = torn.last_index,
-                "discarded the last batch of the log, which is incomplete: if the member was \
-                killed or lost power, it was never acknowledged; if not, the disk has lost a \
-                write"
+                "discarded an incomplete batch at the end of the log. If the member was killed or \
+                 lost power, the batch was never acknowledged; otherwise, the disk lost a write"
             );
         }
         // After reading the log, because an unapplied entry may add a member.
@@ -167,7 +166,10 @@ impl Running {
                 .voters()
                 .any(|id| id == identity.member)
             {
-                tracing::warn!("--replica is ignored, because this member votes: remove it first");
+                tracing::warn!(
+                    "--replica is ignored because this member is a voter; remove it from the \
+                     cluster first"
+                );
             }
         }
         tracing::info!(
@@ -336,13 +338,12 @@ impl Running {
         if self.is_forced {
             tracing::warn!(
                 cluster_id = format!("{:x}", node.cluster_id()),
-                "removed all other members permanently, because of --force-new-cluster; remove \
-                this flag now"
+                "--force-new-cluster permanently removed all other members; remove this flag now"
             );
             if node.has_tenants().await {
                 tracing::warn!(
-                    "this member may have missed a move or a deletion of a tenant: check \
-                    `quoratectl tenant list`, and delete those that another cluster serves"
+                    "this member may have missed a tenant move or deletion: check `quoratectl \
+                     tenant list` and delete any tenants that another cluster now serves"
                 );
             }
         }
@@ -376,7 +377,11 @@ impl Running {
             && is_final.await
             && let Err(error) = mark_outdated(disk)
         {
-            tracing::error!(%error, "could not mark the data directory as outdated: do not start it again");
+            tracing::error!(
+                %error,
+                "could not mark the data directory as outdated; do not start a member from it \
+                 again"
+            );
         }
         disk.note_if_moved();
     }
@@ -386,13 +391,13 @@ impl Running {
 fn choose_syncs(config: &Config, disk: &FsDisk, is_alone: bool) -> Result<(), LogError> {
     if config.unsafe_no_fsync && is_alone {
         tracing::warn!(
-            "writes are not synced, because of --unsafe-no-fsync: a power failure or a kernel \
-            crash can destroy all data"
+            "--unsafe-no-fsync is set, so writes are not synced: a power failure or kernel crash \
+             can destroy all data"
         );
         return Ok(disk.skip_syncs()?);
     }
     if config.unsafe_no_fsync {
-        tracing::warn!("--unsafe-no-fsync is ignored, because the cluster has other members");
+        tracing::warn!("--unsafe-no-fsync is ignored because the cluster has other members");
     }
     Ok(disk.resume_syncs()?)
 }

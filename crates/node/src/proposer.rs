@@ -614,10 +614,18 @@ impl Proposer {
                     tracing::info!(command = ?operation, "applied an automatic command")
                 }
                 (_, Ok(Err(refusal))) => {
-                    tracing::warn!(command = ?operation, %refusal, "an automatic command was refused");
+                    tracing::warn!(
+                        command = ?operation,
+                        %refusal,
+                        "automatic command was rejected"
+                    );
                 }
                 (_, Err(error)) => {
-                    tracing::warn!(command = ?operation, %error, "an automatic command failed; retrying");
+                    tracing::warn!(
+                        command = ?operation,
+                        %error,
+                        "automatic command failed; retrying"
+                    );
                 }
             }
         };

@@ -71,13 +71,13 @@ impl Gate {
 pub fn describe(reason: Quarantine) -> String {
     match reason {
         Quarantine::Differs { index } => {
-            format!("its state at entry {index} differs from that of most members")
+            format!("its state at entry {index} differs from the majority's")
         }
         Quarantine::Lost { index, .. } => {
             format!("its log is corrupt and cannot be applied up to entry {index}")
         }
         Quarantine::Rebuilt { until } => {
-            format!("it has received a state, and is applying the log up to entry {until} again")
+            format!("it received a state snapshot and is replaying the log up to entry {until}")
         }
     }
 }

@@ -69,26 +69,23 @@ impl Shortages {
             (false, true) => tracing::error!(
                 keys_bytes,
                 memory_limit_bytes,
-                "the keys do not fit into the memory: delete keys, or raise the memory limit"
+                "keys no longer fit in memory: delete keys or raise the memory limit"
             ),
-            (true, false) => tracing::info!(keys_bytes, "the keys fit into the memory again"),
+            (true, false) => tracing::info!(keys_bytes, "keys fit in memory again"),
             (false, false) | (true, true) => {}
         }
     }
 
     pub(crate) fn report(&self, compaction: &EarlyCompaction) {
         let (counter, cause) = match compaction.shortage {
-            Shortage::Disk => (&self.disk_compactions, "the disk is too small for it"),
-            Shortage::Memory => (
-                &self.memory_compactions,
-                "the memory limit is too low for it",
-            ),
+            Shortage::Disk => (&self.disk_compactions, "not enough disk space"),
+            Shortage::Memory => (&self.memory_compactions, "the memory limit is too low"),
         };
         counter.increment();
         let mut warnings = self.warnings.lock();
         if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
             let (store, revision) = (compaction.store.0, compaction.revision.get());
-            tracing::warn!(store, revision, "compacting the history early: {cause}");
+            tracing::warn!(store, revision, "compacting history early: {cause}");
         }
     }
 }

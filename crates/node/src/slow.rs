@@ -53,25 +53,26 @@ impl SlowRequests {
         // Count everything before the current leader was found as time without a leader.
         let leaderless = took.saturating_sub(led.unwrap_or_default());
         let steps = [
-            ("there was no leader", leaderless),
+            ("waiting for a leader", leaderless),
             (
-                "this member's disk synced the log",
+                "syncing the log to disk",
                 self.process.disk_times().log.long_sync.share_since(began),
             ),
             (
-                "this member applied entries of the log",
+                "applying log entries",
                 self.process.metrics().applied.long.share_since(began),
             ),
         ];
         let longest = steps.into_iter().max_by_key(|(_, share)| *share);
         match longest.filter(|(_, share)| *share > took / 2) {
-            Some((step, share)) => format!("{step} for {} ms of it", share.as_millis()),
+            Some((step, share)) => format!("spent {} ms {step}", share.as_millis()),
             None if self.links.is_empty() => {
-                "no single step took half of it; the host may be overloaded".to_owned()
+                "no single step dominated; the host may be overloaded".to_owned()
             }
-            None => "no step on this member took half of it; look at the other members and the \
-                     network between them"
-                .to_owned(),
+            None => {
+                "no single step on this member dominated; check the other members and the network"
+                    .to_owned()
+            }
         }
     }
 }

@@ -179,7 +179,7 @@ impl Spool {
             .retain(|chunk| !chunk.is_empty() && !chunk.is_unique());
         self.in_flight.push(chunk.clone());
         let sent = self.sender.try_send(chunk);
-        sent.map_err(|_| io::Error::other("the receiver has disconnected"))
+        sent.map_err(|_| io::Error::other("the receiver disconnected"))
     }
 }
 
@@ -217,8 +217,8 @@ fn decide(
 
 fn no_space() -> io::Error {
     io::Error::other(
-        "the receiver is slow, and the disk of the data directory has no space to buffer the \
-         state for it: free some space",
+        "not enough disk space in the data directory to buffer the state for a slow receiver: free \
+         up some space",
     )
 }
 

@@ -113,7 +113,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         // Copy, because a slice would keep the whole read buffer alive as long as the frame.
         let frame = Bytes::copy_from_slice(&self.gathered[HEAD..HEAD + length]);
         if self::head(&[&frame])[4..] != crc {
-            let reason = "a frame has a wrong checksum";
+            let reason = "frame checksum mismatch";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         bytes::Buf::advance(&mut self.gathered, HEAD + length);

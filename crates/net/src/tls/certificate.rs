@@ -153,8 +153,8 @@ pub struct ClientCertificate {
 /// A certificate has a URI with the scheme `quorate`, but does not name exactly one tenant.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "the client certificate must have exactly one URI {TENANT_URI}ID, with the id in lower-case \
-     hex: create another one with `quoratectl tenant certificate`"
+    "the client certificate must have exactly one URI of the form {TENANT_URI}ID, with the ID in \
+     lowercase hex: issue a new certificate with `quoratectl tenant certificate`"
 )]
 pub struct InvalidTenantUri;
 

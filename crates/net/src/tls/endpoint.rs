@@ -161,7 +161,8 @@ impl Endpoint {
         (!wrong.is_empty()).then(|| {
             let FlagFile { flag, path } = identity.first_file();
             format!(
-                "--{flag}: {} is for {}, but this member is {}: others will refuse its certificate",
+                "--{flag}: {} is valid for {}, but this member advertises {}: clients and peers \
+                 will reject the certificate",
                 path.display(),
                 match names.is_empty() {
                     true => "no host".to_owned(),
@@ -194,7 +195,7 @@ impl Endpoint {
             reloaders.push(reloader);
         } else if !reloaders.is_empty() {
             // The file of the system is opened only when a handshake needs it.
-            let (endpoint, name) = (self.clone(), "the system's authorities".to_owned());
+            let (endpoint, name) = (self.clone(), "system CA bundle".to_owned());
             reloaders.push(Reloader::start(name, move || {
                 endpoint.refresh(authorities)
             })?);

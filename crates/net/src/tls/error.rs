@@ -17,7 +17,8 @@ pub enum TlsError {
     },
     /// The private key does not belong to the certificate.
     #[error(
-        "--{key_flag} and --{cert_flag}: tls: private key does not match public key ({key} is not the key of {cert})",
+        "--{key_flag} and --{cert_flag}: tls: private key does not match public key \
+         ({key} is not the key of {cert})",
         key = key.display(), cert = cert.display()
     )]
     OtherKey {
@@ -31,7 +32,7 @@ pub enum TlsError {
         cert: PathBuf,
     },
     /// A self-signed certificate could not be created or written.
-    #[error("cannot make a certificate in {directory}: {reason}", directory = directory.display())]
+    #[error("cannot create a certificate in {}: {reason}", directory.display())]
     SelfSigned {
         /// The directory for the certificate.
         directory: PathBuf,
@@ -42,7 +43,7 @@ pub enum TlsError {
     #[error("cannot start a thread for TLS: {0}")]
     Thread(#[source] std::io::Error),
     /// No flag names a file of authorities, and the system has none.
-    #[error("the system has no list of trusted authorities")]
+    #[error("no system CA bundle found")]
     NoAuthorities,
     /// The file of authorities is empty.
     #[error(transparent)]

@@ -63,7 +63,7 @@ impl FlagFile {
             // This text is Go's.
             io::ErrorKind::NotFound => self.invalid("no such file or directory"),
             io::ErrorKind::PermissionDenied => self.invalid(
-                "permission denied: the user that runs the server must be able to read it",
+                "permission denied: the file must be readable by the user running the server",
             ),
             _ => self.invalid(error),
         })
@@ -144,7 +144,7 @@ impl<T> Reloading<T> {
             Ok(value) => {
                 self.value = Arc::new(value);
                 if self.error.take().is_some() {
-                    tracing::info!(files = self.names(), "the files are valid again");
+                    tracing::info!(files = self.names(), "TLS files are valid again");
                 }
                 true
             }
@@ -152,7 +152,7 @@ impl<T> Reloading<T> {
             Err(error) => {
                 let error = error.to_string();
                 if self.error.as_ref() != Some(&error) {
-                    tracing::error!("{error}; the last valid version stays in use");
+                    tracing::error!("{error}; still using the last valid version");
                 }
                 self.error = Some(error);
                 false
@@ -213,7 +213,7 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
     };
     let chain = certificates(cert_file)?;
     let key = PrivateKeyDer::from_pem_slice(&key_file.bytes()?)
-        .map_err(|_| key_file.invalid("it has no unencrypted private key in PEM"))?;
+        .map_err(|_| key_file.invalid("no unencrypted PEM private key found"))?;
     CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(|error| {
         if !matches!(error, rustls::Error::InconsistentKeys(_)) {
             return key_file.invalid(format!("the key cannot be used: {error}"));
@@ -232,7 +232,7 @@ pub(super) fn authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
     let mut all = Authorities::new();
     for file in files {
         for certificate in certificates(file)? {
-            let invalid = |error| file.invalid(format!("a certificate is invalid: {error}"));
+            let invalid = |error| file.invalid(format!("invalid certificate: {error}"));
             all.push(Authority::new(certificate).map_err(invalid)?);
         }
     }
@@ -294,7 +294,7 @@ pub(super) fn revoked(files: &[FlagFile]) -> Result<Revoked, TlsError> {
     for file in files {
         let serials = certificate::revoked_serials(&file.bytes()?);
         all.extend(serials.map_err(|error| {
-            file.invalid(format!("it is not a certificate revocation list: {error}"))
+            file.invalid(format!("not a certificate revocation list: {error}"))
         })?);
     }
     Ok(all)
@@ -307,9 +307,9 @@ pub(super) fn certificates(file: &FlagFile) -> Result<Vec<CertificateDer<'static
     let bytes = file.bytes()?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match all {
-        Ok(all) if all.is_empty() => Err(file.invalid("it has no certificate in PEM")),
+        Ok(all) if all.is_empty() => Err(file.invalid("no PEM certificate found")),
         Ok(all) => Ok(all),
-        Err(error) => Err(file.invalid(format!("it is not PEM: {error}"))),
+        Err(error) => Err(file.invalid(format!("invalid PEM: {error}"))),
     }
 }
 

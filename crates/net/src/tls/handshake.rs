@@ -272,7 +272,7 @@ async fn check_client(
     let client = ClientCertificate::of(cert);
     // One authority may sign the certificates of members, of monitoring and of tenants.
     if role != Role::Client && client.tenant != Ok(None) {
-        let reason = "the certificate is a tenant's: it is valid only at client URLs";
+        let reason = "tenant certificates are valid only on client URLs";
         return Err(HandshakeError::Failed(reason.to_owned()));
     }
     Ok(Some(client))

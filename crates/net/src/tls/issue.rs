@@ -56,7 +56,7 @@ impl Authority {
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| named(cert, error))?;
         // With the wrong key, signing would succeed, but nobody could verify the certificates.
         if parsed.public_key().subject_public_key.data != pair.der_bytes() {
-            return Err(named(key, format!("is not the key of {}", cert.display())));
+            return Err(named(key, format!("key does not match {}", cert.display())));
         }
         let now_s = SystemTime::now()
             .duration_since(UNIX_EPOCH)?
@@ -64,13 +64,16 @@ impl Authority {
             .cast_signed();
         let days = (parsed.validity().not_after.timestamp() - now_s).div_euclid(24 * 3_600);
         if days < 0 {
-            let error = "has expired, so its certificates are refused. Renew it, or use an empty \
-                         directory to create a new authority";
+            let error = "the CA has expired, so its certificates will be rejected. Renew it, \
+                         or use an empty directory to create a new CA";
             return Err(named(cert, error));
         }
         let warning = (days < i64::from(DAYS)).then(|| {
             let cert = cert.display();
-            format!("warning: {cert} expires in {days} days, and the new certificates with it")
+            format!(
+                "warning: {cert} expires in {days} days; the new certificates will stop working \
+                 then"
+            )
         });
         let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| named(cert, error))?;
         Ok((
@@ -137,7 +140,7 @@ impl Authority {
         }
         // Check both files up front, to avoid leaving a new key next to an old certificate.
         if let Some(file) = [cert, key].into_iter().find(|file| file.exists()) {
-            let error = "exists already. To create a new certificate, delete it first";
+            let error = "already exists; delete it first to create a new certificate";
             return Err(named(file, error));
         }
         let pair = KeyPair::generate()?;

@@ -58,7 +58,7 @@ impl Reloader {
                 let began = Instant::now();
                 refresh();
                 if began.elapsed() < FAST_CHECK && progress.is_stalled.swap(false, SeqCst) {
-                    tracing::info!(files = progress.files, "the files respond again");
+                    tracing::info!(files = progress.files, "TLS files are readable again");
                 }
                 progress.finished_checks.send_replace(number);
             }
@@ -84,7 +84,7 @@ impl Reloader {
         if is_late && !progress.is_stalled.swap(true, SeqCst) {
             tracing::warn!(
                 files = progress.files,
-                "reading the files hangs or is slow; the last valid version stays in use"
+                "timed out reading TLS files; still using the last valid version"
             );
         }
     }

@@ -32,27 +32,27 @@ const CREATE_ADVICE: &str = "create a secret with `head -c 32 /dev/urandom | bas
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum SecretError {
     #[error(
-        "the join secrets differ: this member and the peer have no line of --join-secret-file in \
-         common. Copy the file from a member of the cluster; no restart is needed"
+        "the join secrets differ: this member and the peer have no secret in common. Copy the \
+         --join-secret-file from an existing member; no restart is needed"
     )]
     Mismatch,
     #[error(
-        "the clocks of this member and the peer differ by more than {} hours: correct the \
-         wrong one",
+        "the clocks of this member and the peer differ by more than {} hours: check their time \
+         synchronization",
         MAX_CLOCK_SKEW.as_secs() / 3_600
     )]
     ClockSkew,
     #[error(
         "the peer does not accept a join secret: start it with --join-secret-file, and check that \
-         this is its address for peers, not for clients"
+         this is its peer URL, not its client URL"
     )]
     NotAccepted,
     #[error(
-        "the peer presented no join secret, which TLS on this URL requires: if it is a member, \
-         start it with --join-secret-file"
+        "the peer presented no join secret, which is required for TLS on this URL: if it is a \
+         member, start it with --join-secret-file"
     )]
     NotPresented,
-    #[error("the join secret of this connection was removed from --join-secret-file")]
+    #[error("this connection's join secret was removed from --join-secret-file")]
     Removed,
 }
 
@@ -217,7 +217,7 @@ fn read(files: &[FlagFile]) -> Result<Vec<Authority>, TlsError> {
         unreachable!("the secrets are in one file")
     };
     let invalid = |reason: &str| file.invalid(format!("{reason}; {CREATE_ADVICE}"));
-    let text = String::from_utf8(file.bytes()?).map_err(|_| invalid("it is not text"))?;
+    let text = String::from_utf8(file.bytes()?).map_err(|_| invalid("not a text file"))?;
     let lines = (1..).zip(text.lines().map(str::trim));
     let mut authorities = Vec::new();
     for (number, line) in lines.filter(|(_, line)| !line.is_empty()) {
@@ -231,13 +231,13 @@ fn read(files: &[FlagFile]) -> Result<Vec<Authority>, TlsError> {
             return Err(invalid(&reason));
         }
         if authorities.len() == MAX_SECRETS {
-            let reason = format!("it has more than {MAX_SECRETS} secrets; remove the old ones");
+            let reason = format!("more than {MAX_SECRETS} secrets; remove the old ones");
             return Err(file.invalid(reason));
         }
         authorities.push(Authority::derive(line));
     }
     if authorities.is_empty() {
-        return Err(invalid("it has no secret"));
+        return Err(invalid("no secret found"));
     }
     Ok(authorities)
 }

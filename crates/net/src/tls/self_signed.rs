@@ -44,7 +44,8 @@ pub(super) fn ensure(
     tracing::warn!(
         path = %cert.display(),
         years,
-        "automatically generate certificates: clients that do not have this one cannot verify it"
+        "automatically generate certificates: the certificate is self-signed, so clients need a \
+         copy to verify it"
     );
     Ok((cert, key))
 }

@@ -216,8 +216,8 @@ async fn an_authority_is_trusted_only_while_it_is_valid() {
     let peer = member(ours.sign("m2", &["127.0.0.1"], 2));
     let expired = ours.reissued("ours", 2000, 2001);
     for (trusted, reason) in [
-        (expired.clone(), "authority has expired"),
-        (expired.clone() + &other.pem, "authority has expired"),
+        (expired.clone(), "CA certificate has expired"),
+        (expired.clone() + &other.pem, "CA certificate has expired"),
         (ours.reissued("ours", 3000, 3001), "is not valid yet"),
     ] {
         std::fs::write(&file, trusted).unwrap();
@@ -521,7 +521,7 @@ fn errors_for_invalid_files_name_the_flag_and_the_file() {
                 key_file: good.cert_file.clone(),
                 ..good.clone()
             },
-            "m1.crt: it has no unencrypted private key in PEM",
+            "m1.crt: no unencrypted PEM private key found",
         ),
         (
             Transport {
@@ -535,7 +535,7 @@ fn errors_for_invalid_files_name_the_flag_and_the_file() {
                 trusted_ca_file: Some(ours.path("empty")),
                 ..good.clone()
             },
-            "empty: it has no certificate in PEM",
+            "empty: no PEM certificate found",
         ),
         (
             Transport {
@@ -600,7 +600,8 @@ fn a_certificate_that_lacks_the_advertised_host_is_reported() {
     let warnings = tls.wrong_hosts(&url("10.0.0.1"), &url("10.0.0.2"));
     let path = authority.path("m3.crt");
     let expected = format!(
-        "--peer-cert-file: {} is for 10.0.0.3, but this member is 10.0.0.2: others will refuse its certificate",
+        "--peer-cert-file: {} is valid for 10.0.0.3, but this member advertises 10.0.0.2: \
+         clients and peers will reject the certificate",
         path.display()
     );
     assert_eq!(warnings, [expected]);

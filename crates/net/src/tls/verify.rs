@@ -97,7 +97,7 @@ impl Rules {
         // The error cannot contain a text, so the reason is logged here.
         tracing::warn!(
             common_name = certificate::common_name(cert),
-            "a certificate has none of the allowed names"
+            "certificate does not match any allowed name"
         );
         // etcd: "client certificate authentication failed".
         Err(CertificateError::ApplicationVerificationFailure.into())
@@ -114,10 +114,10 @@ pub fn authority_error(error: &io::Error) -> Option<&'static str> {
     // For the certificates that the other side presents, webpki uses the variants with a context.
     match error.get_ref()?.downcast_ref()? {
         Error::InvalidCertificate(CertificateError::Expired) => {
-            Some("the certificate of its authority has expired: renew it in the trusted CA file")
+            Some("the CA certificate has expired: renew it in the trusted CA file")
         }
         Error::InvalidCertificate(CertificateError::NotValidYet) => {
-            Some("the certificate of its authority is not valid yet: check this machine's clock")
+            Some("the CA certificate is not valid yet: check this machine's clock")
         }
         _ => None,
     }

@@ -207,7 +207,7 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let mut found = Vec::new();
     if now.disk_stalls > last.disk_stalls {
-        let text = "had a disk stall while it was the leader";
+        let text = "had a disk stall while leading";
         found.push(problem("election", now.member, text));
     }
     if let Some((leader, term)) = now.leader.filter(|_| now.leader != last.leader) {
@@ -232,11 +232,11 @@ fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
         found.push(event(
             "repair",
             local_id,
-            "received the state of another member",
+            "received a state snapshot from another member",
         ));
     }
     if last.quarantine.is_some() && now.quarantine.is_none() {
-        found.push(event("repair", local_id, "serves clients again"));
+        found.push(event("repair", local_id, "resumed serving clients"));
     }
     if let count @ 1.. = now.values_repaired - last.values_repaired {
         let values = if count == 1 { "value" } else { "values" };
@@ -255,7 +255,7 @@ fn backup(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
         let text = format!("cannot write the backup: {}", backup.error);
         found.push(problem("backup", local_id, &text));
     } else if leads && !before.error.is_empty() && backup.error.is_empty() {
-        found.push(event("backup", local_id, "writes the backup again"));
+        found.push(event("backup", local_id, "resumed writing the backup"));
     }
     // A new leader finds the last copy of the old one, which has the same time.
     if backup.copied_at != before.copied_at {
@@ -374,7 +374,7 @@ mod tests {
         observer.expect(|now| now.leader = Some((2, 4)), &expected);
         observer.expect(|now| now.leader = None, &[]);
         observer.expect(|now| now.is_leader_lost = true, &["m1 has no leader!"]);
-        let expected = ["m1 had a disk stall while it was the leader!"];
+        let expected = ["m1 had a disk stall while leading!"];
         observer.expect(|now| now.disk_stalls = 1, &expected);
         let expected = ["m1 repaired 3 corrupt values from another member!"];
         observer.expect(|now| now.values_repaired = 3, &expected);
@@ -382,8 +382,8 @@ mod tests {
         let text = format!("m1 stopped serving clients: {}!", describe(reason));
         observer.expect(|now| now.quarantine = Some(reason), &[&text]);
         let expected = [
-            "m1 received the state of another member",
-            "m1 serves clients again",
+            "m1 received a state snapshot from another member",
+            "m1 resumed serving clients",
         ];
         let rebuild = |now: &mut Observation| (now.quarantine, now.states_received) = (None, 1);
         observer.expect(rebuild, &expected);
@@ -399,7 +399,7 @@ mod tests {
         let expected = ["m1 became the leader in term 2"];
         observer.expect(|now| now.leader = Some((1, 2)), &expected);
         observer.expect(error("full"), &["m1 cannot write the backup: full!"]);
-        observer.expect(error(""), &["m1 writes the backup again"]);
+        observer.expect(error(""), &["m1 resumed writing the backup"]);
         let expected = [" added a full copy to the backup"];
         observer.expect(|now| now.backup.copied_at = 77, &expected);
         assert_eq!(observer.0.events[0].at, 77);

@@ -60,7 +60,7 @@ impl Queue {
             batch.dropped_lines += 1;
             // The thread cannot log this while it is blocked.
             if batch.dropped_lines == 1 && !*is_closed {
-                tracing::warn!("the buffer of the audit log is full: dropping lines");
+                tracing::warn!("audit log buffer is full; dropping lines");
             }
             return self.lost_lines.increment();
         }
@@ -86,15 +86,15 @@ impl Queue {
             // Log only transitions. A full disk would otherwise produce an error for every batch.
             match (&result, is_failing) {
                 (Err(error), false) => {
-                    tracing::error!(%error, "cannot write the audit log: lines are lost");
+                    tracing::error!(%error, "cannot write the audit log; dropping lines");
                 }
-                (Ok(()), true) => tracing::info!("the audit log is written again"),
+                (Ok(()), true) => tracing::info!("audit logging resumed"),
                 (Err(_), true) | (Ok(()), false) => {}
             }
             is_failing = result.is_err();
             if batch.dropped_lines > 0 {
                 let lines = batch.dropped_lines;
-                tracing::error!(lines, "the audit log's file is too slow: lines were lost");
+                tracing::error!(lines, "audit log writes are too slow; lines were dropped");
             }
             if is_last {
                 // The last gap is reported too, if that is possible.

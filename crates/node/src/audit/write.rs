@@ -63,7 +63,7 @@ impl Write {
                 keys.executed(txn, reply);
                 // A failed compare-and-swap wrote nothing. Log the keys that it tried to write.
                 if keys.examined == 0 {
-                    verdict = Verdict::Refused("the comparisons selected no write");
+                    verdict = Verdict::Refused("the executed branch contains no writes");
                     keys.requested(txn);
                 }
             }

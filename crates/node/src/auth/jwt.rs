@@ -136,7 +136,7 @@ fn private_key(method: Algorithm, text: &[u8]) -> Read<EncodingKey> {
 fn ec_key(curve: &'static EcdsaSigningAlgorithm, text: &[u8]) -> Read<EncodingKey> {
     let key = PrivateKeyDer::from_pem_slice(text)?;
     let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der())
-        .map_err(|reason| format!("no private key of this method's curve: {reason}"))?;
+        .map_err(|reason| format!("not a private key for the signing method's curve: {reason}"))?;
     Ok(EncodingKey::from_ec_der(pair.to_pkcs8v1()?.as_ref()))
 }
 

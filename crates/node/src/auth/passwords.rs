@@ -40,7 +40,7 @@ pub struct Passwords {
 
 /// The new password is too long.
 #[derive(Debug, thiserror::Error)]
-#[error("a password may have at most {MAX_BYTES} bytes, since bcrypt looks at no more")]
+#[error("password is too long: bcrypt supports at most {MAX_BYTES} bytes")]
 pub struct TooLong;
 
 /// Too many other passwords are waiting for a comparison.

@@ -72,7 +72,7 @@ pub(super) fn take_full_copy(
         revision = copy.point.revision,
         bytes = copy.bytes,
         took_ms = began.elapsed().as_millis() as u64,
-        "backed up a full copy, and verified it by a trial restore"
+        "backed up a full copy and verified it with a trial restore"
     );
     Ok(copy.point.index)
 }

@@ -65,7 +65,8 @@ impl BackupThread {
         let thread = spawn_thread("backup", move |unlocked| {
             // The member keeps serving after a panic here. The backup status reports the failure.
             if catch_unwind(AssertUnwindSafe(|| driver.run(&inputs, unlocked))).is_err() {
-                let error = "backups have stopped until the next start: see the panic in the log";
+                let error =
+                    "backups are stopped until this member restarts: see the panic in the log";
                 driver.backups.progress.lock().error = error.to_owned();
             }
             drop(end);
@@ -83,7 +84,7 @@ impl BackupThread {
         self.backups.notify(Input::Stop);
         let ended = tokio::time::timeout(STOP_TIMEOUT, &mut self.ended).await;
         if ended.is_err() {
-            tracing::warn!("stopping before the last writes are backed up");
+            tracing::warn!("shutting down before the latest writes were backed up");
         }
     }
 }
@@ -213,7 +214,7 @@ async fn log_stalls(backups: Arc<Backups>) {
         // The writer has logged its own error. The status has another one only for a stall.
         let is_stalled = status.error != progress.error;
         if is_stalled && !was_stalled {
-            tracing::warn!(error = status.error, "the backup hangs");
+            tracing::warn!(error = status.error, "backup is stalled");
         }
         was_stalled = is_stalled;
     }

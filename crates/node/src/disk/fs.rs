@@ -156,15 +156,15 @@ impl FsDisk {
             Some(current) => tracing::error!(
                 data_dir = %path.display(),
                 moved_to = %current.display(),
-                "the data directory was moved while in use; the member still writes to it. Move \
-                it back, or set --data-dir to its new path before the next start"
+                "the data directory was moved while in use, and this member is still writing to \
+                 it. Move it back, or point --data-dir at the new path before restarting"
             ),
             None => tracing::error!(
                 data_dir = %path.display(),
-                "the data directory is hidden: a file system was mounted over it or over a \
-                parent, or its own was unmounted. The member still writes to the hidden \
-                directory. Undo the change of mounts before the next start, which would not \
-                find this data"
+                "the data directory is hidden: its file system was unmounted, or another was \
+                 mounted over it or a parent directory. This member is still writing to the hidden \
+                 directory. Restore the mounts before restarting, or the member will not find its \
+                 data"
             ),
         }
     }

@@ -21,7 +21,7 @@ pub(crate) async fn spawn_load<T: Send + 'static>(
     }
     tracing::warn!(
         values = count,
-        "{waiter} waits for values that are not in memory: reading the disk is slow"
+        "slow disk: {waiter} is waiting for values that are not in memory"
     );
     thread.await.ok()
 }

@@ -129,7 +129,9 @@ fn run(
                 let persisted = writer.run(first, next)?;
                 // NOFSYNC-1: this must happen before `on_done` reports the entry as durable.
                 if adds_member && disk.skips_syncs() {
-                    tracing::warn!("--unsafe-no-fsync is ignored from now on: a member is added");
+                    tracing::warn!(
+                        "--unsafe-no-fsync is ignored from now on because a member is being added"
+                    );
                     disk.resume_syncs()?;
                     // The disk may have had no space for the reserve.
                     writer.files_mut().send(FileJob::Reserve(0));

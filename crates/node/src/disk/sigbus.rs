@@ -77,8 +77,8 @@ pub(super) fn install() {
         };
         if refused {
             tracing::warn!(
-                "could not install a handler for SIGBUS: if the disk fails under a \
-            mapped file, the process ends without a message"
+                "could not install a SIGBUS handler; a disk error on a mapped file will kill the \
+                 process without a message"
             );
         }
     });

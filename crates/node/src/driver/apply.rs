@@ -117,7 +117,7 @@ impl Applier for Applying<'_> {
     }
 
     fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
-        tracing::error!(%halt, "could not apply an entry of the log");
+        tracing::error!(%halt, "could not apply a log entry");
         self.event_loop
             .cluster
             .with_member(|member, _| member.failed(halt))

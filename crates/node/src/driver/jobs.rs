@@ -236,8 +236,7 @@ impl Worker for JobThread<'_> {
         let frames = self.frames.as_mut().expect("the job receives a state");
         // The driver closes the connection when it cancels the job, and that ends this wait.
         let frame = frames.blocking_recv();
-        let frame =
-            frame.ok_or_else(|| TransferError::Connection("the connection has ended".into()))?;
+        let frame = frame.ok_or_else(|| TransferError::Connection("connection closed".into()))?;
         self.bytes += frame.len() as u64;
         // No item of a state begins as a compressed frame does.
         if !is_compressed(&frame) {
@@ -250,6 +249,6 @@ impl Worker for JobThread<'_> {
     }
 
     fn report_receiving(&mut self, index: u64) {
-        tracing::info!(index, "receiving the state of another member");
+        tracing::info!(index, "receiving the state from another member");
     }
 }

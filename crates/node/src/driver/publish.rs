@@ -9,9 +9,9 @@ use super::EventLoop;
 use super::stopwatch::Stopwatch;
 use crate::quarantine::describe;
 
-const QUARANTINED: &str = "this member's state is wrong or incomplete: it refuses clients and \
-does not lead until it has received another member's state; if this happens again, check its \
-memory and disk";
+const QUARANTINED: &str = "this member's state is corrupt or incomplete; it will not serve \
+     clients or become leader until it is rebuilt from another member. If this happens again, \
+     check the machine's memory and disk";
 
 impl EventLoop {
     /// Called before the state machine's lock is released.
@@ -65,7 +65,7 @@ impl EventLoop {
             if let Some(waiting) = self.state.gate.open() {
                 waiting.into_iter().for_each(Waker::wake);
                 self.process.metrics().states_rebuilt.increment();
-                tracing::info!("this member's state was rebuilt: it serves clients again");
+                tracing::info!("this member's state was rebuilt; serving clients again");
             }
             return;
         };

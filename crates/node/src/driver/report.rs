@@ -25,7 +25,7 @@ pub(super) fn applied(process: &Process, entries: &[Committed], took: Duration) 
     if took > process.config().slow_apply {
         process.metrics().applied.slow.increment();
         let (entries, took_ms) = (entries.len(), took.as_millis());
-        tracing::warn!(entries, took_ms, "applying entries of the log took long");
+        tracing::warn!(entries, took_ms, "applying log entries took too long");
     }
 }
 
@@ -56,7 +56,8 @@ impl EventLoop {
                 }
             }
             Event::Throttled => tracing::warn!(
-                "writes wait for up to 5 s: the history fills the memory, and cannot be purged yet"
+                "throttling writes for up to 5 s: memory is full of history that cannot be purged \
+                 yet"
             ),
             Event::CheckpointTaken(checkpoint) => {
                 tracing::info!(bytes = checkpoint.bytes, "checkpoint taken");
@@ -68,15 +69,11 @@ impl EventLoop {
                     peer = hex(peer),
                     url,
                     error = reason,
-                    "cannot connect to a peer"
+                    "cannot connect to peer"
                 )
             }
             Event::Disconnected { peer, reason } => {
-                tracing::warn!(
-                    peer = hex(peer),
-                    error = reason,
-                    "lost the connection to a peer"
-                );
+                tracing::warn!(peer = hex(peer), error = reason, "lost connection to peer");
             }
             Event::Sending { peer, index } => {
                 tracing::info!(peer = hex(peer), index, "sending the state to a member");
@@ -90,7 +87,7 @@ impl EventLoop {
                 peer = hex(problem.peer),
                 stuck_ms = problem.stuck_ms,
                 cause = problem.cause,
-                "background work makes no progress; run `quoratectl doctor`"
+                "background work is stuck; run `quoratectl doctor`"
             ),
         }
     }
@@ -106,10 +103,10 @@ fn failed(work: Work, peer: u64, error: &str) {
     match work {
         Work::SendState => tracing::warn!(peer, error, "could not send the state to a member"),
         Work::ReceiveState => {
-            tracing::warn!(peer, error, "could not receive the state of a member")
+            tracing::warn!(peer, error, "could not receive the state from a member")
         }
         Work::Log | Work::ReadLog | Work::Checkpoint | Work::Reclaim | Work::Purge | Work::Join => {
-            tracing::error!(error, "the {work} failed, and will be retried");
+            tracing::error!(error, "{work} failed; will retry");
         }
     }
 }
@@ -125,15 +122,15 @@ fn disk_stalled(cluster: &Cluster, to: Option<u64>) {
     match to {
         Some(member) => tracing::warn!(
             to = format!("{member:x}"),
-            "the disk has not finished a sync for {waited_ms} ms: transferring leadership"
+            "disk sync stalled for {waited_ms} ms; transferring leadership"
         ),
         None if leader != Some(process.member_id()) => tracing::warn!(
-            "the disk has not finished a sync for {waited_ms} ms: this member is unready, and \
-             does not count for the quorum"
+            "disk sync stalled for {waited_ms} ms; this member is not ready and does not count \
+             toward the quorum"
         ),
         None => tracing::warn!(
-            "the disk has not finished a sync for {waited_ms} ms, and no other member can take \
-            over: writes wait for the disk"
+            "disk sync stalled for {waited_ms} ms and no other member can take over; writes are \
+             blocked"
         ),
     }
 }
@@ -145,7 +142,6 @@ fn diverged(members: &[u64], index: u64) {
     tracing::error!(
         members = named.join(","),
         index,
-        "members have different states at the same index; the state of those listed will be \
-        replaced"
+        "members have different states at the same index; the listed members will be rebuilt"
     );
 }

@@ -39,10 +39,11 @@ pub enum OpenError {
     NotDataDir(#[from] NotDataDir),
     /// The data directory belongs to etcd.
     #[error(
-        "the data directory {path} is etcd's. To migrate, stop all members of its cluster, run \
-         `quorate util import {path} --data-dir={path}.quorate{flags}`, and start Quorate with \
-         --data-dir={path}.quorate. For a cluster, import the same member's directory on each machine. \
-         Started under the name `etcd`, Quorate imports a cluster of one in place"
+        "{path} is an etcd data directory. To migrate, stop all etcd members, run `quorate util \
+         import {path} --data-dir={path}.quorate{flags}`, and start Quorate with \
+         --data-dir={path}.quorate. For a multi-member cluster, import the same member's directory \
+         on every machine. When invoked as `etcd`, Quorate imports a single-member cluster in \
+         place"
     )]
     Etcd {
         /// Its path.
@@ -55,9 +56,9 @@ pub enum OpenError {
     NoRoom(String, String),
     /// The directory was made for another member.
     #[error(
-        "the data directory belongs to member {member:x} of cluster {cluster:x}, but these \
-        settings create another one: empty the directory, or use the settings of its first start. \
-        {advice}"
+        "the data directory belongs to member {member:x} of cluster {cluster:x}, but the current \
+         settings describe a different member: empty the directory or use the original settings. \
+         {advice}"
     )]
     OtherMember {
         /// The directory's member id.
@@ -75,9 +76,9 @@ pub enum OpenError {
     Corrupt(Box<quorate_member::OpenError>, WipeAdvice),
     /// The file that names the directory's member is corrupt or missing.
     #[error(
-        "{0}. This member cannot run without it. If the others have a quorum, start it with an \
-         empty directory; without --join, remove the member and add it again first. Otherwise \
-         restore a backup. {1}"
+        "{0}. This member cannot start without its identity file. If the other members have a \
+         quorum, start it with an empty directory (without --join, remove and re-add the member \
+         first). Otherwise, restore a backup. {1}"
     )]
     Identity(LogError, WipeAdvice),
     /// The key for tokens is not usable.
@@ -94,15 +95,15 @@ pub enum OpenError {
     Read(quorate_member::OpenError),
     /// The cluster refuses this member.
     #[error(
-        "the cluster refuses this member: {0}; remove it, and add it again with an empty \
-        directory. {1}"
+        "the cluster rejected this member: {0}; remove the member and add it again with an empty \
+         directory. {1}"
     )]
     Refused(Refusal, WipeAdvice),
     /// The cluster has refused this directory at an earlier start.
     #[error(
-        "the cluster has refused this data directory, because it lacks data that its member once \
-         had: remove the member, and add it again with an empty directory. {1}. If it has the only \
-         data that is left, delete {0}, and start with --force-new-cluster"
+        "the cluster rejected this data directory because it is missing data that the member \
+         previously had: remove the member and add it again with an empty directory. {1}. If this \
+         is the only surviving copy of the data, delete {0} and start with --force-new-cluster"
     )]
     Outdated(String, WipeAdvice),
     /// The member ran, but did not become ready.

@@ -20,8 +20,8 @@ pub(super) fn acts(config: &Config, flag: ForceFlag) -> bool {
         }
         ForceFlag::Repeated => tracing::warn!(
             marker = %config.data_dir.join(FORCE_MARKER).display(),
-            "--force-new-cluster is ignored, because the previous start had it, too; remove the \
-            flag. To force a new cluster again, delete the marker file, and restart"
+            "--force-new-cluster is ignored because it was also set on the previous start; remove \
+             the flag. To force a new cluster again, delete the marker file and restart"
         ),
         ForceFlag::Unset | ForceFlag::Acts => {}
     }
@@ -54,9 +54,11 @@ async fn find_leader(config: &Config, tls: &Arc<Tls>, peer_urls: &[String]) -> O
     while let Some(probe) = probes.join_next().await {
         match probe.expect("a probe does not panic") {
             (Ok(true), url) => return Some(url),
-            (Ok(false), url) => tracing::warn!(url, "a peer runs without a leader; stop it"),
+            (Ok(false), url) => {
+                tracing::warn!(url, "peer is still running without a leader; stop it")
+            }
             (Err(error), url) => {
-                tracing::warn!(url, %error, "cannot reach a peer; assuming it is lost")
+                tracing::warn!(url, %error, "cannot reach peer; assuming it is lost")
             }
         }
     }

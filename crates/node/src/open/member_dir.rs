@@ -137,7 +137,7 @@ impl MemberDir {
             })?;
             tracing::warn!(
                 directory = %moved.display(),
-                "moved the data of this server's earlier member aside; delete it when you no longer need it"
+                "moved the previous member's data aside; delete it when you no longer need it"
             );
             self.has_state = false;
             // The old one still has the moved files open, under their names.
@@ -165,7 +165,7 @@ impl MemberDir {
         let free = self.disk.room_bytes().map_err(LogError::from)?;
         if free < needed {
             let (needed, free) = (needed >> 20, free >> 20);
-            let reason = format!("{needed} MiB are needed, and {free} are free");
+            let reason = format!("{needed} MiB required, {free} MiB available");
             return Err(OpenError::NoRoom(
                 config.data_dir.display().to_string(),
                 reason,

@@ -94,7 +94,7 @@ impl Admission {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.is_new((peer, refusal.clone()), REFUSAL_INTERVAL, Instant::now()) {
             let peer = peer.map(|peer| format!("{peer:x}"));
-            tracing::warn!(reason = %refusal, peer, "refused the connection of a peer");
+            tracing::warn!(reason = %refusal, peer, "rejected peer connection");
         }
     }
 
@@ -121,9 +121,11 @@ impl Admission {
         self.is_expelled.store(true, Relaxed);
         self.inbox.halt(match config.join_urls.is_empty() {
             true => format!("{reason}. {}", WipeAdvice::new(&config.data_dir)),
-            false => "the cluster has removed this member, or knows newer data of it; the server \
-                waits until it can join again, and then moves this data aside"
-                .to_owned(),
+            false => {
+                "this member was removed from the cluster or its data is outdated; the server will \
+                 wait until it can rejoin, then move the old data aside"
+                    .to_owned()
+            }
         });
     }
 

@@ -33,7 +33,7 @@ const MAX_TEXT: usize = 4 << 10;
 /// Why a member cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("its peer URL is unknown")]
+    #[error("the peer URL is unknown")]
     NoAddress,
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -41,33 +41,35 @@ pub(crate) enum LinkError {
     TimedOut,
     #[error("{what}: {0}", what = what_broke(.0))]
     Http(#[from] hyper::Error),
-    #[error("it is not a Quorate member; etcd and Quorate cannot be members of the same cluster")]
+    #[error(
+        "the peer is not a Quorate member; etcd and Quorate cannot be members of the same cluster"
+    )]
     NotQuorate,
     /// It refused the connection, with this reason.
-    #[error("it refused the connection: {text}")]
+    #[error("the peer rejected the connection: {text}")]
     Refused { status: u16, text: String },
     /// It is not the expected member.
     #[error("{0}")]
     WrongMember(PeerRefusal),
     /// One of the two has refused the other as a member of another cluster.
-    #[error("{0}. If this member is the one with wrong data, stop it. {1}")]
+    #[error("{0}. If this member is the one with the wrong data, stop it. {1}")]
     OtherCluster(Box<Self>, WipeAdvice),
 }
 
 fn what_broke(error: &hyper::Error) -> &'static str {
     match error.is_parse() {
         true => "the response is not from a Quorate member",
-        false => "the connection broke",
+        false => "connection lost",
     }
 }
 
 /// The other members run etcd.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the member at {url} is an etcd, and etcd and Quorate cannot be members of one cluster. \
-     To migrate, stop all members and copy the data directory of one of them to each machine. \
-     Convert it, here with `quorate util import ETCD-DATA-DIR --data-dir=NEW{flags}`, \
-     and start Quorate everywhere with --data-dir=NEW"
+    "the member at {url} is running etcd; etcd and Quorate cannot be members of the same cluster. \
+     To migrate, stop all members and copy one member's data directory to every machine. Import \
+     each copy (on this machine: `quorate util import ETCD-DATA-DIR --data-dir=NEW{flags}`), then \
+     start Quorate everywhere with --data-dir=NEW"
 )]
 pub struct EtcdMember {
     /// The peer URL of one of them.

@@ -74,7 +74,7 @@ impl Connection {
         }
         let reason = result.map_or_else(
             |error| error.to_string(),
-            |()| "the peer has closed the connection".into(),
+            |()| "connection closed by peer".into(),
         );
         (self.peers.inbox).network(NetworkInput::Closed(self.id, reason));
     }

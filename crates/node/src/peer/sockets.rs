@@ -110,7 +110,7 @@ impl Sockets {
         if let Some(id) = connection {
             outbox.up();
             self.order(id, Order::WriteLink(outbox));
-            tracing::info!(peer = format!("{member:x}"), "connected to a peer");
+            tracing::info!(peer = format!("{member:x}"), "connected to peer");
         } else {
             outbox.down();
             self.peers.process.metrics().peers.broke(member);

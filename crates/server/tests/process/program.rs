@@ -201,7 +201,7 @@ fn util_refuses_a_path_that_is_not_a_data_directory() {
         ("photos/june", "is not a Quorate data directory"),
         (
             "etcd/member/snap",
-            "is etcd's data directory, not Quorate's",
+            "is an etcd data directory, not a Quorate one",
         ),
         ("killed/importing", "did not finish: run it again"),
     ] {

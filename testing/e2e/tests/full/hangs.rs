@@ -21,11 +21,11 @@ fn a_silent_object_store_is_logged_and_blocks_neither_writes_nor_the_stop() -> R
     ]);
     member.start(&["--backup-to=s3://bucket/path"]);
     member.wait_ready();
-    member.process().wait_for_log("the backup hangs");
+    member.process().wait_for_log("backup is stalled");
     member.put("key", "value");
     let log = member.stop().success();
     assert!(
-        log.contains("before the last writes are backed up"),
+        log.contains("before the latest writes were backed up"),
         "{log}"
     );
     Ok(())
@@ -79,8 +79,7 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     let port = hung.client.number;
     let is_ready = || http::get(port, "/readyz").is_ok_and(|response| response.status == 200);
     wait_until("an unready member", || !is_ready());
-    hung.process()
-        .wait_for_log("the disk has not finished a sync");
+    hung.process().wait_for_log("disk sync stalled");
     let finding = format!("writing the log of {}", hung.name);
     wait_until("a finding", || {
         leader.ctl(&["doctor"]).text.contains(&finding)

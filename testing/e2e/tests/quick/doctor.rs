@@ -112,9 +112,11 @@ fn an_expired_authority_is_refused_and_reported() {
         run(command.args(["--cert", &cert, "--key", &key]))
     };
     let text = get(&expired).failure();
-    assert!(text.contains("its authority has expired"), "{text}");
+    assert!(text.contains("the CA certificate has expired"), "{text}");
     get(&valid).failure();
-    member.process().wait_for_log("its authority has expired");
+    member
+        .process()
+        .wait_for_log("the CA certificate has expired");
 
     let text = member.ctl(&["doctor", "--cacert", &expired]).failure();
     assert!(text.contains("(--trusted-ca-file) has expired"), "{text}");

@@ -137,7 +137,7 @@ fn member_of_an_earlier_restore_of_the_same_file_does_not_stop_the_cluster() {
     restored[0].start(&[]);
     let first = restored[0].process();
     first.wait_for_log("another data directory");
-    first.wait_for_log("refused the connection of a peer");
+    first.wait_for_log("rejected peer connection");
     restored[1].start(&[]);
     restored.iter_mut().for_each(Member::wait_ready);
     assert_separate(restored, old);

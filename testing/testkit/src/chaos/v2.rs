@@ -15,9 +15,11 @@ use super::shared::REQUEST_TIMEOUT;
 use crate::http::HttpResponse;
 
 /// Errors after which the request was certainly not executed.
-const NOT_DONE: [&str; 3] = [
+const NOT_DONE: [&str; 4] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
+    "etcdserver: this member is not receiving updates from the cluster: use another endpoint",
+    // The same error from 0.1.0.
     "etcdserver: this member does not receive the cluster's changes: use another endpoint",
 ];
 

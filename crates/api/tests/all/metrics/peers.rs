@@ -142,7 +142,7 @@ fn etcd_peer_stops_only_a_member_that_never_had_a_leader() {
         let paths = be_etcd(alone.peers[1].address).await;
         assert_eq!(paths, ["/quorate/link", "/raft/probing"]);
         let reason = waits.ended().await;
-        let text = format!("the member at {} is an etcd", alone.peers[1].url);
+        let text = format!("the member at {} is running etcd", alone.peers[1].url);
         assert!(
             reason.contains(&text) && reason.contains("util import"),
             "{reason}"

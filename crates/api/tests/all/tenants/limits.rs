@@ -290,7 +290,7 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         operator.put(&"x".repeat(1 << 20)).await.unwrap();
         let point = json!({"request_range": {"key": base64("k")}});
         let long = json!({"success": vec![point; 100]});
-        assert_refused(a.call("KV/Txn", long).await, "longer than 16 MiB");
+        assert_refused(a.call("KV/Txn", long).await, "would exceed 16 MiB");
         let compare = json!({"key": base64("k"), "target": "VALUE", "value": ""});
         let compares = json!({"compare": vec![compare; 100]});
         assert_refused(a.call("KV/Txn", compares).await, "too many values");
@@ -302,7 +302,7 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
             let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
             operator.ok("KV/Put", put).await;
         }
-        assert_refused(a.call("KV/Txn", puts("prev_kv")).await, "longer than 16");
+        assert_refused(a.call("KV/Txn", puts("prev_kv")).await, "would exceed 16");
         assert_refused(
             a.call("KV/Txn", puts("ignore_value")).await,
             "too many values",
@@ -349,7 +349,7 @@ fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
             let result = a.call("KV/Txn", txn).await;
             match is_accepted {
                 true => drop(result.unwrap()),
-                false => assert_refused(result, "the same keys too often"),
+                false => assert_refused(result, "the txn is too expensive"),
             }
         }
         let key = |number: usize| base64(&format!("k{number}"));

@@ -36,11 +36,11 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         mirror.write(writes(1, 8)).await.expect("the first part");
         let refused = read(&channel).await.expect_err("keys are missing");
         assert_eq!(refused.code(), Code::Unavailable);
-        assert!(refused.message().contains("keys are missing"));
+        assert!(refused.message().contains("does not have all keys yet"));
         let url = member.url.clone();
         let v2 = tokio::task::spawn_blocking(move || http_get(&url, "/v2/keys/a"));
         let v2 = v2.await.expect("no panic");
-        assert!(v2.contains("keys are missing"), "{v2}");
+        assert!(v2.contains("does not have all keys yet"), "{v2}");
 
         let mut health = HealthClient::new(channel.clone());
         let status = health

@@ -590,7 +590,7 @@ async fn an_invalid_file_keeps_the_secrets_and_is_logged_once() {
     let path = server.file().display().to_string();
     let cases: [(Option<&[&str]>, _); 3] = [
         (None, "no such file"),
-        (Some(&[]), "it has no secret"),
+        (Some(&[]), "no secret found"),
         (Some(&[NEW, "short-for-tests"]), "line 2 has fewer"),
     ];
     for (secrets, reason) in cases {
@@ -632,7 +632,7 @@ async fn certfile_3_hung_files_stay_in_use_and_are_logged_once() {
     }
     for file in &files {
         let path = file.display().to_string();
-        let lines = logged(|_, line| line.contains(&path) && line.contains("hangs"));
+        let lines = logged(|_, line| line.contains(&path) && line.contains("timed out reading"));
         assert_eq!(lines.len(), 1, "{lines:?}");
     }
 
@@ -661,13 +661,13 @@ fn an_invalid_file_is_refused_at_the_start() {
     };
     let lines = |count| format!("{OLD}\n").repeat(count).into_bytes();
     let cases: [(&[u8], _); 6] = [
-        (b" \n\n", "it has no secret; create a secret with `head"),
+        (b" \n\n", "no secret found; create a secret with `head"),
         (
             &OLD.as_bytes()[..31],
             "line 1 has fewer than 32 characters; create",
         ),
         (&"ä".repeat(31).into_bytes(), "line 1 has fewer"),
-        (&[0xff; 40], "it is not text; create"),
+        (&[0xff; 40], "not a text file; create"),
         (
             b"\n# the secret of the cluster in the basement",
             "line 2 looks like a comment",

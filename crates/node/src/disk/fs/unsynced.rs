@@ -59,7 +59,7 @@ impl FsDisk {
         if has_marker {
             self.remove(MARKER)?;
         }
-        tracing::info!("synced all data that was written with --unsafe-no-fsync");
+        tracing::info!("synced all data written with --unsafe-no-fsync");
         Ok(())
     }
 

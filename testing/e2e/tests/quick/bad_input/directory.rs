@@ -43,7 +43,7 @@ fn a_file_is_refused() -> Result<()> {
 fn a_directory_of_etcd_is_refused() -> Result<()> {
     let dir = scratch();
     fs::create_dir_all(dir.path().join("member/wal"))?;
-    assert_refused(dir.path(), "is etcd's");
+    assert_refused(dir.path(), "is an etcd data directory");
     assert_eq!(
         fs::read_dir(&dir)?.count(),
         1,

@@ -322,8 +322,8 @@ fn a_file_that_blocks_delays_neither_writes_nor_the_stop() {
         member.call("kv/txn", txn.clone());
         member.metric(LOST) > Some(0.0)
     });
-    member.process().wait_for_log("the audit log is full");
+    member.process().wait_for_log("audit log buffer is full");
     member.put("/still", "served");
     member.stop().success();
-    assert!(member.log().contains("the file of the audit log blocks"));
+    assert!(member.log().contains("timed out flushing the audit log"));
 }

@@ -251,10 +251,10 @@ fn a_txn_cannot_repeat_work_or_its_own_values_without_limit() {
     let compare = json!({"request_txn": {"compare": [compare]}});
     let read = json!({"request_range": {"key": base64("new")}});
     for (first, op, expected) in [
-        (None, &count, "the same keys too often"),
-        (Some(put("new", "")), &count, "the same keys too often"),
-        (None, &compare, "the same keys too often"),
-        (Some(put("new", &value)), &read, "longer than 256 MiB"),
+        (None, &count, "the txn is too expensive"),
+        (Some(put("new", "")), &count, "the txn is too expensive"),
+        (None, &compare, "the txn is too expensive"),
+        (Some(put("new", &value)), &read, "would exceed 256 MiB"),
     ] {
         let ops = Vec::from_iter(first.into_iter().chain(repeated(op)));
         let result = member.try_call("kv/txn", json!({"success": ops}));

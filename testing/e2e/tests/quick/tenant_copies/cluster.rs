@@ -146,7 +146,9 @@ fn a_forced_cluster_keeps_its_tenants_and_files_say_that_they_lack_them() {
     let a = Client(&member, "a");
     assert_eq!((a.get("k").as_deref(), a.id()), (Some(LONG), id));
     assert_eq!(a.put("k", "forced"), 3);
-    wait_until("a warning", || member.log().contains("missed a move"));
+    wait_until("a warning", || {
+        member.log().contains("missed a tenant move")
+    });
 }
 
 #[test]
@@ -225,7 +227,7 @@ fn lost_and_damaged_chunks_with_only_writes_of_tenants_are_handled() {
         fs::rename(&chunk, &moved).unwrap();
         let text = ctl(&member, "backup verify").text;
         fs::rename(moved, chunk).unwrap();
-        text.contains("this member has uploaded")
+        text.contains("this member uploaded")
     });
 
     (0..3).for_each(|_| upload());

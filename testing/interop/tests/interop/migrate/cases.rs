@@ -232,7 +232,7 @@ fn a_failed_download_leaves_the_new_cluster_closed() -> Result<()> {
     let pair = Pair::start();
     pair.etcdctl(ETCD, "put a 1", Ok(""))?;
     expect(pair.command("").env("TMPDIR", "/missing"), Err("/missing"))?;
-    pair.etcdctl(QUORATE, "get a", Err("is being copied"))?;
+    pair.etcdctl(QUORATE, "get a", Err("does not have all keys yet"))?;
     pair.migrate("--cut-over", Ok("Switch now"))
 }
 

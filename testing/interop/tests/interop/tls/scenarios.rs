@@ -321,7 +321,7 @@ pub(super) fn wrong_port(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     for sentence in [
         "rejected connection on client endpoint",
         "rejected connection on peer endpoint",
-        "TLS to an http URL",
+        "TLS handshake on an http:// URL",
     ] {
         ensure!(log.contains(sentence), "{log}");
     }

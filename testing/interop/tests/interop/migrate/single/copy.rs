@@ -54,7 +54,7 @@ fn no_call_and_no_probe_presents_an_incomplete_copy_as_complete() {
     ] {
         assert_contains(
             &pair.new.stream(path, "{}").unwrap().text(),
-            "keys are missing",
+            "does not have all keys yet",
         );
     }
     for path in [
@@ -65,7 +65,7 @@ fn no_call_and_no_probe_presents_an_incomplete_copy_as_complete() {
     ] {
         let response = pair.new.http("GET", path, &[], "");
         assert!(response.status >= 500, "{path}");
-        assert_contains(&response.text(), "keys are missing");
+        assert_contains(&response.text(), "does not have all keys yet");
     }
     assert_eq!(pair.new.http("GET", "/livez", &[], "").status, 200);
     assert_contains(&pair.new.ctl(&["doctor"]).failure(), "is incomplete");
