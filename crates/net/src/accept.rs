@@ -40,6 +40,7 @@ pub async fn accept<H: Handler>(
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown(&mut stopping) => break,
+            // Reap finished tasks, or the set would grow with every connection.
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
         };
         let (stream, from) = match accepted {
@@ -52,6 +53,7 @@ pub async fn accept<H: Handler>(
                 continue;
             }
         };
+        // A free permit wins. Otherwise `make_room` evicts connections until one is released.
         let permit = tokio::select! {
             biased;
             permit = port.permits.clone().acquire_owned() => permit.expect("it is never closed"),
@@ -60,6 +62,7 @@ pub async fn accept<H: Handler>(
         };
         let (served, scheme, stopping) = (port.clone(), listener.scheme(), stopping.clone());
         let connection = port.connections.add(from, listener.is_loopback);
+        // The task owns this guard, so the slot is released even if the task is aborted.
         let open = Registered {
             connection: connection.clone(),
             connections: port.connections.clone(),
@@ -74,6 +77,7 @@ pub async fn accept<H: Handler>(
             tokio::task::yield_now().await;
         }
     }
+    // Close the socket first, so that new clients fail over instead of waiting in the backlog.
     drop(listener);
     while connections.join_next().await.is_some() {}
 }
@@ -135,6 +139,7 @@ impl<H: Handler> Port<H> {
                 );
             }
         }
+        // Aborting drops the task's `Registered`, which releases its permit.
         open.task.get().into_iter().for_each(AbortHandle::abort);
     }
 

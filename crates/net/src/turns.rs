@@ -64,6 +64,7 @@ enum Gate {
 /// Runs `poll` such that it stops at [`long_read_turn`]. Also returns whether it has stopped there:
 /// nothing wakes such a call, so the caller must poll it again when its response has room.
 pub(crate) fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+    // A guard, so that a panicking call does not leave the gate closed for the whole thread.
     struct Reopen;
     impl Drop for Reopen {
         fn drop(&mut self) {
@@ -118,6 +119,7 @@ fn request_turn(owner: Waiter) -> Option<oneshot::Receiver<()>> {
         waiting.push(owner, sender, oneshot::Sender::is_closed);
         Some(turn)
     });
+    // The first caller runs immediately, and starts the task that schedules later ones.
     if turn.is_none() {
         tokio::spawn(Turns.run());
     }
@@ -138,6 +140,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
         let account = open.account();
         let ledger = account.as_ref().map(|account| account.ledger.clone());
         let Some(ledger) = ledger.or_else(|| LEDGER.with_borrow(Clone::clone)) else {
+            // This thread has never served a tenant, so skip the accounting.
             return serving.as_mut().poll(context);
         };
         let id = account
@@ -297,6 +300,7 @@ impl Turns {
 
 impl Drop for Turns {
     fn drop(&mut self) {
+        // With the queue gone, the next caller runs without waiting.
         WAITING.take();
     }
 }
