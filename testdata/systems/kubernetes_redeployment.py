@@ -217,7 +217,7 @@ def check_stub(api):
     # The aggregation controller may be faster.
     api.request("POST", path, {"metadata": {"name": "edit"}})
     for moment in ([], [f"--at={before}"]):
-        assert "clusterrole/edit: it exists, but differs in aggregationRule" in recover(api, "clusterrole/edit", *moment, *APPLY).stdout
+        assert "clusterrole/edit: it exists but differs in aggregationRule" in recover(api, "clusterrole/edit", *moment, *APPLY).stdout
     assert "aggregationRule" not in api.call("GET", f"{path}/edit")
     run("kubectl", "--kubeconfig=kubeconfig", "replace", "--filename=-", input=recover(api, "clusterrole/edit").stdout)
     assert "aggregationRule" in api.call("GET", f"{path}/edit")

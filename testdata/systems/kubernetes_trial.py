@@ -116,7 +116,7 @@ def guide(etcd, quorate):
     Process("copy", *page.next_command())
     verifier = Process("verify", *page.next_command())
     for check in ["checksum", "range", "watch"]:
-        await_log(verifier, f"the first {check} is equal")
+        await_log(verifier, f"the first {check} matches")
     restart_s = only_events(api, page, path, old_servers)
     print(final_report(verifier))
 

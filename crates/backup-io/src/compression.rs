@@ -44,7 +44,7 @@ pub fn decompress(frame: &[u8], max_bytes: u64) -> io::Result<Vec<u8>> {
     let decoder = zstd::Decoder::with_buffer(frame)?;
     match decoder.take(max_bytes + 1).read_to_end(&mut content)? as u64 <= max_bytes {
         true => Ok(content),
-        false => Err(io::Error::other("its content is too long")),
+        false => Err(io::Error::other("the content is too large")),
     }
 }
 

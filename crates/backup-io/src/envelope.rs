@@ -47,7 +47,7 @@ impl Envelope {
         let checked = stored.split_last_chunk();
         let checked = checked.filter(|(rest, sum)| checksum(&[name.as_bytes(), rest]) == **sum);
         let parts = checked.and_then(|(rest, _)| rest.split_first_chunk::<HEADER_BYTES>());
-        let wrong = || BackupError::corrupt(name, "it is incomplete, or its checksum is wrong");
+        let wrong = || BackupError::corrupt(name, "it is incomplete or has a checksum mismatch");
         let (&[.., format, is_encrypted], body) = parts.ok_or_else(wrong)?;
         let content = || self.decrypted(name, is_encrypted != 0, stored.slice_ref(body));
         match format {
@@ -68,7 +68,10 @@ impl Envelope {
             }
             (Some(key), true) => match decrypt(key, name, &body) {
                 Some(content) => return Ok(content),
-                None => "the backup was encrypted with another key than that in --backup-key-file",
+                None => {
+                    "the backup was encrypted with a different key than the one in \
+                     --backup-key-file"
+                }
             },
         };
         Err(BackupError::Key(refusal))

@@ -152,13 +152,13 @@ fn normalize(name: &str, value: &str) -> Result<String, &'static str> {
     } else if name.ends_with("_FULL_URI") && !value.is_empty() && !is_http_url(value) {
         Err("it must be an http:// or https:// URL")
     } else if name.ends_with("_RELATIVE_URI") && !value.is_empty() && !is_path() {
-        Err("it must be the path of a URL")
+        Err("it must be a URL path")
     } else if ends_with(&["_REGION", "_ACCOUNT_NAME", "_TENANT_ID", "_AUTHORITY_ID"])
         && !value.chars().all(is_name)
     {
-        Err("it must consist of letters, digits and hyphens")
+        Err("it must contain only letters, digits and hyphens")
     } else if is_token && !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-        Err("it must consist of ASCII characters other than spaces")
+        Err("it must contain only ASCII characters and no spaces")
     } else {
         Ok(value.to_owned())
     }

@@ -30,11 +30,11 @@ pub(crate) fn store_error(error: object_store::Error) -> BackupError {
     let hints = [
         (
             "certificate",
-            "; install CA certificates, or name a file with them in SSL_CERT_FILE",
+            "; install CA certificates, or point SSL_CERT_FILE to a CA bundle",
         ),
         (
             "x-amz-checksum",
-            "; if the store supports no checksums, set AWS_CHECKSUM_ALGORITHM=disabled",
+            "; if the store does not support checksums, set AWS_CHECKSUM_ALGORITHM=disabled",
         ),
         (
             "scheme is not allowed",

@@ -11,30 +11,30 @@ use crate::target::RecoveryTarget;
 pub enum BackupError {
     /// The URL is invalid.
     #[error(
-        "the location of backups must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or \
+        "the backup location must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or \
          az://CONTAINER/PATH, without credentials or parameters"
     )]
     Url,
     /// An environment variable is invalid.
-    #[error("cannot use the variable {0}: {1}")]
+    #[error("cannot use environment variable {0}: {1}")]
     Variable(String, String),
     /// The store refuses conditional writes, with this error.
     #[error(
-        "the object store refuses conditional writes: set AWS_CONDITIONAL_PUT=disabled on all \
+        "the object store rejects conditional writes: set AWS_CONDITIONAL_PUT=disabled on all \
          members ({0})"
     )]
     NoConditionalWrites(String),
     /// Another cluster has written this object to claim an empty location.
     #[error(
         "another cluster is claiming this location: set --backup-to to an empty location, or \
-         delete the object {0} if that cluster no longer runs"
+         delete the object {0} if that cluster is no longer running"
     )]
     Contested(String),
     /// BACKUP-7.
     #[error(
-        "the key file {} {}, and a restore needs the key that it had when this server started: put \
-         that key back, or restart all members with the new key and an empty location for \
-         --backup-to", .0.display(), .1
+        "the key file {} {}, but a restore needs the key this server started with: put that key \
+         back, or restart all members with the new key and an empty --backup-to \
+         location", .0.display(), .1
     )]
     KeyChanged(PathBuf, String),
     /// The key file or a directory cannot be used.
@@ -47,28 +47,28 @@ pub enum BackupError {
     #[error("{0}")]
     Key(&'static str),
     /// An object, named first, is missing or invalid.
-    #[error("the object {0} is corrupt: {1}")]
+    #[error("object {0} is corrupt: {1}")]
     Corrupt(String, String),
     /// A later version of Quorate wrote this object.
-    #[error("the object {0} was written by a newer version of Quorate: upgrade this one")]
+    #[error("object {0} was written by a newer version of Quorate: upgrade this binary")]
     Newer(String),
     /// BACKUP-4.
     #[error(
-        "this location has the backups of another cluster, or of this one before a restore, \
-         --force-new-cluster or a loss of writes: set --backup-to to an empty location, or \
-         restore with --new-generation"
+        "this location contains backups of another cluster, or of this one from before a restore, \
+         --force-new-cluster or a loss of writes: set --backup-to to an empty location, or restore \
+         with --new-generation"
     )]
     OtherCluster,
     /// A restored cluster has a full copy in the first of these generations. Uploads to the second
     /// one continue.
     #[error(
-        "a restore takes the newer generation {0} of this location, but this cluster writes \
-         generation {1}: stop this cluster if it was replaced, or set --backup-to to an empty \
-         location"
+        "a restore would use the newer generation {0} at this location, but this cluster is \
+         writing generation {1}: stop this cluster if it was replaced, or set --backup-to to an \
+         empty location"
     )]
     NewerGeneration(u64, u64),
     /// Two clusters were restored at the same time.
-    #[error("another cluster has just registered generation {0} of this location: try again")]
+    #[error("another cluster just registered generation {0} at this location: try again")]
     GenerationTaken(u64),
     /// Objects were deleted after the founders of a cluster had chosen this log index.
     #[error("the backup no longer contains the state at log index {0}")]
@@ -81,14 +81,14 @@ pub enum BackupError {
     NotCovered(RecoveryTarget),
     /// No tenant had this name at the requested moment.
     #[error(
-        "the backup has no tenant {0} at that moment: check the name, or choose another moment. \
-         A new tenant takes a few seconds to be uploaded"
+        "the backup has no tenant {0} at that point in time: check the name, or choose a different \
+         time. A new tenant takes a few seconds to be uploaded"
     )]
     NoTenant(String),
     /// The moment is in a gap of the log, and this tenant cannot be rolled back to it.
     #[error(
-        "the log of the backup lacks that moment, and so does the history of tenant {0} in the \
-         next full copy: choose another moment"
+        "that point in time is not covered by the backup's log or by the history of tenant {0} in \
+         the next full copy: choose a different time"
     )]
     NoHistory(String),
     /// The new data directory cannot be written.
@@ -98,12 +98,12 @@ pub enum BackupError {
     #[error("entries were removed from the log before they were uploaded")]
     Behind,
     /// The named job has made no progress for this number of seconds.
-    #[error("{0} has made no progress for {1} s: check the store and the member's disk")]
+    #[error("{0} has made no progress for {1} s: check the object store and the member's disk")]
     Stalled(&'static str, u64),
     /// No further job starts until one of these returns.
     #[error(
-        "{0} attempts at a full copy or an expiry still hang: repair the store, or restart this \
-         member"
+        "{0} attempts to take a full copy or delete expired objects are still stuck: fix the \
+         object store, or restart this member"
     )]
     TooManyHungJobs(usize),
     /// The writer no longer waits for this job.

@@ -41,7 +41,7 @@ impl Heartbeat {
         if let Err(error) = response
             && !self.is_failing
         {
-            tracing::warn!(%error, "cannot write the heartbeat of the backup");
+            tracing::warn!(%error, "cannot write backup heartbeat");
         }
         self.is_failing = response.is_err();
     }

@@ -160,7 +160,7 @@ impl Claim {
         let request;
         (self.state, request) = match (self.state, response) {
             (GetOwner, Err(BackupError::Corrupt(..))) => {
-                let remedy = "delete it if this is the backup of this cluster";
+                let remedy = "delete it if this backup belongs to this cluster";
                 return Err(BackupError::corrupt(NAME, remedy));
             }
             (GetClaim(number), response) => self.examine_claim(number, response)?,

@@ -136,7 +136,7 @@ pub(crate) fn restore_scope<D: Disk>(
         Ok(mut restored) => {
             let (notes, revision) = (&mut restored.notes, restored.head.revision);
             for error in errors.iter().filter(|error| matches!(error, Corrupt(..))) {
-                notes.push(format!("used another full copy, because {error}"));
+                notes.push(format!("used another full copy because {error}"));
             }
             let repeated = recovery.repetition.and_then(|repetition| repetition.jump());
             let jump = recovery.boundary.jump.or(repeated);
@@ -230,8 +230,8 @@ fn clock_warning(jump: Duration, revision: Revision) -> String {
     let (hours, minutes) = (jump.as_secs() / 3600, jump.as_secs() / 60 % 60);
     let seconds = jump.as_secs() % 60;
     format!(
-        "around that time, a clock of the cluster jumped by {hours}h {minutes}m {seconds}s, or the \
-         cluster was down for that long. Revision {revision} fits its timestamps best: check the \
+        "around that time, a member's clock jumped by {hours}h {minutes}m {seconds}s, or the \
+         cluster was down for that long. Revision {revision} is the closest match: check the \
          restored keys, and if they are wrong, pass a revision to --at"
     )
 }
@@ -343,9 +343,9 @@ impl<'a, D: Disk> Recovery<'a, D> {
         }
         let mut restored = Restored::latest(state_machine);
         let end = self.catalog.periods().pop();
-        restored.notes.extend(end.map(|(_, end)| {
-            format!("the backup ends with {end}: later writes, if there were any, are missing")
-        }));
+        restored.notes.extend(
+            end.map(|(_, end)| format!("the backup ends with {end}: any later writes are missing")),
+        );
         Ok(restored)
     }
 
@@ -423,7 +423,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             return Ok(());
         };
         if time < state_machine.time() {
-            return Err(BackupError::corrupt(name, "its cluster time decreases"));
+            return Err(BackupError::corrupt(name, "its cluster time goes backward"));
         }
         if let Some(repetition) = &mut self.repetition {
             let index = entry.index;
@@ -494,20 +494,20 @@ impl<'a, D: Disk> Recovery<'a, D> {
         }
         let mut restored = Restored::at(state_machine, revision);
         if !tenants.heads.is_empty() {
-            let note = "the tenants and their settings are those of a later full copy, so any \
-                        that were deleted in between are missing";
+            let note = "tenants and their settings come from a later full copy, so tenants deleted \
+                in between are missing";
             restored.notes.push(note.to_owned());
         }
         if unchanged > 0 {
             restored.notes.push(format!(
-                "the keys of {unchanged} tenants are those of the full copy, because their history \
-                 lacks the moment at which revision {revision} was written"
+                "the keys of {unchanged} tenants come from the full copy because their history \
+                 does not cover the time when revision {revision} was written"
             ));
         }
         restored.tenants = tenants;
         restored.notes.push(format!(
-            "the keys are from the history in the full copy of revision {copied}; users and leases \
-             are those of that copy"
+            "the keys come from the history in the full copy of revision {copied}; users and \
+             leases are as of that copy"
         ));
         Ok(restored)
     }

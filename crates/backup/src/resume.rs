@@ -160,7 +160,7 @@ impl Comparison {
                 let after_revision = self.catalog.log.last().map(|chunk| chunk.end.revision);
                 tracing::warn!(
                     after_revision,
-                    "cannot continue the log of the backup: taking a full copy"
+                    "cannot resume backup log: taking a full copy"
                 );
                 self.distrusts_log = true;
                 self.start_new_log()

@@ -174,7 +174,7 @@ impl Schedule {
         };
         if let Some(running) = self.running.take_if(has_stalled) {
             let error = running.stall_error(now);
-            tracing::warn!(%error, "abandoning a job of the backup");
+            tracing::warn!(%error, "abandoning backup job");
             self.hung_jobs += 1;
             self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
             self.fail(&running, error, now);
@@ -298,7 +298,7 @@ impl RunningJob {
     fn stall_error(&self, now: Duration) -> BackupError {
         let name = match self.kind {
             JobKind::Copy => "the full copy",
-            JobKind::Expiry => "the deletion of expired objects",
+            JobKind::Expiry => "deleting expired objects",
         };
         BackupError::Stalled(name, (now - self.advanced).as_secs())
     }

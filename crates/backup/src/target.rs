@@ -20,7 +20,7 @@ pub enum RecoveryTarget {
 impl fmt::Display for RecoveryTarget {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Latest => write!(out, "all writes up to the last one"),
+            Self::Latest => write!(out, "the latest writes"),
             Self::Revision(revision) => write!(out, "revision {revision}"),
             Self::Time(time) => rfc3339(*time).fmt(out),
         }

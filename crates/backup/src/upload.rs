@@ -238,8 +238,8 @@ impl Uploader {
         let previous = mem::replace(&mut self.conditional_writes, writes);
         if writes == ConditionalWrites::Ignored && previous != writes {
             tracing::warn!(
-                "the object store ignores conditional writes, so the backup does without them: \
-                 set AWS_CONDITIONAL_PUT=disabled on all members"
+                "object store ignores conditional writes, continuing without them: set \
+                 AWS_CONDITIONAL_PUT=disabled on all members"
             );
         }
         begin_lookup(member)
@@ -252,7 +252,7 @@ impl Uploader {
     ) -> Result<Phase, BackupError> {
         if mem::replace(&mut self.placement, placement).current != placement.current {
             let generation = placement.current.0;
-            tracing::info!(generation, "found this cluster's generation of the backup");
+            tracing::info!(generation, "found this cluster's backup generation");
             self.position = None;
         }
         self.begin_claim(member)

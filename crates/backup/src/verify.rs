@@ -48,7 +48,7 @@ pub fn verify<D: Disk>(
     errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.index <= point.index));
     let mut problems = Vec::from_iter(errors.iter().map(|(_, error)| error.to_string()));
     let revision = revision.unwrap_or_else(|error| {
-        problems.push(format!("the trial restore has failed: {error}"));
+        problems.push(format!("the trial restore failed: {error}"));
         0
     });
     Ok(Verified {

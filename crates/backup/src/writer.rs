@@ -209,10 +209,10 @@ impl BackupWriter {
     fn report(&mut self, error: Option<String>, now: Duration) {
         match &error {
             Some(error) if self.logged_at.is_none_or(|at| now - at > LOG_INTERVAL) => {
-                tracing::error!(%error, "cannot write the backup");
+                tracing::error!(%error, "cannot write backup");
                 self.logged_at = Some(now);
             }
-            None if self.logged_at.take().is_some() => tracing::info!("backups have resumed"),
+            None if self.logged_at.take().is_some() => tracing::info!("backups resumed"),
             Some(_) | None => {}
         }
         self.progress.error = error.unwrap_or_default();

@@ -120,7 +120,7 @@ impl Client {
     pub async fn write<R: Unary>(&self, request: R) -> Result<R::Response, Error> {
         self.request(request, false).await.map_err(|mut error| {
             if error.may_be_executed() {
-                error.message += "; the write may have been executed: check before you repeat it";
+                error.message += "; the write may have been executed: check before retrying";
             }
             error
         })

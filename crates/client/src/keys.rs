@@ -151,7 +151,7 @@ fn cancellation(response: &WatchResponse) -> Error {
         0 => Error::of_cancel_reason(&response.cancel_reason),
         oldest => {
             let text =
-                format!("the changes before revision {oldest} were compacted: read the keys again");
+                format!("changes before revision {oldest} were compacted: read the keys again");
             Error::new(ErrorKind::Refused, Some(Reason::Compacted), text)
         }
     }

@@ -134,10 +134,10 @@ impl Transport {
         match first_bytes.await {
             Ok(false) => Ok(Socket { channel, alive }),
             Ok(true) => Err(refused(
-                "it refuses gRPC without TLS: use an https URL and `cacert`",
+                "the server requires TLS for gRPC: use an https URL and `cacert`",
             )),
             Err(_) if lacks_certificate => Err(refused(
-                "it closes the connection: if it requires a client certificate, use `cert` \
+                "the server closed the connection: if it requires a client certificate, use `cert` \
                  and `key`",
             )),
             Err(_) => Err(io::ErrorKind::ConnectionReset.into()),
@@ -226,7 +226,7 @@ fn invalid(text: impl Into<String>) -> Error {
 fn tls_error(error: TlsError) -> Error {
     invalid(match &error {
         TlsError::NoAuthorities => {
-            format!("{error}: set `cacert` to the file of the servers' authority")
+            format!("{error}: set `cacert` to the servers' CA certificate file")
         }
         TlsError::File { flag, path, reason } => format!("`{flag}`: {}: {reason}", path.display()),
         TlsError::OtherKey { .. }
@@ -251,10 +251,12 @@ fn explain(error: io::Error) -> io::Error {
     let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => refused(
-            "its certificate is from an unknown authority: set `cacert` to the file of this \
-             authority",
+            "the server's certificate is signed by an unknown authority: set `cacert` to that CA's \
+             certificate file",
         ),
-        Some(rustls::Error::InvalidMessage(_)) => refused("it does not use TLS: use an http URL"),
+        Some(rustls::Error::InvalidMessage(_)) => {
+            refused("the server does not use TLS: use an http URL")
+        }
         _ => error,
     }
 }

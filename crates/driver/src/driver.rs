@@ -680,17 +680,17 @@ impl Driver {
                 let holds: BTreeSet<&str> = holds;
                 let names: Vec<&str> = holds.into_iter().collect();
                 match &names[..] {
-                    [] => "it waits for long reads".into(),
-                    names => format!("it waits for {}", names.join(" and ")),
+                    [] => "waiting for long-running reads".into(),
+                    names => format!("waiting for {}", names.join(" and ")),
                 }
             }
             Work::Log | Work::ReadLog | Work::Checkpoint | Work::Reclaim => {
-                "it waits for the disk".into()
+                "waiting for the disk".into()
             }
-            Work::ReceiveState if is_installing => "it waits for the disk".into(),
-            Work::ReceiveState => "it waits for the sender, the network or the disk".into(),
-            Work::SendState => "it waits for the receiver, the network or the disk".into(),
-            Work::Join => "it waits for the new member to start and to catch up".into(),
+            Work::ReceiveState if is_installing => "waiting for the disk".into(),
+            Work::ReceiveState => "waiting for the sender, the network or the disk".into(),
+            Work::SendState => "waiting for the receiver, the network or the disk".into(),
+            Work::Join => "waiting for the new member to start and catch up".into(),
         }
     }
 }

@@ -40,13 +40,14 @@ pub struct DataDir {
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// There is no database.
-    #[error("{}: not the data directory of an etcd 3: it has no member/snap/db", .0.display())]
+    #[error("{}: not an etcd 3 data directory: member/snap/db is missing", .0.display())]
     NoDatabase(PathBuf),
     /// The log is somewhere else.
     #[error("{}: etcd's write-ahead log is missing; if etcd ran with --wal-dir, pass it here too", .0.display())]
     NoLog(PathBuf),
     /// An etcd has the database open.
-    #[error("{}: an etcd is running on it; stop it first, or import a snapshot", .0.display())]
+    #[error("{}: etcd is running in this directory; stop it first, or import a \
+        snapshot", .0.display())]
     InUse(PathBuf),
     /// The database cannot be opened.
     #[error(transparent)]
@@ -196,22 +197,23 @@ impl DataDir {
         let replayed = self.entries_after(applied).len();
         if replayed > 0 {
             notes.push(format!(
-                "replayed {replayed} entries of etcd's log that were not in member/snap/db"
+                "replayed {replayed} entries from etcd's log that were not in member/snap/db"
             ));
         }
         if self.log.is_torn {
             notes.push(
-                "etcd's log ends in an incomplete record. After a crash, that is a write that etcd had not \
-                 acknowledged; after damage to the disk, acknowledged ones may have followed it"
+                "etcd's log ends in an incomplete record. After a crash, this is just an \
+                 unacknowledged write; after disk corruption, acknowledged writes may be missing"
                     .to_owned(),
             );
         }
         if let Some(last) = self.log.entries.last().filter(|_| members > 1) {
             let uncommitted = last.index.saturating_sub(self.log.commit);
             notes.push(format!(
-                "this etcd was one of {members} members. Its log ends at term {}, index {}; the last {uncommitted} \
-                 entries may not have been committed. If another member's log ends later, import that one instead. \
-                 Make all members of the new cluster from the same directory",
+                "this etcd was one of {members} members. Its log ends at term {}, index {}; the \
+                 last {uncommitted} entries may not have been committed. If another member's log \
+                 ends later, import that one instead. Create all members of the new cluster from \
+                 the same directory",
                 last.term, last.index
             ));
         }

@@ -63,14 +63,17 @@ impl Metadata {
         for_each(database, buckets::LEASE, |key, value| {
             let row = LeaseRow::decode(value).map_err(|error| invalid("lease", error))?;
             if row.id == 0 || key != row.id.to_be_bytes() {
-                return Err(invalid("lease", format!("wrong id of lease {:x}", row.id)));
+                return Err(invalid(
+                    "lease",
+                    format!("ID mismatch for lease {:x}", row.id),
+                ));
             }
             metadata.leases.insert(row.id, row);
             Ok(())
         })?;
         for_each(database, buckets::ALARM, |key, _| {
             let alarm = buckets::decode_alarm_key(key);
-            let alarm = alarm.ok_or_else(|| invalid("alarm", "an alarm of unknown kind"))?;
+            let alarm = alarm.ok_or_else(|| invalid("alarm", "unknown alarm type"))?;
             metadata.alarms.push(alarm);
             Ok(())
         })?;
@@ -89,7 +92,8 @@ impl Metadata {
         if key == buckets::FINISHED_COMPACTION || key == buckets::SCHEDULED_COMPACTION {
             let decoded = buckets::decode_revision_key(value);
             let revision = decoded.and_then(|(revision, _, _)| i64::try_from(revision).ok());
-            let revision = revision.ok_or_else(|| invalid("meta", "a compaction's revision"))?;
+            let revision =
+                revision.ok_or_else(|| invalid("meta", "invalid compaction revision"))?;
             // A scheduled compaction was acknowledged.
             self.compacted = self.compacted.max(revision);
         } else if key == buckets::CONSISTENT_INDEX {
@@ -120,7 +124,7 @@ impl Metadata {
     ) -> Result<u64, ImportError> {
         let mut last = (0, 0);
         let Some(bucket) = database.bucket(buckets::KEY)? else {
-            return Err(invalid("key", "missing: this is not a file of etcd 3"));
+            return Err(invalid("key", "missing: this is not an etcd 3 database"));
         };
         let mut items = database.items(&bucket)?;
         while let Some(item) = items.next()? {
@@ -134,7 +138,7 @@ impl Metadata {
                 invalid("key", problem)
             };
             if (revision, sub) <= last {
-                return Err(wrong("it occurs twice"));
+                return Err(wrong("duplicate revision"));
             }
             last = (revision, sub);
             let sub = u32::try_from(sub).ok().filter(|sub| *sub < u32::MAX);
@@ -157,7 +161,7 @@ impl Metadata {
         kv: KeyValue,
     ) -> Result<Row, &'static str> {
         let v2_row = self.v2_rows.remove(&(revision, sub));
-        let number = |number: i64| u64::try_from(number).map_err(|_| "a number below zero");
+        let number = |number: i64| u64::try_from(number).map_err(|_| "negative number");
         let (create, count, lease, value) = if is_tombstone {
             // The revision in which the key was created follows from the version before.
             (revision, 0, Expiry::NONE, Bytes::new())
@@ -205,7 +209,7 @@ pub(crate) fn state_rows(
         }
         // Other rows could add users or tenants that nothing has checked.
         if !is_dir_or_clock_row(row) {
-            return Err(invalid("quorate", "a row of an unexpected kind"));
+            return Err(invalid("quorate", "unexpected row type"));
         }
         out(row)
     };
@@ -248,7 +252,7 @@ fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
     let (roles, users) = (roles.into_iter().collect(), users.into_iter().collect());
     if size_bytes(&roles, &users) > MAX_AUTH_BYTES {
         let problem = format!(
-            "the permissions of all users take over {} MiB: revoke roles in the source",
+            "the combined permissions of all users exceed {} MiB: revoke roles in the source",
             MAX_AUTH_BYTES >> 20
         );
         return Err(invalid("authUsers", problem));
@@ -262,7 +266,8 @@ fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
 
 fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImportError> {
     let bytes = value.try_into();
-    let bytes = bytes.map_err(|_| invalid(bucket, format!("{} is no number", key.escape_ascii())));
+    let bytes =
+        bytes.map_err(|_| invalid(bucket, format!("{} is not a number", key.escape_ascii())));
     bytes.map(u64::from_be_bytes)
 }
 

@@ -18,9 +18,7 @@ pub enum ImportError {
     #[error("its contents are invalid: {0}")]
     Contents(#[from] quorate_store::codec::DecodeError),
     /// A request in the log cannot be decoded.
-    #[error(
-        "entry {index} of its log: {error}. Start etcd, so that it applies the entry, and stop it"
-    )]
+    #[error("log entry {index}: {error}. Start etcd so that it applies the entry, then stop it")]
     Entry {
         /// The entry's index.
         index: u64,
@@ -28,12 +26,13 @@ pub enum ImportError {
         error: prost::DecodeError,
     },
     /// The v2 store is not as etcd writes it, or has what Quorate cannot store.
-    #[error("etcd's v2 store: {0}; --without-v2 leaves it out")]
+    #[error("etcd's v2 store: {0}; use --without-v2 to skip it")]
     V2(String),
     /// A key is in both of etcd's stores.
     #[error(
-        "{count} keys are in both etcd's v2 and its v3 store, such as {key:?}, and Quorate has one store for both: \
-         --v2-prefix=/v2 puts all v2 keys below /v2, --without-v2 leaves them out"
+        "{count} keys, such as {key:?}, exist in both etcd's v2 and v3 stores, but Quorate has a \
+         single keyspace: use --v2-prefix=/v2 to move all v2 keys under /v2, or --without-v2 to \
+         skip them"
     )]
     InBothStores {
         /// How many.
@@ -43,8 +42,8 @@ pub enum ImportError {
     },
     /// Both stores have users.
     #[error(
-        "etcd has users for v2 and others for v3, and Quorate has one set for both: import without them \
-         (--without-auth), and create them again"
+        "etcd has separate v2 and v3 users, but Quorate shares one set between both APIs: import \
+         with --without-auth, then recreate the users"
     )]
     TwoSetsOfUsers,
     /// The increased revision is too high.
@@ -57,7 +56,7 @@ pub enum ImportError {
     #[error("{0}")]
     Value(#[from] quorate_store::ValueError),
     /// The new data directory cannot be opened.
-    #[error("the new data directory cannot be opened: {0}")]
+    #[error("cannot open the new data directory: {0}")]
     Open(#[from] quorate_member::OpenError),
 }
 

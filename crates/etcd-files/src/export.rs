@@ -22,11 +22,11 @@ pub enum ExportError {
     #[error("`quorate migrate` has not copied all keys into this data directory: let it finish")]
     Incomplete,
     /// The directory has no tenant of this name.
-    #[error("this data directory has no tenant {0}: an export without --tenant lists them")]
+    #[error("this data directory has no tenant {0}: export without --tenant to list the tenants")]
     NoTenant(String),
     /// Only for a revert: the cluster has other members.
     #[error(
-        "it is not that of the only member of a cluster, and etcd cannot be a peer of Quorate: \
+        "it does not belong to a single-member cluster, and etcd cannot be a peer of Quorate: \
          remove the other members first, or restore a snapshot with etcd's etcdutl on all of them"
     )]
     NotAlone,
@@ -35,7 +35,8 @@ pub enum ExportError {
     HasTenants,
     /// Only for a revert: writes may be missing.
     #[error(
-        "its log is damaged ({0}): restore a backup, or save the rest with `quorate util export`"
+        "its log is damaged ({0}): restore a backup, or salvage the remaining data with `quorate \
+         util export`"
     )]
     Damaged(Corrupt),
     /// The snapshot cannot be written.

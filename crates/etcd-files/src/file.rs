@@ -45,12 +45,12 @@ pub enum FileError {
     },
     /// It has no SHA-256.
     #[error(
-        "{}: the file has no SHA-256, like etcd's own member/snap/db: use --skip-hash-check, or \
-         `quorate util import`", .0.display()
+        "{}: the file has no SHA-256 checksum (normal for etcd's member/snap/db): use \
+         --skip-hash-check, or `quorate util import`", .0.display()
     )]
     NoHash(PathBuf),
     /// Its SHA-256 does not match.
-    #[error("{}: the file is corrupt: its SHA-256 is {found}, but should be {expected}", path.display())]
+    #[error("{}: the file is corrupt: its SHA-256 is {found}, expected {expected}", path.display())]
     WrongHash {
         /// The file.
         path: PathBuf,

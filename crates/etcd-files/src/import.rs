@@ -71,7 +71,8 @@ impl Options {
                     "disabled"
                 };
                 notes.push(format!(
-                    "left out {users} users and {roles} roles (--without-auth); authentication was {was}"
+                    "skipped {users} users and {roles} roles (--without-auth); authentication was \
+                     {was}"
                 ));
             }
         }
@@ -155,7 +156,7 @@ impl<'a, D: Disk> Import<'a, D> {
         let mut metadata = Metadata::read(database)?;
         let unknown = unknown_buckets(database)?.into_iter();
         let mut notes: Vec<_> = unknown
-            .map(|name| format!("left out: bucket {name:?}, which is unknown here"))
+            .map(|name| format!("skipped unknown bucket {name:?}"))
             .collect();
         let (disk, directory) = (target.disk, target.directory);
         let (journal, _) = Journal::open(disk, directory, JournalConfig::default(), None)?;
@@ -218,7 +219,8 @@ impl<'a, D: Disk> Import<'a, D> {
             });
         }
         self.notes.push(format!(
-            "imported {} keys and {} directories of etcd's v2 store, whose index is {}; older revisions are compacted",
+            "imported {} keys and {} directories from etcd's v2 store at index {}; older revisions \
+             are compacted",
             v2.keys.len(),
             v2.directories.len(),
             v2.index
@@ -238,7 +240,8 @@ impl<'a, D: Disk> Import<'a, D> {
             return Err(ImportError::TwoSetsOfUsers);
         }
         if v2.auth.is_enabled() {
-            let note = "authentication was enabled for v2 clients, and now is for v3 clients too";
+            let note =
+                "authentication was enabled for v2 clients and now applies to v3 clients too";
             self.notes.push(note.to_owned());
         }
         self.head.auth = v2.auth;

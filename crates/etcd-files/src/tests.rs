@@ -169,7 +169,7 @@ fn a_directory_without_its_checkpoint_is_not_treated_as_empty() {
         .map(|_| ())
         .expect_err("it is not opened")
         .to_string();
-    assert!(error.contains("are in no valid checkpoint"), "{error}");
+    assert!(error.contains("no valid checkpoint covers"), "{error}");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
     ]);
     let imported = case.import(&database, Options::default()).unwrap();
     let notes = [
-        "left out: bucket \"lasers\", which is unknown here",
+        "skipped unknown bucket \"lasers\"",
         "detached 1 keys from leases that do not exist",
     ];
     assert_eq!(imported.notes, notes);
@@ -325,7 +325,7 @@ fn errors_name_the_bucket_and_the_item() {
         ),
         (
             vec![keys(vec![good(), tombstone(2, "k")])],
-            "bucket key: revision 2.0: it occurs twice",
+            "bucket key: revision 2.0: duplicate revision",
         ),
         (
             vec![keys(vec![put(2, 0, kv("k", "1", (3, 2, 1)))])],
@@ -337,7 +337,7 @@ fn errors_name_the_bucket_and_the_item() {
         ),
         (
             vec![keys(vec![put(2, 0, kv("k", "1", (-1, 2, 1)))])],
-            "revision 2.0: a number below zero",
+            "revision 2.0: negative number",
         ),
         (
             vec![keys(vec![(good().0, b"\xff\xff".to_vec())])],
@@ -345,14 +345,14 @@ fn errors_name_the_bucket_and_the_item() {
         ),
         (
             vec![keys(vec![good()]), (buckets::LEASE, vec![lease(6)])],
-            "bucket lease: wrong id of lease 6",
+            "bucket lease: ID mismatch for lease 6",
         ),
         (
             vec![
                 (buckets::ALARM, vec![(b"\x10\x09".to_vec(), Vec::new())]),
                 keys(vec![good()]),
             ],
-            "bucket alarm: an alarm of unknown kind",
+            "bucket alarm: unknown alarm type",
         ),
         (
             vec![
@@ -362,7 +362,7 @@ fn errors_name_the_bucket_and_the_item() {
                     vec![(buckets::FINISHED_COMPACTION.to_vec(), vec![1])],
                 ),
             ],
-            "bucket meta: a compaction's revision",
+            "bucket meta: invalid compaction revision",
         ),
         (
             vec![
@@ -382,7 +382,7 @@ fn errors_name_the_bucket_and_the_item() {
                     vec![(buckets::row_key(0).to_vec(), vec![5])],
                 ),
             ],
-            "cannot be opened",
+            "cannot open the new data directory",
         ),
         (
             vec![
@@ -392,7 +392,7 @@ fn errors_name_the_bucket_and_the_item() {
                     vec![(buckets::row_key(0).to_vec(), vec![9])],
                 ),
             ],
-            "bucket quorate: a row of an unexpected kind",
+            "bucket quorate: unexpected row type",
         ),
     ] {
         let case = Case::new();

@@ -140,7 +140,7 @@ pub enum WalError {
     },
     /// A file is missing.
     #[error(
-        "{}: files of the log after entry {after} are missing; import a snapshot, or another member's \
+        "{}: log files after entry {after} are missing; import a snapshot or another member's \
          directory", dir.display()
     )]
     Gap {
@@ -151,7 +151,7 @@ pub enum WalError {
     },
     /// It is corrupt.
     #[error(
-        "{}: {what} at byte {offset}: the log is corrupt; import a snapshot, or another member's \
+        "{}: {what} at byte {offset}: the log is corrupt; import a snapshot or another member's \
          directory", path.display()
     )]
     Corrupt {
@@ -280,7 +280,7 @@ impl Reading<'_> {
     }
 
     fn take(&mut self, record: Bytes) -> Result<(), &'static str> {
-        let unreadable = |_| "a record that cannot be read";
+        let unreadable = |_| "an unreadable record";
         let record = Record::decode(record).map_err(unreadable)?;
         if record.kind == CRC {
             // The checksum of the files before, which is unknown for the first one that is read.
@@ -292,7 +292,7 @@ impl Reading<'_> {
         }
         let sum = add(self.crc, &record.data);
         if sum != record.crc {
-            return Err("a record with a wrong checksum");
+            return Err("a checksum mismatch");
         }
         self.crc = sum;
         match record.kind {
@@ -304,7 +304,7 @@ impl Reading<'_> {
             }
             METADATA => self.log.ids.merge(record.data).map_err(unreadable),
             SNAPSHOT => Ok(()),
-            _ => Err("a record of unknown kind"),
+            _ => Err("an unknown record type"),
         }
     }
 
@@ -477,7 +477,7 @@ mod tests {
         corrupt[1_100] ^= 1;
         for files in [vec![corrupt], vec![sector, follows]] {
             let error = read_all(&files, 0).unwrap_err();
-            assert!(error.contains("a record with a wrong checksum"), "{error}");
+            assert!(error.contains("a checksum mismatch"), "{error}");
         }
         // Changes the length of the second record.
         for bit in [10, 20, 40] {

@@ -340,7 +340,7 @@ impl Connection {
 
     fn take_reset<'a>(&mut self, head: Head, payload: &[u8]) -> Taken<'a> {
         if payload.len() != 4 {
-            return Err(wrong_size("RST_STREAM must have 4 bytes"));
+            return Err(wrong_size("RST_STREAM must be 4 bytes"));
         }
         self.check_opened(head.stream)?;
         let Some(stream) = self.remove(head.stream) else {
@@ -363,7 +363,7 @@ impl Connection {
         for &[a, b, value @ ..] in settings {
             let value = u32::from_be_bytes(value);
             match u16::from_be_bytes([a, b]) {
-                2 if value > 1 => return Err(protocol("invalid value of ENABLE_PUSH")),
+                2 if value > 1 => return Err(protocol("invalid ENABLE_PUSH value")),
                 4 if value > MAX_31_BITS => {
                     return Err(flow_control("INITIAL_WINDOW_SIZE is too large"));
                 }
@@ -381,7 +381,7 @@ impl Connection {
 
     fn take_ping(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
         if payload.len() != PING.len() {
-            return Err(wrong_size("PING must have 8 bytes"));
+            return Err(wrong_size("PING must be 8 bytes"));
         }
         if !head.has(frame::ACK) {
             self.put(frame::PING, frame::ACK, 0, payload);
@@ -395,7 +395,7 @@ impl Connection {
     fn take_window<'a>(&mut self, head: Head, payload: &[u8]) -> Taken<'a> {
         let bytes = payload
             .try_into()
-            .map_err(|_| wrong_size("WINDOW_UPDATE must have 4 bytes"))?;
+            .map_err(|_| wrong_size("WINDOW_UPDATE must be 4 bytes"))?;
         let more = u32::from_be_bytes(bytes) & MAX_31_BITS;
         if head.stream == 0 {
             return self.widen(more).map(|()| None);
@@ -429,7 +429,7 @@ impl Connection {
     fn count_reset(&mut self, stream: &Stream) -> Result<(), Fault> {
         self.resets += u32::from(stream.opened == self.turn);
         if self.resets > MAX_RESETS {
-            return Err(limit_exceeded("too many requests were cancelled at once"));
+            return Err(limit_exceeded("too many requests canceled in a short time"));
         }
         Ok(())
     }
@@ -487,7 +487,7 @@ fn next<'a>(input: &mut &'a [u8]) -> Result<Option<(Head, &'a [u8])>, Fault> {
 /// Priorities are checked but have no effect.
 fn check_priority(head: Head, payload: &[u8]) -> Result<(), Fault> {
     if payload.len() != 5 {
-        return Err(wrong_size("PRIORITY must have 5 bytes"));
+        return Err(wrong_size("PRIORITY must be 5 bytes"));
     }
     check_dependency(head.stream, payload)
 }

@@ -19,8 +19,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Value, Error> {
     match Cbor::decode(&mut SliceReader::new(bytes)) {
         Ok(item) => Depth::top(|depth| convert(item, depth)),
         Err(DecodeError::DepthOverflow { .. }) => Err(Error::TooDeep),
-        Err(DecodeError::Eof { .. }) => Err(Error::damaged("CBOR", "it ends too early")),
-        Err(_) => Err(Error::damaged("CBOR", "an item is invalid")),
+        Err(DecodeError::Eof { .. }) => Err(Error::damaged("CBOR", "unexpected end of data")),
+        Err(_) => Err(Error::damaged("CBOR", "invalid item")),
     }
 }
 
@@ -46,11 +46,16 @@ fn convert(item: Cbor, depth: Depth<'_>) -> Result<Value, Error> {
             let depth = depth.descend()?;
             let entry = |(key, value)| match convert(key, depth)? {
                 Value::String(key) => Ok((key, convert(value, depth)?)),
-                _ => Err(Error::damaged("CBOR", "a key is not text")),
+                _ => Err(Error::damaged("CBOR", "a key is not a string")),
             };
             entries.into_iter().map(entry).collect::<Result<_, _>>()?
         }
-        _ => return Err(Error::damaged("CBOR", "an item has no form in JSON")),
+        _ => {
+            return Err(Error::damaged(
+                "CBOR",
+                "an item cannot be represented in JSON",
+            ));
+        }
     })
 }
 

@@ -81,7 +81,7 @@ pub enum Omission {
     #[error("Secrets are printed only on request (--show-secrets)")]
     Secret,
     /// MANIFEST-2.
-    #[error("it has a field that Kubernetes 1.34 does not have ({0}): see `get --decode --rev`")]
+    #[error("it has a field unknown to Kubernetes 1.34 ({0}): see `get --decode --rev`")]
     UnknownField(String),
     /// It cannot be read, or its manifest is too large.
     #[error(transparent)]
@@ -134,7 +134,7 @@ impl Object {
             if old.is_string() && object["spec"][name].is_null() && self.has_chosen(name) {
                 let old = yaml::scalar(old);
                 warnings.push(format!(
-                    "spec.{name} was set to {old}: add that if you need it"
+                    "spec.{name} was set to {old}: add it back if you need it"
                 ));
             }
         }
@@ -273,19 +273,23 @@ fn clean_spec(kind: &str, object: &mut Value) -> Option<String> {
                 remove_at(object, "/metadata/labels", &JOB_LABELS);
                 remove_at(object, "/spec/template/metadata/labels", &JOB_LABELS);
             }
-            return Some("the Job runs again, even if it had finished".into());
+            return Some("the Job will run again, even if it had finished".into());
         }
         "Secret" if object["type"] == "kubernetes.io/service-account-token" => {
             remove(object, &["data"]);
-            return Some("it gets a new token: the old one is no longer valid".into());
+            return Some("a new token will be issued: the old one is no longer valid".into());
         }
         "PersistentVolume" => {
             remove_at(object, "/spec/claimRef", &["uid", "resourceVersion"]);
-            return Some("the manifest has no data: check that the storage still exists".into());
+            return Some(
+                "the manifest does not include the volume's data: check that the storage still \
+                 exists"
+                    .into(),
+            );
         }
         "PersistentVolumeClaim" => return Some(claim_warning(&object["spec"]["volumeName"])),
         "StatefulSet" if !object["spec"]["volumeClaimTemplates"].is_null() => {
-            return Some("it gets empty volumes unless its claims exist first".into());
+            return Some("it will get empty volumes unless its claims exist first".into());
         }
         _ => {}
     }
@@ -308,17 +312,17 @@ fn clean_service(spec: &mut Value) -> Option<String> {
         remove(port, &["nodePort"]);
     }
     let old = node_ports.join(", ");
-    (!old.is_empty()).then(|| format!("it gets new node ports instead of {old}"))
+    (!old.is_empty()).then(|| format!("it will get new node ports instead of {old}"))
 }
 
 /// The claim keeps the name of its volume. Without it, the application would start on an empty one.
 fn claim_warning(volume: &Value) -> String {
     match volume.is_string() {
-        false => "the claim had no volume, and gets an empty one".into(),
+        false => "the claim had no volume and will get an empty one".into(),
         true => format!(
-            "the claim stays Pending until volume {} is free: if the volume still exists, remove \
-             its spec.claimRef.uid. If not, its data is lost: remove spec.volumeName from the \
-             manifest to get an empty volume",
+            "the claim will stay Pending until volume {} is free: if the volume still exists, \
+             remove its spec.claimRef.uid. If not, its data is lost: remove spec.volumeName from \
+             the manifest to get an empty volume",
             yaml::scalar(volume)
         ),
     }

@@ -19,7 +19,7 @@ pub(crate) fn fields(mut rest: &[u8]) -> Result<Vec<(u64, Content<'_>)>, Error> 
     while !rest.is_empty() {
         let tag = varint(&mut rest)?;
         let content = match tag & 7 {
-            _ if tag >> 3 == 0 => return Err(damaged("a field has the number 0")),
+            _ if tag >> 3 == 0 => return Err(damaged("invalid field number 0")),
             0 => Content::Varint(varint(&mut rest)?),
             1 => Content::Fixed64(u64::from_le_bytes(array(&mut rest)?)),
             2 => {
@@ -43,7 +43,7 @@ fn varint(rest: &mut &[u8]) -> Result<u64, Error> {
             return Ok(value);
         }
     }
-    Err(damaged("a number has more than ten bytes"))
+    Err(damaged("a varint is longer than 10 bytes"))
 }
 
 fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Error> {
@@ -53,7 +53,7 @@ fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Error> {
 }
 
 fn truncated() -> Error {
-    damaged("a field ends after its message")
+    damaged("a field extends past the end of its message")
 }
 
 pub(crate) fn damaged(reason: &str) -> Error {

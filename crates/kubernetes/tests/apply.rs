@@ -230,9 +230,7 @@ fn a_refused_claim_holds_back_stateful_sets_and_webhooks() {
     };
     let lines = server.recover().unwrap();
     assert_eq!(
-        lines
-            .matches("must wait for persistentvolumeclaim/a")
-            .count(),
+        lines.matches("blocked by persistentvolumeclaim/a").count(),
         2,
         "{lines}"
     );
@@ -245,7 +243,7 @@ fn a_webhook_is_not_created_while_its_server_is_blocked() {
     let terminating = json!({"metadata": {"deletionTimestamp": "now"}});
     server.objects.insert(NAMESPACE.into(), terminating);
     let lines = server.recover().unwrap();
-    assert!(lines.contains("must wait for namespace/shop"), "{lines}");
+    assert!(lines.contains("blocked by namespace/shop"), "{lines}");
     assert_eq!(server.objects.len(), 1);
 }
 
@@ -266,7 +264,7 @@ fn a_job_that_expires_at_once_does_not_fail_the_recovery() {
     let mut plan = Plan::new(objects, &mut server).unwrap();
     plan.execute(&mut server, &mut |line| lines += &line)
         .unwrap();
-    assert!(lines.contains("it is gone again"), "{lines}");
+    assert!(lines.contains("already deleted again"), "{lines}");
     assert_eq!(plan.pending(), 0, "{lines}");
 }
 

@@ -42,9 +42,7 @@ impl Batch {
     /// The error for a record that cannot be read although the batch's checksum is right.
     pub(crate) fn bad_record(&self, file: &str, bad: BadRecord) -> LogError {
         let what = match bad {
-            BadRecord::Malformed => {
-                "a record is malformed although the checksum of its batch is right".into()
-            }
+            BadRecord::Malformed => "malformed record in a batch with a valid checksum".into(),
             BadRecord::Term(term) => format!(
                 "term {term} cannot result from elections: a forged message reached the peer \
                     port"

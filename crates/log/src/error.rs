@@ -47,8 +47,8 @@ pub enum LogError {
     Corrupt(#[from] Corrupt),
     /// Written by a later version of this program. Start that version instead.
     #[error(
-        "{file} has format version {found}, but this program supports only versions up to \
-    {known}: upgrade it"
+        "{file} has format version {found}, but this binary supports only versions up to {known}: \
+         upgrade it"
     )]
     Newer {
         /// The file's name within the data directory.

@@ -47,7 +47,7 @@ impl Identity {
         match disk.len(NAME) {
             Ok(length) if length == FILE_BYTES as u64 => {}
             Ok(length) => {
-                let what = alloc::format!("the file has {length} bytes instead of {FILE_BYTES}");
+                let what = alloc::format!("the file is {length} bytes instead of {FILE_BYTES}");
                 return Err(Corrupt::new(NAME, length.min(FILE_BYTES as u64), what).into());
             }
             Err(error) if error.kind == DiskErrorKind::NotFound => {
@@ -113,7 +113,7 @@ impl Identity {
     /// Those of the disk; the incarnation on disk is then the old or the new one.
     /// [`LogError::Full`] if the reserve is used up.
     pub fn increase_incarnation<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
-        let corrupt = || LogError::Corrupt(Corrupt::new(NAME, 0, "the count of starts is invalid"));
+        let corrupt = || LogError::Corrupt(Corrupt::new(NAME, 0, "invalid start count"));
         let increased = Self {
             incarnation: self.incarnation.checked_add(1).ok_or_else(corrupt)?,
             ..self.clone()
@@ -156,10 +156,10 @@ impl Identity {
         let corrupt = |what: &str| LogError::Corrupt(Corrupt::new(NAME, 0, what));
         let mut fields = Fields(bytes);
         if fields.array() != Some(MAGIC) || bytes.len() != FILE_BYTES {
-            return Err(corrupt("the file is not an identity"));
+            return Err(corrupt("not an identity file"));
         }
         if crc32c(&bytes[..CRC_AT]).to_le_bytes() != bytes[CRC_AT..] {
-            return Err(corrupt("the checksum is wrong"));
+            return Err(corrupt("checksum mismatch"));
         }
         // The version is read after the checksum, so that a flipped bit is reported as corruption
         // and not as a newer format.

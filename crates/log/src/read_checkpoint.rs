@@ -179,7 +179,7 @@ impl<D: Disk> CheckpointReader<D> {
             match self.next_block()? {
                 (BlockKind::Rows, block) => self.block = block,
                 (BlockKind::Foot, block) => self.check_foot(&block)?,
-                (BlockKind::Head, _) => return Err(self.corrupt("a second head")),
+                (BlockKind::Head, _) => return Err(self.corrupt("duplicate head")),
             }
         }
         let mut fields = Fields(&self.block);
@@ -196,10 +196,10 @@ impl<D: Disk> CheckpointReader<D> {
 
     fn check_foot(&mut self, block: &Bytes) -> Result<(), LogError> {
         if Fields(block).u64() != Some(self.rows) {
-            return Err(self.corrupt("the footer has a wrong number of rows"));
+            return Err(self.corrupt("the footer's row count is wrong"));
         }
         if self.offset != self.length {
-            return Err(self.corrupt("bytes follow the footer"));
+            return Err(self.corrupt("trailing bytes after the footer"));
         }
         self.finished = true;
         Ok(())
@@ -222,7 +222,7 @@ impl<D: Disk> CheckpointReader<D> {
         let good = block.len() == bytes
             && block_crc(self.directory, self.head.index, self.blocks, &block[4..]) == crc;
         let Some(kind) = kind.filter(|_| good) else {
-            return Err(self.corrupt("a block's checksum is wrong"));
+            return Err(self.corrupt("block checksum mismatch"));
         };
         self.offset += bytes as u64;
         self.blocks += 1;
@@ -253,7 +253,7 @@ fn check_file_head<D: Disk>(
         return Err(corrupt("the file is not a checkpoint"));
     }
     if crc32c(&found[..36]).to_le_bytes() != found[36..] {
-        return Err(corrupt("the header's checksum is wrong"));
+        return Err(corrupt("header checksum mismatch"));
     }
     let version = Fields(&found[8..]).u32().unwrap_or_default();
     if version > FORMAT_VERSION {

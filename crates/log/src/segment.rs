@@ -128,15 +128,15 @@ pub(crate) fn check_segment<D: Disk>(
     let read = read.map_err(|error| LogError::of_read(error, 0))?;
     let bad = |offset: u64, what: &str| LogError::Corrupt(Corrupt::new(&name[..], offset, what));
     if read < header.len() {
-        return Err(bad(length, "the file is shorter than a segment's header"));
+        return Err(bad(length, "the file is shorter than a segment header"));
     }
     let mut fields = Fields(&header);
     if fields.array() != Some(MAGIC) {
-        return Err(bad(0, "the header is not a segment's"));
+        return Err(bad(0, "not a segment header"));
     }
     // Magic, version and checksum have the same offsets in every later version.
     if crc32c(&header[..CRC_AT]).to_le_bytes() != header[CRC_AT..] {
-        return Err(bad(0, "the header's checksum is wrong"));
+        return Err(bad(0, "header checksum mismatch"));
     }
     match fields.u32().unwrap_or_default() {
         FORMAT_VERSION => {}
@@ -144,7 +144,7 @@ pub(crate) fn check_segment<D: Disk>(
         found => return Err(LogError::newer(&name, found)),
     }
     if fields.u32() != Some(number) {
-        return Err(bad(12, "the header has the number of another segment"));
+        return Err(bad(12, "the header has the wrong segment number"));
     }
     if fields.array() != Some(directory.0) {
         return Err(bad(16, "the segment belongs to another data directory"));
@@ -152,7 +152,7 @@ pub(crate) fn check_segment<D: Disk>(
     // Without this check, a truncated file could look like a journal that ends earlier.
     let expected = fields.u32().unwrap_or_default();
     if length != u64::from(expected) {
-        let what = format!("the file has {length} bytes, its header says {expected}");
+        let what = format!("the file is {length} bytes, but its header says {expected}");
         return Err(bad(length.min(u64::from(expected)), &what));
     }
     Ok(expected)

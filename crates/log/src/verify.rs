@@ -101,8 +101,8 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
         // A start from an empty state would lack the entries before the first one.
         if first > FIRST_INDEX && !has_checkpoint {
             let what = format!(
-                "the log begins at entry {first}, and there is no checkpoint with \
-            the entries before it"
+                "the log begins at entry {first}, but there is no checkpoint covering the earlier \
+                 entries"
             );
             let error = Corrupt::new(segment_name(1), 0, what);
             report.corrupt.push(error.into());
@@ -250,7 +250,10 @@ impl fmt::Display for Report {
         }
         writeln!(f, "last entry: {}", self.last_index)?;
         if let Some(torn) = &self.torn {
-            writeln!(f, "incomplete: {torn}; the next start discards that batch")?;
+            writeln!(
+                f,
+                "incomplete: {torn}; the next start will discard that batch"
+            )?;
         }
         for corrupt in &self.corrupt {
             writeln!(f, "CORRUPT: {corrupt}")?;

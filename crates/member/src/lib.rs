@@ -219,7 +219,7 @@ pub use values::DiskValues;
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Halt {
     /// An entry of the log is not a command.
-    #[error("entry {index} of the log is not a valid command: {reason}")]
+    #[error("log entry {index} is not a valid command: {reason}")]
     Entry {
         /// Index of the entry.
         index: u64,
@@ -227,7 +227,7 @@ pub enum Halt {
         reason: quorate_store::codec::DecodeError,
     },
     /// A value that a command needs is corrupt.
-    #[error("entry {index} of the log needs a value that cannot be read: {reason}")]
+    #[error("log entry {index} needs a value that cannot be read: {reason}")]
     Value {
         /// Index of the entry.
         index: u64,
@@ -240,8 +240,8 @@ pub enum Halt {
     /// The leader has committed entries that this member acknowledged, but does not have.
     #[error(
         "the data directory has lost acknowledged entries: the leader has committed entry \
-        {commit}, but this member's log ends at {last}; remove the member, and add it again with \
-        an empty directory"
+         {commit}, but this member's log ends at {last}; remove the member and add it again with \
+         an empty directory"
     )]
     LostEntries {
         /// The leader's commit index.
@@ -252,10 +252,10 @@ pub enum Halt {
     /// The leader has a different entry where this member has a committed one, or one that cannot
     /// follow those here.
     #[error(
-        "the leader's entry {index} of term {term} contradicts the committed entries here. If the \
-        disks of a majority were rolled back, this member may have the only copy of acknowledged \
-        writes: keep a copy of its data directory. To continue without them, remove the member, \
-        and add it again with an empty directory"
+        "the leader's entry {index} of term {term} conflicts with this member's committed entries. \
+         If the disks of a majority were rolled back, this member may have the only copy of \
+         acknowledged writes: keep a copy of its data directory. To continue without them, remove \
+         the member and add it again with an empty directory"
     )]
     Contradiction {
         /// Index of the entry.
@@ -264,16 +264,16 @@ pub enum Halt {
         term: u64,
     },
     /// The log cannot be written.
-    #[error("the log cannot be written: {0}")]
+    #[error("cannot write the log: {0}")]
     Log(#[from] quorate_log::LogError),
     /// The log already continues after a received state, but that state's checkpoint cannot be
     /// written.
-    #[error("the checkpoint of a received state cannot be written: {0}")]
+    #[error("cannot write the checkpoint for a state transfer: {0}")]
     SaveState(quorate_log::LogError),
     /// The cluster has removed this member.
     #[error(
-        "the member has been permanently removed from the cluster; to join again, it must be \
-        added again and start with an empty data directory"
+        "the member has been permanently removed from the cluster; to rejoin, add it again and \
+         start it with an empty data directory"
     )]
     Removed,
     /// The Raft library rejected a valid call.

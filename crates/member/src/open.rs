@@ -36,15 +36,15 @@ pub enum OpenError {
     Halt(#[from] Halt),
     /// The log cannot be applied, and other members cannot send their state.
     #[error(
-        "{0}; the other members cannot replace this member's state, because they have no \
-        majority without it, or because its vote and last entry are unreadable: remove the \
-        member, and add it again with an empty directory, or restore a backup"
+        "{0}; the other members cannot replace this member's state because they have no quorum \
+         without it, or because its vote and last entry are unreadable: remove the member and add \
+         it again with an empty directory, or restore a backup"
     )]
     Corrupt(Corrupt),
     /// Entries are missing between the state and the log.
     #[error(
-        "the log continues at entry {first}, but the entries before it are in no valid \
-        checkpoint{reason}: restore this member from a backup"
+        "the log continues at entry {first}, but no valid checkpoint covers the earlier \
+         entries{reason}: restore this member from a backup"
     )]
     Gap {
         /// Index of the first entry in the log after the state.

@@ -73,13 +73,14 @@ async fn check_pair(source: &Source, target: &Target) -> Result<bool, Stop> {
     let latest = source.latest().await?;
     alarm::check_others(source, false).await?;
     let reason = if status.source != latest.cluster_id {
-        "--to was not migrated from --from: with --back, keep both as they were"
+        "--to was not migrated from --from: with --back, pass the same --from and --to as in the \
+         original migration"
     } else if status.ended_at == 0 && alarm::is_raised(source).await? {
-        "the cut-over was interrupted: repeat it first, without --back, or undo it with --abort"
+        "the cut-over was interrupted: rerun it without --back first, or undo it with --abort"
     } else if has_v2_copy(&status) {
-        "v2 keys, directories or TTLs were migrated, and cannot be copied back"
+        "v2 keys, directories or TTLs were migrated and cannot be copied back"
     } else if status.ended_at == target.revision() && latest.revision > status.ended_at {
-        "etcd has a write of its own since the cut-over, and the new cluster has none. If \
+        "etcd has accepted a write of its own since the cut-over, but the new cluster has not. If \
          clients still use etcd, migrate it to a new, empty cluster"
     } else {
         return Ok(status.ended_at > 0);
@@ -96,11 +97,11 @@ async fn stop(source: &Source, target: &Target) -> Result<(), String> {
     }
     let raised = alarm::raise(source).await;
     raised.map_err(
-        |_| "cannot raise the alarm of etcd: repeat this command before its leases expire",
+        |_| "cannot raise the alarm on etcd: rerun this command before its leases expire",
     )?;
     source
         .env
-        .note("etcd refuses writes again. Repeat this command to continue");
+        .note("etcd is read-only again. Rerun this command to continue");
     Ok(())
 }
 
@@ -123,31 +124,31 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
         false => source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await,
     };
     if !is_writable.unwrap_or(!may_have_returned || target.has_moved()) {
-        return format!("the new cluster may refuse writes: when it responds, run {cut_over}");
+        return format!("the new cluster may be read-only: when it responds, run {cut_over}");
     }
     let raise = async || alarm::raise(source).await;
     if source.env.retry_for(RELEASE_TIMEOUT, raise).await.is_none() {
         return format!(
-            "etcd is not up to date, and may accept writes: keep clients away from it, and run \
+            "etcd is not up to date and may accept writes: keep clients away from it, and run \
              {back} when both clusters respond"
         );
     }
     if target.has_moved() {
-        return "etcd refuses writes, and is no longer kept up to date".to_owned();
+        return "etcd is read-only and no longer kept up to date".to_owned();
     } else if is_writable.is_none() {
         return format!(
-            "etcd refuses writes, because the new cluster may accept them: when it responds, run \
-             {cut_over}. If it is lost for good, run {}",
+            "etcd is read-only because the new cluster may be accepting writes: when it responds, \
+             run {cut_over}. If it is permanently lost, run {}",
             command.with_flags("--abort --force")
         );
     }
     source
         .env
-        .note("the new cluster accepts writes, and etcd refuses them");
+        .note("the new cluster accepts writes, and etcd is read-only");
     let repeat = if command.cut_over { cut_over } else { back };
     format!(
-        "etcd is not up to date. To try again, run {repeat}. If you cannot remove the cause, \
-         restore it from a snapshot of the new cluster"
+        "etcd is not up to date. To try again, run {repeat}. If you cannot fix the cause, restore \
+         etcd from a snapshot of the new cluster"
     )
 }
 
@@ -168,8 +169,8 @@ async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
                 v2::read_only::end(source).await?;
             }
             return source.env.report(
-                "Switch now: clients must use etcd. It accepts writes, and the new cluster refuses \
-                 them",
+                "Switch now: clients must use etcd. It accepts writes, and the new cluster is \
+                 read-only",
             );
         }
         check(&status, revision, latest)?;
@@ -199,7 +200,7 @@ async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
             complete_return(source, target, &status, latest).await?;
         } else if cut_over && latest - revision <= target.env.limits.max_behind {
             target.send(FreezeRequest {}, true).await?;
-            source.env.note("the new cluster refuses writes now");
+            source.env.note("the new cluster is now read-only");
         } else {
             source.env.host.sleep(ROUND_PAUSE).await;
         }
@@ -226,7 +227,7 @@ async fn complete_return(
     target.begin_attempt(status, latest).await?;
     source
         .env
-        .note("changes of users and roles are not copied back");
+        .note("changes to users and roles are not copied back");
     Ok(())
 }
 
@@ -235,8 +236,7 @@ async fn complete_return(
 fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop> {
     let compacted = status.compacted;
     Err(Stop::Fail(if status.has_v2_nodes {
-        "the new cluster has directories or TTLs of the v2 API, which cannot be copied back"
-            .to_owned()
+        "the new cluster has v2 directories or TTLs, which cannot be copied back".to_owned()
     } else if revision > latest {
         replay::diverged_at(revision)
     } else if revision < compacted {

@@ -52,20 +52,20 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
         return Ok(());
     }
     source.env.note(
-        "the checksums differ: comparing snapshots, in case etcd has written a key twice at once",
+        "the checksums differ: comparing snapshots in case etcd wrote a key twice in one revision",
     );
     if have_equal_snapshots(source, target, revision).await? {
         return Ok(());
     }
     Err(Stop::Fail(format!(
-        "the clusters differ at revision {revision}: etcd has the checksum {:08x}, and the new \
-         cluster {:08x}",
+        "the clusters differ at revision {revision}: the checksum is {:08x} in etcd and {:08x} in \
+         the new cluster",
         old.hash, new.hash
     )))
 }
 
 fn changed() -> Stop {
-    Stop::retry("a member is behind, or has changed during the comparison")
+    Stop::retry("a member is behind or changed during the comparison")
 }
 
 pub(crate) async fn have_equal_snapshots(

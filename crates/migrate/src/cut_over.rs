@@ -20,8 +20,8 @@ use crate::target::{Target, has_v2_copy};
 use crate::{alarm, compare, follow, users, v2};
 
 const SWITCH: &str = "Switch now: change the URLs of all clients. The new cluster accepts writes. \
-                      etcd still answers reads with its old data, so a client that only reads or \
-                      watches gets no error";
+    etcd still serves reads from its stale data, so a client that only reads or watches will not \
+    see an error";
 
 /// One attempt at the cut-over. `stopped_by` is set before the first request that stops the writes
 /// of the source. After a failure, the caller calls [`release::after_failure`].
@@ -55,7 +55,7 @@ pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
     }
     let status = target.status().await?;
     target.begin_attempt(&status, status.complete_at).await?;
-    let advice = "stop the clients of the prefix, and repeat this command";
+    let advice = "stop the clients that use the prefix and rerun this command";
     check_unwritten(source, began, advice).await?;
     target.end(EndRequest::default()).await?;
     confirm_prefix(source, target, command, revision).await
@@ -67,22 +67,22 @@ async fn confirm_prefix(
     command: &Migrate,
     ended_at: i64,
 ) -> Result<(), Stop> {
-    let advice = "the new cluster lacks that write, and accepts writes of its own. Stop the \
-                  clients of the prefix; unless some have switched, migrate again to an empty \
-                  tenant or cluster";
+    let advice = "the new cluster is missing that write and already accepts writes. Stop the \
+        clients that use the prefix; if none have switched yet, migrate again to an empty tenant \
+        or cluster";
     check_unwritten(source, ended_at, advice).await?;
     // That revision may be compacted by now.
     if let Ok(copied) = source.count_prefix(ended_at).await
         && let deleted @ 1.. = copied - source.count_prefix(0).await?
     {
         source.env.note(format_args!(
-            "warning: {deleted} keys of the prefix were deleted in etcd, or have expired, after \
+            "warning: {deleted} keys under the prefix were deleted or expired in etcd after \
              revision {ended_at}. The new cluster still has them"
         ));
     }
-    source.env.note(
-        "warning: etcd still accepts writes to the prefix: revoke the permission of its clients",
-    );
+    source
+        .env
+        .note("warning: etcd still accepts writes to the prefix: revoke its clients' permissions");
     report_end(target, command, End::Revision(ended_at)).await
 }
 
@@ -98,7 +98,7 @@ async fn check_unwritten(source: &Source, revision: i64, advice: &str) -> Result
     match source.client.request(request, true).await?.kvs.first() {
         None => Ok(()),
         Some(kv) => Err(Stop::Fail(format!(
-            "a client has written \"{}\" to etcd at revision {}: {advice}",
+            "a client wrote \"{}\" to etcd at revision {}: {advice}",
             kv.key.escape_ascii(),
             kv.mod_revision
         ))),
@@ -122,7 +122,7 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
     let (source, target, command) = pair.parts();
     let status = target.status().await?;
     if !status.is_mirror {
-        return Err(Stop::retry("an earlier cut-over has ended"));
+        return Err(Stop::retry("an earlier cut-over already completed"));
     }
     // From here on, no `End` of an earlier attempt or process can take effect.
     target.begin_attempt(&status, status.complete_at).await?;
@@ -130,8 +130,8 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
         let is_stopped = release::is_stopped(source, command).await?;
         if is_stopped && status.attempt == 0 {
             source.env.note(
-                "warning: a cut-over to another cluster or tenant has stopped etcd. If clients \
-                 have switched there, this copy lacks their writes",
+                "warning: a cut-over to another cluster or tenant made etcd read-only. If clients \
+                 have switched there, this copy is missing their writes",
             );
         }
         stopped_by.set(Some(match is_stopped {
@@ -146,11 +146,11 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
         alarm::raise(source).await?;
         source
             .env
-            .note("etcd refuses v3 writes now, because of the alarm CORRUPT");
+            .note("etcd now rejects v3 writes (CORRUPT alarm raised)");
     }
     source
         .env
-        .note("if this command is killed, repeat it, or let etcd accept writes again with --abort");
+        .note("if this command is killed, rerun it, or use --abort to make etcd writable again");
     source.env.watchdog.step();
     Ok(())
 }
@@ -161,7 +161,7 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
     let ended_at = status.ended_at;
     if !command.cut_over {
         return source.env.report(format_args!(
-            "the migration has ended at revision {ended_at}: there is nothing to follow"
+            "the migration completed at revision {ended_at}: there is nothing to follow"
         ));
     }
     if source.prefix.is_some() {
@@ -172,8 +172,8 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
         || alarm::is_raised(source).await? && source.latest().await?.revision == v3_end;
     if !has_v3_stopped || command.with_v2 && v2::read_only::was_undone(source).await? {
         return Err(Stop::Fail(format!(
-            "the migration has ended at revision {ended_at}, but etcd has accepted writes again \
-             since. If clients still use etcd, migrate it to a new, empty cluster"
+            "the migration completed at revision {ended_at}, but etcd has accepted writes again \
+             since then. If clients still use etcd, migrate it to a new, empty cluster"
         )));
     }
     if command.with_v2 {
@@ -202,8 +202,8 @@ async fn report_end(target: &Target, command: &Migrate, end: End) -> Result<(), 
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
     if leases > 0 || ttls > 0 {
         target.env.note(format_args!(
-            "{leases} leases and {ttls} v2 TTLs do not expire until they are renewed in the new \
-             cluster. When no client uses etcd any more, run {}",
+            "{leases} leases and {ttls} v2 TTLs will not expire until they are renewed in the new \
+             cluster. Once all clients have left etcd, run {}",
             command.with_flags("--confirm-switch")
         ));
     }

@@ -146,7 +146,7 @@ pub(crate) fn race<T>(
 /// Errors of the client library name the flags of `quoratectl`.
 fn with_our_flags(error: &str) -> String {
     error
-        .replace("--endpoints", "its URL")
+        .replace("--endpoints", "the URL")
         .replace("--cacert", "--from-cacert or --to-cacert")
         .replace(
             "--cert and --key",

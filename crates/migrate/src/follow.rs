@@ -24,8 +24,8 @@ pub(crate) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
     let mut check_at = env.host.now();
     if end.is_none() {
         source.env.note(format_args!(
-            "the copy is complete at revision {}: following the source. Use --cut-over to let \
-             clients switch",
+            "the copy is complete at revision {}: following the source. Use --cut-over when you \
+             are ready to switch clients",
             target.revision()
         ));
     }
@@ -113,7 +113,7 @@ fn take_ready(
         let response = response.map_err(Stop::Fail)?;
         if response.canceled {
             return Err(match response.compact_revision {
-                0 => Stop::Fail(format!("etcd ended the watch: {}", response.cancel_reason)),
+                0 => Stop::Fail(format!("etcd closed the watch: {}", response.cancel_reason)),
                 _ => Stop::CopyAgain,
             });
         }

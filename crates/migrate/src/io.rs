@@ -119,9 +119,9 @@ impl Process {
             && !response.tenants.is_empty()
         {
             self.note(&format!(
-                "warning: only the default store has returned to etcd. The new cluster still \
-                 serves {} tenants: keep it, or save each with `quoratectl --tenant NAME snapshot \
-                 save`",
+                "warning: only the default store was moved back to etcd. The new cluster still \
+                 serves {} tenants: keep it running, or save each with `quoratectl --tenant NAME \
+                 snapshot save`",
                 response.tenants.len()
             ));
         }

@@ -61,7 +61,7 @@ async fn execute(
     let version = env.retry(async || v2::is_etcd_2(&source, command).await);
     let version = env.supervise(command, &mut shutdown, version).await;
     source.is_etcd_2 = version.map_err(|reason| match command.cut_over {
-        true => format!("{reason}. Nothing was changed: repeat this command when etcd responds"),
+        true => format!("{reason}. Nothing was changed: rerun this command when etcd responds"),
         false => reason,
     })?;
     let (source, target) = (&source, &target);
@@ -147,13 +147,13 @@ async fn confirm_switch(target: &Target) -> Result<(), Stop> {
     target.status().await?;
     let status = target.status_with_leases().await?;
     if status.is_mirror {
-        let reason = "the new cluster refuses writes, so no client has switched: use --cut-over";
+        let reason = "the new cluster is read-only, so no client has switched: use --cut-over";
         return Err(Stop::fail(reason));
     }
     target.send(ResumeExpiryRequest {}, true).await?;
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
     target.env.report(format_args!(
-        "{leases} copied leases and {ttls} copied v2 TTLs can expire now"
+        "{leases} copied leases and {ttls} copied v2 TTLs can now expire"
     ))
 }
 
@@ -170,9 +170,8 @@ async fn advance(
     let latest = source.latest().await?;
     if status.is_mirror && status.is_v2 {
         return Err(Stop::fail(
-            "the new cluster has followed v2 keys at their indexes, so it cannot take the \
-             revisions of v3 keys: add --with-v2 if it is missing, or migrate to a new, empty \
-             cluster",
+            "the new cluster has been following v2 keys by index, so it cannot preserve v3 \
+             revisions: add --with-v2 if it is missing, or migrate to a new, empty cluster",
         ));
     }
     if has_ended(&status, latest.cluster_id, latest.revision)? {
@@ -188,7 +187,7 @@ async fn advance(
     if !copy::is_complete(&status, compacted) || copy_again {
         if command.prefix.is_some() && !status.is_mirror && source.count_prefix(0).await? == 0 {
             return Err(Stop::fail(
-                "no key of etcd begins with --prefix: check it. Nothing was changed",
+                "no key in etcd starts with --prefix: check its value. Nothing was changed",
             ));
         }
         copy::run(pair, &latest, status.is_mirror).await?;
@@ -244,7 +243,7 @@ async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<
     if is_cut_over && tenant.status() == Status::Suspended {
         return Err(Stop::Fail(format!(
             "tenant {name} is suspended, so clients cannot switch to it: run `quoratectl tenant \
-             set {name} --suspended=false`, and repeat this command"
+             set {name} --suspended=false`, then rerun this command"
         )));
     }
     let memory_bytes = tenant.load.unwrap_or_default().state_memory_bytes;
@@ -257,7 +256,7 @@ async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<
         if limits.any(|limit| limit.name == flag && (1..=used).contains(&limit.value)) {
             return Err(Stop::Fail(format!(
                 "the copy has reached the tenant's limit: run `quoratectl tenant set {name} \
-                 --{flag}` with more than {used}, and repeat this command"
+                 --{flag}` with a value above {used}, then rerun this command"
             )));
         }
     }
@@ -268,7 +267,7 @@ async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<
 async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
     if !command.cut_over && alarm::is_raised(source).await? {
         source.env.note(
-            "warning: etcd refuses writes, because a cut-over has begun: finish it with \
+            "warning: etcd is read-only because a cut-over is in progress: finish it with \
              --cut-over, or undo it with --abort",
         );
     }
@@ -280,23 +279,24 @@ async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
 fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
     let copied = status.header.unwrap_or_default().revision;
     Err(Stop::Fail(if status.is_frozen {
-        "etcd has accepted writes again because of --abort or an interrupted return: finish a \
-         return with --back --cut-over, or migrate to a new, empty cluster"
+        "etcd has accepted writes again because of --abort or an interrupted --back: finish moving \
+         back with --back --cut-over, or migrate to a new, empty cluster"
             .to_owned()
     } else if status.is_mirror && status.source != cluster_id {
         let refusal = Refusal::OtherSource(status.source);
         format!("{refusal}. To continue an earlier copy, pass the same --from and --prefix")
     } else if status.is_mirror && copied > latest {
         format!(
-            "etcd is at revision {latest}, but {copied} was copied from it before: it was \
-             restored from a backup, or is another cluster. Migrate it to a new, empty cluster"
+            "etcd is at revision {latest}, but revision {copied} was already copied from it: it \
+             was restored from a backup or is a different cluster. Migrate it to a new, empty \
+             cluster"
         )
     } else if status.ended_at > 0 && status.source == cluster_id {
         return Ok(true);
     } else if !status.is_mirror && copied > 1 {
         format!(
-            "the new cluster has data of its own, at revision {copied}: migrate to an empty cluster \
-             or tenant"
+            "the new cluster has data of its own, at revision {copied}: migrate to an empty \
+             cluster or tenant"
         )
     } else {
         return Ok(false);

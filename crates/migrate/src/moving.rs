@@ -44,8 +44,8 @@ use transfer::Transfer;
 
 /// Time that `--abort` waits for the target, which may be down, before it ends a hold.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
-const LOST_COPY: &str =
-    "If no cluster has its copy, save its data with `quoratectl tenant clone` in the old one";
+const LOST_COPY: &str = "If no cluster has a copy, save the tenant's data with `quoratectl tenant \
+    clone` in the old cluster";
 
 struct Move<'a> {
     env: &'a Env,
@@ -99,7 +99,7 @@ pub(crate) async fn run(
     }
     if let Some((_, began)) = this.hold.take() {
         let pause_ms = (env.host.now() - began).as_millis();
-        env.note(format_args!("the cut-over has taken {pause_ms} ms"));
+        env.note(format_args!("the cut-over took {pause_ms} ms"));
     }
     this.note_suspension(this.is_suspended.get());
     env.report(format_args!(
@@ -150,7 +150,7 @@ impl Move<'_> {
         if is_committed {
             prepare.await?;
         } else {
-            env.note("holding the tenant: if this command is killed, repeat it");
+            env.note("pausing the tenant: if this command is killed, rerun it");
             self.served_by.set(ServedBy::Unknown);
             self.hold.replace(Some((job.clone(), env.host.now())));
             let hold = env.retry_step(async || self.start_hold(&job).await).await;
@@ -204,21 +204,21 @@ impl Move<'_> {
         let state = match self.served_by.get() {
             ServedBy::Target if is_settled => return Ok(()),
             ServedBy::Target => {
-                let note = format!("{reason}. To end the job in the old cluster, run {repeat}");
+                let note = format!("{reason}. To finish the job in the old cluster, run {repeat}");
                 self.env.note(note);
                 return Ok(());
             }
             ServedBy::Source => format!(
-                "The old cluster keeps tenant {name}. Run {repeat} again, or discard the copy with \
-                 --abort"
+                "Tenant {name} stays in the old cluster. Run {repeat} again, or discard the copy \
+                 with --abort"
             ),
             ServedBy::Neither => format!(
-                "Tenant {name} has left the old cluster, and may not be served until you run \
+                "Tenant {name} has left the old cluster and may not be served until you run \
                  {repeat}"
             ),
             ServedBy::Unknown => format!(
-                "Unless the old cluster has committed the move, it serves tenant {name} again by \
-                 itself. When it responds, run {repeat}"
+                "Unless the old cluster has committed the move, it will resume serving tenant \
+                 {name} automatically. When it responds, run {repeat}"
             ),
         };
         Err(Stop::Fail(format!("{reason}. {state}")))
@@ -262,7 +262,7 @@ impl Move<'_> {
         let copy = env.timeout(RELEASE_TIMEOUT, env.retry_step(discard)).await;
         let copy = copy.transpose()?;
         if copy.is_none() {
-            env.note("warning: the new cluster may still have a copy: repeat this command later");
+            env.note("warning: the new cluster may still have a copy: rerun this command later");
         }
         let may_finish = copy.is_none() || can_finish.get();
         let copy = copy.flatten().filter(|copy| !has_left(copy));
@@ -284,22 +284,22 @@ impl Move<'_> {
                 let state = match copy.filter(|copy| copy.id == tenant.id) {
                     Some(copy) => {
                         self.note_suspension(copy.is_suspended);
-                        "The new one does".to_owned()
+                        "The new cluster serves it".to_owned()
                     }
                     None if may_finish => format!(
-                        "Unless the new one does, run {}",
+                        "If the new cluster is not serving it, run {}",
                         self.command.with_flags("--cut-over")
                     ),
-                    None => format!("Nor does the one at --to. {LOST_COPY}"),
+                    None => format!("The cluster at --to does not serve it either. {LOST_COPY}"),
                 };
                 Err(Stop::Fail(format!(
-                    "tenant {name} has moved, so the old cluster never serves it again. {state}"
+                    "tenant {name} has moved, so the old cluster will never serve it again. {state}"
                 )))
             }
             Some(tenant) => {
                 (copy.iter()).try_for_each(|copy| check_is_unique(&tenant, copy))?;
                 self.note_suspension(tenant.is_suspended);
-                env.report(format_args!("The old cluster keeps tenant {name}"))
+                env.report(format_args!("Tenant {name} stays in the old cluster"))
             }
         }
     }
@@ -323,7 +323,7 @@ impl Move<'_> {
             let renewal = (job.id, job.updated_at);
             match last_renewal.replace(renewal) {
                 None => self.env.note(format_args!(
-                    "waiting until job {:016x} has no worker",
+                    "waiting for the current worker to release job {:016x}",
                     job.id
                 )),
                 Some(last) if last == renewal && self.current_hold().await?.is_none() => {
@@ -417,17 +417,17 @@ impl Move<'_> {
         let advice = if is_served && tenant.is_suspended {
             format!(
                 "The new cluster serves it, so never resume it in the old one. Delete it there \
-                 with `quoratectl tenant delete {name} --force`, and repeat this command"
+                 with `quoratectl tenant delete {name} --force`, then rerun this command"
             )
         } else {
             format!(
-                "Keep the tenant only in the cluster that clients have used last, and delete it in \
-                 all others. Then run `quoratectl job finish {id:016x} --force` in the old one"
+                "Keep the tenant only in the cluster that clients used last, and delete it in all \
+                 others. Then run `quoratectl job finish {id:016x} --force` in the old one"
             )
         };
         Err(Stop::Fail(format!(
-            "job {id:016x} has moved tenant {name}, but the old cluster has no commit of it. \
-             {advice}"
+            "job {id:016x} moved tenant {name}, but the old cluster has no record of committing \
+             the move. {advice}"
         )))
     }
 
@@ -444,8 +444,8 @@ impl Move<'_> {
         // The start is still in flight, or the source has lost the job. Only a recorded verdict
         // rules out a later commit.
         let advice = format!(
-            "The old cluster has no verdict for job {:016x}: check --from, and see `quoratectl job \
-             list` in the new one",
+            "The old cluster has no recorded outcome for job {:016x}: check --from, and see \
+             `quoratectl job list` in the new one",
             job.id
         );
         let started = self.start_hold(job).await;
@@ -505,8 +505,8 @@ impl Move<'_> {
                 format!("tenant {name} has left the old cluster: finish the move with --cut-over")
             }
             _ if has_left(&tenant) => format!(
-                "tenant {name} has moved already: to a third cluster, or --to has restored or \
-                 deleted it since. {LOST_COPY}"
+                "tenant {name} has already moved: either to a third cluster, or it has since been \
+                 restored or deleted at --to. {LOST_COPY}"
             ),
             _ if tenant.is_mirror => Refusal::IsMirror.to_string(),
             _ => return Ok(Some(tenant)),
@@ -550,9 +550,9 @@ fn check_is_unique(tenant: &Tenant, other: &Tenant) -> Result<(), Stop> {
         return Ok(());
     }
     Err(Stop::Fail(format!(
-        "--from and --to both have tenant {} with the same id. Unless they reach the same cluster, \
-         one was recovered or restored, and has lost a move. Compare both tenants, and delete the \
-         outdated one: keep the one that clients have used last",
+        "--from and --to both have tenant {} with the same ID. Unless they point to the same \
+         cluster, one lost track of a move after a force-new-cluster or restore. Compare both \
+         tenants and delete the outdated one: keep the one that clients used last",
         tenant.name
     )))
 }

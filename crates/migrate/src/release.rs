@@ -80,7 +80,7 @@ pub(crate) async fn after_failure(
         None => match env.retry_for(FENCE_TIMEOUT, is_stopped).await {
             Some(true) => StoppedBy::EarlierProcess,
             Some(false) => return reason,
-            None => return format!("{reason}. If etcd refuses writes, run {repeat} or {abort}"),
+            None => return format!("{reason}. If etcd is read-only, run {repeat} or {abort}"),
         },
     };
     let fencing = async || fence(target, cluster_id(source).await?).await;
@@ -94,28 +94,28 @@ pub(crate) async fn after_failure(
         let release = async || allow_writes(source, command).await;
         return match source.env.retry_for(RELEASE_TIMEOUT, release).await {
             Some(()) => format!("{reason}. etcd accepts writes again"),
-            None => format!("{reason}. etcd may still refuse writes: run {abort}"),
+            None => format!("{reason}. etcd may still be read-only: run {abort}"),
         };
     }
     match state {
         TargetState::Frozen => reason,
         TargetState::Writable if !has_sent_end => reason,
         TargetState::Writable => format!(
-            "{reason}. The new cluster accepts writes, so etcd still refuses them: run {repeat} \
+            "{reason}. The new cluster accepts writes, so etcd is still read-only: run {repeat} \
              before clients switch"
         ),
         TargetState::Fenced => format!(
-            "{reason}. etcd still refuses writes, because an earlier cut-over has stopped it: run \
-             {repeat}. Or, unless that has ended in another cluster or tenant, run {abort}"
+            "{reason}. etcd is still read-only because of an earlier cut-over: run {repeat}. Or, \
+             unless that cut-over completed to another cluster or tenant, run {abort}"
         ),
         TargetState::Unrelated => format!(
-            "{reason}. etcd still refuses writes, because its clients may have switched to another \
+            "{reason}. etcd is still read-only because its clients may have switched to another \
              cluster or tenant, or to this one before a restore: check --to and --to-tenant. If \
              they have not, run {force}"
         ),
         TargetState::Unknown => format!(
-            "{reason}. etcd still refuses writes, because the new cluster may accept them: when \
-             it responds, run {repeat}. Or {}, and run {force}",
+            "{reason}. etcd is still read-only because the new cluster may be accepting writes: \
+             when it responds, run {repeat}. Or {} and run {force}",
             stop_target(command)
         ),
     }
@@ -150,7 +150,7 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
 /// How the operator keeps clients from writing to the target. A suspension is undone too easily.
 fn stop_target(command: &Migrate) -> &'static str {
     (command.to_tenant.as_ref()).map_or(
-        "stop the new cluster for good",
+        "permanently shut down the new cluster",
         |_| "delete the tenant wherever it is served",
     )
 }
@@ -160,7 +160,7 @@ pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
     let (source, _, command) = pair.parts();
     let env = &source.env;
     match command.force {
-        true => env.note("warning: not checking that the cluster at --to refuses writes"),
+        true => env.note("warning: not checking that the cluster at --to is read-only"),
         false => stop_writes_of_target(pair).await?,
     }
     let release = async || {
@@ -189,19 +189,21 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
         Ok(TargetState::Unrelated) => {
             let is_stopped = env.retry(async || is_stopped(source, command).await);
             if !is_stopped.await? {
-                env.note("no cut-over has stopped etcd, so --to is not changed");
+                env.note("no cut-over has made etcd read-only, so --to was not changed");
                 return Ok(());
             }
-            "no cut-over from that etcd has begun at --to, or it was restored since".to_owned()
+            "no cut-over from that etcd was started at --to, or that cluster has since been \
+             restored"
+                .to_owned()
         }
-        Ok(TargetState::Unknown) => "--to does not respond, or refuses the connection".to_owned(),
+        Ok(TargetState::Unknown) => "--to is not responding or refused the connection".to_owned(),
         Err(reason) if target.has_moved() => return Err(format!("{reason}. Nothing was changed")),
         Err(reason) => reason,
     };
     Err(format!(
-        "{reason}. Clients may write to the copy, so nothing was changed: check --to, --to-tenant, \
-         the login and the certificates. To give up the copy and all writes to it, {}, and add \
-         --force",
+        "{reason}. Clients may be writing to the copy, so nothing was changed: check --to, \
+         --to-tenant, the credentials and the certificates. To discard the copy and all writes to \
+         it, {} and add --force",
         stop_target(command)
     ))
 }
@@ -214,14 +216,14 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
         let frozen = target.send(FreezeRequest {}, true).await?;
         // A client may have written just before the freeze.
         if target.revision() == copied_to {
-            target.env.note("the new cluster refuses writes now");
+            target.env.note("the new cluster is now read-only");
             return Ok(());
         }
         target.end_attempt(&frozen).await?;
     }
     Err(Stop::Fail(format!(
-        "the new cluster has writes after revision {copied_to} that etcd may lack: return with \
-         {}. To discard them, {}, and add --force",
+        "the new cluster has writes after revision {copied_to} that etcd may be missing: copy them \
+         back with {}. To discard them, {} and add --force",
         command.with_flags("--back --cut-over"),
         stop_target(command)
     )))

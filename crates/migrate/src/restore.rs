@@ -52,13 +52,13 @@ pub struct Destination {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// See [`Destination::requires_keys`].
-    #[error("that state has no keys. Nothing was changed")]
+    #[error("the data to restore has no keys. Nothing was changed")]
     NoKeys,
     /// The job was not committed, and never will be.
     #[error("{0}. Nothing was changed")]
     RolledBack(String),
     /// The commit was sent, and its outcome could not be read.
-    #[error("{reason}. It may have succeeded nevertheless: see `quoratectl job wait {job:016x}`")]
+    #[error("{reason}. It may still have succeeded: see `quoratectl job wait {job:016x}`")]
     Unknown {
         /// The id of the job.
         job: u64,

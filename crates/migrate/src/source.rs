@@ -90,7 +90,7 @@ impl Source {
     /// revision. Each prefix has a cluster id of its own, so that a copy cannot mix two.
     pub(crate) async fn latest(&self) -> Result<ResponseHeader, Stop> {
         let response = self.client.request(one_key(0), true).await?;
-        let no_header = || Stop::fail("etcd sends no headers: is this a proxy?");
+        let no_header = || Stop::fail("etcd sent no response headers: is this a proxy?");
         let mut header = response.header.ok_or_else(no_header)?;
         for byte in self.prefix.iter().flatten() {
             // FNV-1a.

@@ -94,7 +94,7 @@ impl Target {
     pub(crate) async fn status(&self) -> Result<StatusResponse, Stop> {
         match self.client.request(StatusRequest::default(), true).await {
             Err(error) if error.reason == Some(Reason::UnknownMethod) => Err(Stop::fail(
-                "--to is not a cluster of Quorate: --from names etcd, also with --back",
+                "--to is not a Quorate cluster: --from is always etcd, even with --back",
             )),
             result => self.accept(result),
         }
@@ -159,8 +159,8 @@ impl Target {
         let bytes: usize = kvs.clone().map(write_bytes).sum();
         if bytes > self.env.limits.request_bytes {
             return Err(Stop::Fail(format!(
-                "revision {revision} of etcd changes {bytes} bytes, too many for one request: \
-                 compact etcd at a later revision, and migrate it to a new, empty cluster"
+                "etcd revision {revision} changes {bytes} bytes, too many for one request: compact \
+                 etcd at a later revision and migrate it to a new, empty cluster"
             )));
         }
         let leases: BTreeSet<i64> = kvs.map(|kv| kv.lease).filter(|id| *id != 0).collect();
@@ -280,9 +280,9 @@ impl Target {
         let response = result.map_err(|mut error| {
             if error.reason == Some(Reason::NoSpace) {
                 error.is_temporary &= self.waits_for_space;
-                error.text += ": free the new cluster's disks, or raise its --quota-backend-bytes, \
-                               or the --quota-bytes of the tenant there (for a clone or a move: of \
-                               its source, and run the command again)";
+                error.text += ": free up disk space in the new cluster, or raise its \
+                    --quota-backend-bytes or the tenant's --quota-bytes (for a clone or move, \
+                    raise the source tenant's quota and rerun the command)";
             }
             error
         })?;
@@ -325,7 +325,7 @@ fn last_writes(env: &Env, mut writes: Vec<Write>) -> Vec<Write> {
     writes.reverse();
     if let Some((revision, key)) = replaced {
         env.note(format_args!(
-            "revision {revision} of etcd writes \"{}\" twice: the copy has only the last write",
+            "etcd revision {revision} writes \"{}\" twice: the copy has only the last write",
             key.escape_ascii()
         ));
     }

@@ -21,7 +21,7 @@ pub(crate) async fn read(source: &Source) -> Result<Auth, Stop> {
     if users.users.is_empty() && roles.roles.is_empty() {
         return Ok(Auth::default());
     }
-    source.env.note("reading a snapshot for its users");
+    source.env.note("reading users from a snapshot");
     Ok(source.snapshot().await?.auth)
 }
 

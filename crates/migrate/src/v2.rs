@@ -88,10 +88,10 @@ pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
             false => return Ok(()),
         }
     } else if read_only::has_other_auth(source).await? {
-        "etcd has authentication for v2, whose users cannot be copied: disable it, or use \
+        "etcd has v2 authentication enabled, and v2 users cannot be copied: disable it, or use \
          --without-v2 or `quorate util import`"
     } else if !command.with_v2 && root.json()?["node"]["nodes"].is_array() {
-        "etcd has keys of the v2 API: --cut-over needs --with-v2 or --without-v2"
+        "etcd has v2 keys: --cut-over needs --with-v2 or --without-v2"
     } else if command.with_v2
         && api(target).get("/v2/machines").await?.status() == StatusCode::NOT_FOUND
     {
@@ -99,13 +99,13 @@ pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
     } else {
         if command.with_v2 && !command.without_auth && source.client.login().is_some() {
             source.env.note(
-                "warning: in the new cluster, v2 and v3 share their users, so v2 clients will need \
-                 a login, too",
+                "warning: v2 and v3 share users in the new cluster, so v2 clients will need to log \
+                 in too",
             );
         }
         source.env.note(
-            "etcd does not list v2 keys whose names begin with `_`: they are copied only if \
-             --v2-hidden names them",
+            "etcd does not list v2 keys whose names begin with `_`: they are copied only if listed \
+             in --v2-hidden",
         );
         return Ok(());
     };
@@ -120,7 +120,8 @@ pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
 pub(crate) async fn follow(pair: Pair<'_>) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     source.env.note(format_args!(
-        "the copy is complete at index {}: following etcd. Use --cut-over to let clients switch",
+        "the copy is complete at index {}: following etcd. Use --cut-over when you are ready to \
+         switch clients",
         target.revision()
     ));
     let mut progress = Progress::new(&source.env, "following", target.revision());
@@ -133,7 +134,7 @@ pub(crate) async fn follow(pair: Pair<'_>) -> Result<(), Stop> {
         let pause = LIST_PAUSE.max(PAUSE_FACTOR * (source.env.host.now() - began));
         source.env.host.sleep(pause).await;
     }
-    Err(Stop::retry("etcd has v3 keys or leases now"))
+    Err(Stop::retry("etcd now has v3 keys or leases"))
 }
 
 /// Copies the differences. Listings, unlike a watch, also show refreshed TTLs, and do not depend on
@@ -171,7 +172,7 @@ pub(crate) async fn compare_and_end(pair: Pair<'_>) -> Result<(), Stop> {
         return Err(Stop::Fail(differs(path)));
     }
     if !is_only_api(source, command).await? {
-        return Err(Stop::fail("etcd has v3 keys or leases now"));
+        return Err(Stop::fail("etcd now has v3 keys or leases"));
     }
     target.end(EndRequest::default()).await?;
     report_equal(source, &tree, command);
@@ -238,18 +239,18 @@ fn differs(path: &Bytes) -> String {
     let path = String::from_utf8_lossy(path);
     format!(
         "the clusters differ in the v2 key {path:?}: a client has written or deleted it since the \
-         cut-over began, or it was not named then"
+         cut-over began, or it was not listed in --v2-hidden at the time"
     )
 }
 
 fn report_equal(source: &Source, tree: &Tree, command: &Migrate) {
     for path in command.v2_hidden.iter().filter(|path| !tree.contains(path)) {
         source.env.note(format_args!(
-            "warning: etcd has no v2 key {path:?}, which --v2-hidden names"
+            "warning: etcd has no v2 key {path:?} (listed in --v2-hidden)"
         ));
     }
     source.env.note(format_args!(
-        "compared {} keys and directories of the v2 API, as of index {}",
+        "compared {} v2 keys and directories as of index {}",
         tree.len(),
         tree.index
     ));

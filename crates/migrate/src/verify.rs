@@ -155,7 +155,7 @@ impl<'a> Verifier<'a> {
             }
         };
         if report.count(check, outcome) == 1 && outcome == Outcome::Equal {
-            env.note(format_args!("the first {} is equal", check.name()));
+            env.note(format_args!("the first {} matches", check.name()));
         }
         Ok(())
     }

@@ -65,7 +65,7 @@ impl Watchdog {
         }
         let (seconds, error) = (timeout.as_secs(), self.state.borrow().error.clone());
         let cause = error.as_deref().unwrap_or(
-            "a cluster does not respond, or needs a longer --stall-timeout for its checksum",
+            "a cluster is not responding or needs a longer --stall-timeout for its checksum",
         );
         format!("{task} has made no progress for {seconds} s: {cause}")
     }

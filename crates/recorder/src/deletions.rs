@@ -44,7 +44,9 @@ const GENERATED_RESOURCES: [&str; 6] = [
 
 /// The records of a period exceed 16 MiB.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
-#[error("too many objects were deleted in this period: choose a shorter one, or a namespace")]
+#[error(
+    "too many objects were deleted in this time range: narrow the range, or select a namespace"
+)]
 pub struct TooManyDeletions;
 
 /// One search for deletions.
@@ -154,7 +156,8 @@ impl Deletions {
             return describe::incident(group, &self.filter, flags, self.is_in_past);
         }
         let mut incident = describe::incident(group, &self.filter, &[], self.is_in_past);
-        let note = "The backup may not have this deletion. Recover it before the next compaction.";
+        let note =
+            "The backup may not include this deletion. Recover it before the next compaction.";
         incident.notes.push(note.into());
         incident
     }

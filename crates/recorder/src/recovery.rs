@@ -34,7 +34,7 @@ const ALL_HISTORY: Moment = Moment::Revision(Revision::ZERO);
 
 /// The selected objects exceed 64 MiB.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the objects have more than 64 MiB: select fewer, by namespace, prefix or --since")]
+#[error("the selected objects exceed 64 MiB: narrow the selection by namespace, prefix or --since")]
 pub struct TooLarge;
 
 /// The version of an object that would be printed.

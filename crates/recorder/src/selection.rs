@@ -14,15 +14,15 @@ const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
 pub enum InvalidSelection {
     /// It has no key, prefix or namespace.
-    #[error("name an object, a namespace or a Helm release")]
+    #[error("specify an object, a namespace or a Helm release")]
     Empty,
     /// It has both `at` and `since`.
-    #[error("choose either a moment (--at), or the deletions of a period (--since)")]
+    #[error("specify either a point in time (--at) or a time range (--since), not both")]
     TwoMoments,
     /// A key or prefix, and the root.
     #[error(
-        "\"{}\" is not the key of an object below {}/. Keys look like {}/deployments/NAMESPACE/NAME; \
-         for another root, set --etcd-prefix", .0.escape_ascii(), .1, .1
+        "\"{}\" is not an object key under {}/. Keys look like {}/deployments/NAMESPACE/NAME; for \
+         a different prefix, set --etcd-prefix", .0.escape_ascii(), .1, .1
     )]
     NotAnObject(Bytes, String),
 }

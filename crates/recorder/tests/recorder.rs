@@ -383,7 +383,7 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
     assert_eq!(response.manifests.matches("spec: live").count(), 3);
     assert_eq!((response.objects, response.generated), (4, 1));
     for part in [
-        "false /registry/secrets/shop/plain left out: Secrets",
+        "false /registry/secrets/shop/plain skipped: Secrets",
         "true /registry/secrets/shop/sealed cannot be recovered: encrypted",
         "apply the manifests a second time",
         "because they were deleted before it: 1.",
@@ -405,10 +405,10 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
         printed(&response),
         ["secrets/shop/plain", "x.io/cats/shop/tom"]
     );
-    assert!(notes(&response).contains("shop/web left out, because it was created again"));
+    assert!(notes(&response).contains("shop/web skipped because it was recreated"));
     let response = cluster.recover(&named(DEPLOYMENT));
     assert_eq!(printed(&response), ["deployments/shop/web"]);
-    assert!(notes(&response).contains("changes the new object"));
+    assert!(notes(&response).contains("will modify the new object"));
 }
 
 /// RECOVER-1.
@@ -433,7 +433,10 @@ fn a_terminating_version_is_printed_only_if_no_other_is_left() {
         at: revision(1),
         ..named(DEPLOYMENT)
     });
-    assert!(notes(&response).starts_with("true /registry/deployments/shop/web there was no"));
+    assert!(
+        notes(&response)
+            .starts_with("true /registry/deployments/shop/web the object did not exist")
+    );
 
     let last = (0..1_000)
         .map(|_| cluster.put(DEPLOYMENT, terminating("Deployment")))
@@ -573,8 +576,8 @@ fn a_definition_or_namespace_alone_names_what_was_deleted_with_it() {
         let response = cluster.recover(&named(key));
         let names = [101, 102, 103].map(|name| format!("/registry/x.io/cats/shop/{name}"));
         let expected = format!(
-            "false {key} objects that were deleted with it, and are not selected: 299 ({}, …). To \
-             get them, use {flag}\n",
+            "false {key} objects deleted with it but not selected: 299 ({}, …). To recover them, \
+             use {flag}\n",
             names.join(", ")
         );
         assert_eq!((response.objects, notes(&response)), (1, expected));
@@ -599,8 +602,8 @@ fn a_moment_within_a_deletion_names_what_was_gone_already() {
         };
         let text = notes_at(&cluster, beginning + 1);
         for part in [
-            format!("{key} it was being deleted at that moment, so objects are missing: 10 (/reg"),
-            format!("To get all, use --at {}\n", beginning - 1),
+            format!("{key} it was being deleted at that time, so objects are missing: 10 (/reg"),
+            format!("To recover them all, use --at {}\n", beginning - 1),
         ] {
             assert!(text.contains(&part), "{text}");
         }
@@ -619,7 +622,7 @@ fn a_secret_that_a_controller_owns_is_named() {
     cluster.delete("/registry/");
     let response = cluster.recover(&shop());
     assert_eq!((response.generated, response.notes.len()), (2, 1));
-    assert!(notes(&response).contains("shop/password left out, because a controller owns it"));
+    assert!(notes(&response).contains("shop/password skipped because a controller owns it"));
 }
 
 /// RECOVER-3.
@@ -719,7 +722,11 @@ fn objects_are_selected_in_the_words_of_kubectl() {
         ),
         (&["crd/cats.x.io"], 301, "deleted before it: 1"),
         (&["cat.x.io/early"], 2, ""),
-        (&["cat/100"], 3, "true cat/100 it is ambiguous"),
+        (
+            &["cat/100"],
+            3,
+            "true cat/100 the resource type is ambiguous",
+        ),
     ] {
         let query = Query {
             objects: ObjectPattern::parse_all(words).unwrap(),

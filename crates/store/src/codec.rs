@@ -39,7 +39,7 @@ pub enum DecodeError {
     #[error("invalid {0}")]
     Bad(&'static str),
     /// Written by a newer version.
-    #[error("format version {0} is newer than this program supports: upgrade this member")]
+    #[error("format version {0} is newer than this binary supports: upgrade this member")]
     Newer(u8),
 }
 

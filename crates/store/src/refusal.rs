@@ -42,7 +42,7 @@ pub enum Refusal {
     #[error("request is too large")]
     TooLarge,
     /// `requested` was compacted. Read at `oldest` or later.
-    #[error("revision {requested} is compacted; the oldest kept is {oldest}")]
+    #[error("revision {requested} is compacted; the oldest available is {oldest}")]
     Compacted {
         /// The requested revision.
         requested: i64,
@@ -107,7 +107,7 @@ pub enum Refusal {
     #[error("can only promote a learner")]
     NotLearner,
     /// The cluster needs at least one voter.
-    #[error("the last member that votes cannot be removed")]
+    #[error("the last voting member cannot be removed")]
     LastVoter,
     /// The member started with another data directory before.
     #[error("member is known by another data directory")]

@@ -88,46 +88,49 @@ pub enum Refusal {
     #[error("tenant {0:x} not found: list the tenants with `quoratectl tenant list`")]
     NotFound(u64),
     /// A tenant has this name already.
-    #[error("tenant {0} exists already")]
+    #[error("tenant {0} already exists")]
     NameExists(String),
     /// A tenant has this id already.
-    #[error("a tenant with the id {0:x} exists already")]
+    #[error("a tenant with ID {0:x} already exists")]
     IdExists(u64),
     /// No tenant has this name.
     #[error("tenant {0:.63} not found: list the tenants with `quoratectl tenant list`")]
     NameNotFound(String),
     /// A request names a limit that does not exist.
-    #[error("there is no limit {:.63}: use one of {}", .0, Limit::ALL.map(Limit::name).join(", "))]
+    #[error("unknown limit {:.63}: use one of {}", .0, Limit::ALL.map(Limit::name).join(", "))]
     UnknownLimit(String),
     /// A request has a value that this field does not allow.
     #[error("the request has an invalid {0}")]
     Malformed(&'static str),
     /// The name is not a DNS label, or the id is zero.
     #[error(
-        "a tenant's name has 1 to {MAX_NAME_BYTES} lower-case letters, digits and hyphens, and \
-         does not begin or end with a hyphen; its id is not 0"
+        "a tenant name must be 1 to {MAX_NAME_BYTES} lowercase letters, digits or hyphens and must \
+         not start or end with a hyphen; a tenant ID must not be 0"
     )]
     Invalid,
     /// The cluster has [`MAX_TENANTS`].
-    #[error("the cluster has the maximum of {MAX_TENANTS} tenants: delete one, or use another")]
+    #[error(
+        "the cluster has reached the maximum of {MAX_TENANTS} tenants: delete one, or use another \
+         cluster"
+    )]
     TooMany,
     /// TENANT-3.
     #[error("tenant {0} has moved to another cluster: it can only be deleted here")]
     Moved(String),
     /// The operator tries to grant or revoke a lease of a suspended tenant.
-    #[error("the leases of a suspended tenant cannot change: resume the tenant first")]
+    #[error("cannot change a suspended tenant's leases: resume the tenant first")]
     LeasesStopped,
     /// The command would return or examine more than [`MAX_READ_BYTES`].
     #[error("the write returns or examines more than 32 MiB of values: split it")]
     ReadsTooMuch,
     /// The command would create a key of over [`MAX_KEY_BYTES`].
-    #[error("a key of a tenant may have {MAX_KEY_BYTES} bytes: use a shorter one")]
+    #[error("tenant keys are limited to {MAX_KEY_BYTES} bytes: use a shorter key")]
     KeyTooLong,
     /// The store of the command no longer exists, or its tenant is not served.
-    #[error("the tenant was deleted, restored, suspended or moved: connect again")]
+    #[error("the tenant was deleted, restored, suspended or moved: reconnect")]
     Closed,
     /// The command concerns the whole cluster, or is reserved to its operator.
-    #[error("only the operator of the cluster may do this")]
+    #[error("only the cluster operator can do this")]
     OperatorOnly,
     /// The command would exceed [`MAX_AUTH_BYTES`].
     #[error(
@@ -136,10 +139,10 @@ pub enum Refusal {
     )]
     TooManyUsers,
     /// The tenant has [`MAX_ALARMS`].
-    #[error("the tenant has the maximum of {MAX_ALARMS} alarms: disarm them")]
+    #[error("the tenant has reached the maximum of {MAX_ALARMS} alarms: disarm them")]
     TooManyAlarms,
     /// A copy, or the hash of a password, would harm other tenants.
-    #[error("a tenant cannot have this data: {0}")]
+    #[error("this data cannot be stored in a tenant: {0}")]
     Import(#[from] import::Refusal),
     /// The command would exceed a limit, which has this value.
     #[error("{}", .0.exceeded(*.1))]

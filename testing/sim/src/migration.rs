@@ -170,7 +170,7 @@ impl Operator {
         world.log(format_args!("{action:?} ends: {result:?}"));
         let mut needs_empty_cluster = world.is_abandoned;
         // The operator gives up a cluster that `--abort` could not check.
-        let is_lost = |error: &String| error.contains("To give up the copy");
+        let is_lost = |error: &String| error.contains("To discard the copy");
         self.arguments.force = result.is_some_and(|result| result.as_ref().is_err_and(is_lost));
         match (action, result) {
             (_, None) => world.tally.add(Fault::Crash, 1),

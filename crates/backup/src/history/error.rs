@@ -10,20 +10,20 @@ pub enum HistoryError {
     Backup(#[from] BackupError),
     /// The keys, the writes of one upload or the list of objects exceed the limit.
     #[error(
-        "this member has too little memory to search that part of the backup: run quoratectl with \
-         --from-backup"
+        "this member does not have enough memory to search that part of the backup: run quoratectl \
+         with --from-backup"
     )]
     TooLarge,
     /// The index follows only the v3 API.
     #[error(
-        "the backup has v2 writes or a migration in that period, which a member cannot follow: run \
-         quoratectl with --from-backup"
+        "the backup contains v2 writes or a migration in that time range, which a member cannot \
+         replay: run quoratectl with --from-backup"
     )]
     Unsupported,
     /// LOOKBACK-2.
     #[error(
-        "this member cannot tell which commands before revision {0} have succeeded: run quoratectl \
-         with --from-backup"
+        "this member cannot tell which commands before revision {0} succeeded: run quoratectl with \
+         --from-backup"
     )]
     Diverged(u64),
 }

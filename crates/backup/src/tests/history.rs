@@ -209,7 +209,7 @@ fn streaming_far_beyond_the_memory_limit_is_refused() {
     source.write_up_to(20_000, 0);
     source.upload();
     let (writes, others) = read(&source, (30, 0), 100_000);
-    assert!(revisions(&writes) == [30] && others[0].contains("too little memory"));
+    assert!(revisions(&writes) == [30] && others[0].contains("not have enough memory"));
     let (writes, _) = read(&source, (30, 0), 100 << 20);
     assert!(revisions(&writes).into_iter().eq(30..=20_000));
 }

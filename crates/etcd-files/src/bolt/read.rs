@@ -69,7 +69,7 @@ pub enum ReadError {
     #[error("not a bbolt file: neither of the first two pages is a valid meta page")]
     NoMeta,
     /// The file ends before its last page.
-    #[error("the file is truncated: it has {bytes} of {needed} bytes")]
+    #[error("the file is truncated: found {bytes} of {needed} bytes")]
     Truncated {
         /// The file's length.
         bytes: u64,
@@ -204,18 +204,18 @@ impl<S: ReadAt> Database<S> {
         let corrupt = |what| ReadError::Page { page: id, what };
         let page_bytes = u64::from(self.meta.page_bytes);
         if id < 2 || id >= self.meta.pages {
-            return Err(corrupt("its number is beyond the last page"));
+            return Err(corrupt("page number out of range"));
         }
         let mut bytes = vec![0; page_bytes as usize];
         self.source.read_exact_at(&mut bytes, id * page_bytes)?;
-        let header = Header::decode(&bytes).ok_or(corrupt("it has no header"))?;
+        let header = Header::decode(&bytes).ok_or(corrupt("missing header"))?;
         if header.id != id {
-            return Err(corrupt("it has the number of another page"));
+            return Err(corrupt("page number mismatch"));
         }
         let limit = match header.flags {
             LEAF => MAX_LEAF_BYTES,
             BRANCH => MAX_BRANCH_BYTES,
-            _ => return Err(corrupt("it is neither a branch nor a leaf")),
+            _ => return Err(corrupt("not a branch or leaf page")),
         };
         let pages = u64::from(header.overflow) + 1;
         if pages > self.meta.pages - id || pages * page_bytes > limit {
@@ -286,7 +286,7 @@ impl<S: ReadAt> Items<'_, S> {
             what,
         };
         if self.last.as_deref().is_some_and(|last| last >= item.key) {
-            return Err(corrupt("its keys are not in order"));
+            return Err(corrupt("keys are out of order"));
         }
         let item_bytes = (item.key.len() + item.value.len()) as u64;
         let budget = self.item_budget.checked_sub(item_bytes);
@@ -312,13 +312,13 @@ struct Page {
 impl Page {
     fn new(id: u64, bytes: Vec<u8>, flags: Option<u16>) -> Result<Self, ReadError> {
         let corrupt = |what| ReadError::Page { page: id, what };
-        let header = Header::decode(&bytes).ok_or(corrupt("it has no header"))?;
+        let header = Header::decode(&bytes).ok_or(corrupt("missing header"))?;
         if flags.is_some_and(|flags| flags != header.flags) {
             return Err(corrupt("its inline bucket is not a leaf"));
         }
         let count = usize::from(header.count);
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(corrupt("it has too many elements"));
+            return Err(corrupt("too many elements"));
         }
         Ok(Self {
             id,

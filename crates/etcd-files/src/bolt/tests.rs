@@ -170,12 +170,12 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
     for (change, expected) in [
         (
             &(|bytes: &mut Vec<u8>| bytes.truncate(4096 * 5)) as &dyn Fn(&mut Vec<u8>),
-            "the file is truncated: it has 20480 of ",
+            "the file is truncated: found 20480 of ",
         ),
         (&|bytes| bytes[..8192].fill(0), "not a bbolt file"),
         (
             &|bytes| bytes[page(3, 0)] ^= 1,
-            "page 3 is corrupt: it has the number of another page",
+            "page 3 is corrupt: page number mismatch",
         ),
         (
             &|bytes| bytes[page(3, 10)] = 255,
@@ -183,7 +183,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
         ),
         (
             &|bytes| bytes[page(3, 11)] = 255,
-            "page 3 is corrupt: it has too many elements",
+            "page 3 is corrupt: too many elements",
         ),
         (
             &|bytes| bytes[page(3, 15)] = 255,
@@ -191,7 +191,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
         ),
         (
             &|bytes| bytes[page(3, 8)] = 4,
-            "page 3 is corrupt: it is neither",
+            "page 3 is corrupt: not a branch or leaf",
         ),
         (
             &|bytes| bytes[page(3, 10)] = 0,
@@ -205,7 +205,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
                     page(bucket_root, 40),
                 )
             },
-            "page 3 is corrupt: its keys are not in order",
+            "page 3 is corrupt: keys are out of order",
         ),
         (
             // Its only child is itself.
@@ -222,7 +222,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
         ),
         (
             &|bytes| bytes[page(bucket_root, 24)] = 255,
-            "page 255 is corrupt: its number is beyond",
+            "page 255 is corrupt: page number out of range",
         ),
     ] {
         let error = read_changed(change).unwrap_err();

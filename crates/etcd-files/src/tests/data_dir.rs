@@ -25,7 +25,7 @@ fn the_log_of_a_killed_etcd_is_replayed() {
     let case = Case::new();
     let notes = imported(&case, "v3", Some("")).notes;
     assert!(
-        notes[0].contains("entries of etcd's log that were not in"),
+        notes[0].contains("entries from etcd's log that were not in"),
         "{notes:?}"
     );
     let (state_machine, values) = case.opened().unwrap();

@@ -74,7 +74,7 @@ impl Connection {
         if head.has(frame::WITH_PRIORITY) {
             let (priority, rest) = block
                 .split_at_checked(5)
-                .ok_or(protocol("HEADERS without their priority"))?;
+                .ok_or(protocol("HEADERS is missing its priority fields"))?;
             check_dependency(id, priority)?;
             block = rest;
         }
@@ -110,7 +110,7 @@ impl Connection {
     fn take_block<'a>(&mut self, id: u32, ended: bool, block: &[u8]) -> Taken<'a> {
         let is_new = id > self.last;
         if is_new && id.is_multiple_of(2) {
-            return Err(protocol("a request on a stream with an even number"));
+            return Err(protocol("a request on an even-numbered stream"));
         }
         if is_new && let Some(request) = self.blocks.find(block) {
             self.last = id;

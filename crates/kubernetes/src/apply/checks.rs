@@ -110,12 +110,12 @@ impl<'a> Target<'a> {
             "PersistentVolume" => "its data is not recovered: check that the storage still exists",
             "ServiceAccount" => "its old tokens are no longer valid",
             "Secret" if old["type"] == "kubernetes.io/service-account-token" => {
-                "it gets a new token"
+                "a new token will be issued"
             }
-            "Job" if !object.is_finished_job() => "it had not finished, and starts over",
-            "Pod" => "its containers run again",
+            "Job" if !object.is_finished_job() => "it had not finished and will start over",
+            "Pod" => "its containers will run again",
             "" if old["status"] != object.body["status"] => {
-                "its controller must write its status again"
+                "its controller must rebuild its status"
             }
             _ => return Ok(None),
         };
@@ -146,9 +146,9 @@ impl<'a> Target<'a> {
         let path = format!("/api/v1/persistentvolumes/{name}");
         if self.will_lack(&path)? {
             return Ok(Some(format!(
-                "it stays Pending, because its volume is gone. If the storage still exists, \
-                 recover persistentvolume/{name}. For an empty volume, delete the claim and deploy \
-                 it again"
+                "it will stay Pending because its volume is gone. If the storage still exists, \
+                 recover persistentvolume/{name}. For an empty volume, delete the claim and \
+                 redeploy it"
             )));
         }
         let holder = self
@@ -159,7 +159,8 @@ impl<'a> Target<'a> {
                 return format!("another claim has taken persistentvolume/{name}");
             }
             format!(
-                "it stays Pending until you free its volume: kubectl patch pv {name} -p '{}'",
+                "it will stay Pending until you release its volume: kubectl patch pv {name} -p \
+                 '{}'",
                 r#"{"spec":{"claimRef":{"uid":null}}}"#
             )
         }))
@@ -173,7 +174,7 @@ impl<'a> Target<'a> {
             let claim = format!("persistentvolumeclaims/{}-{first}", names.join("-"));
             if self.will_lack(&format!("/api/v1/namespaces/{namespace}/{claim}"))? {
                 return Ok(Some(format!(
-                    "it gets empty volumes, because {claim} is missing"
+                    "it will get empty volumes because {claim} is missing"
                 )));
             }
         }
@@ -197,8 +198,8 @@ impl<'a> Target<'a> {
                     let is_required = service.is_object() && webhook["failurePolicy"] != "Ignore";
                     if is_required && self.read(&path)?.is_none() {
                         warnings.insert(format!(
-                            "{kind}/{} refuses the objects that it matches, because service/{name} \
-                             -n {namespace} is missing. If it blocks the recovery, delete it, and \
+                            "{kind}/{} rejects matching objects because service/{name} -n \
+                             {namespace} is missing. If it blocks the recovery, delete it and \
                              recover it last",
                             text(&configuration["metadata"]["name"])
                         ));

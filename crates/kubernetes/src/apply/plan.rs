@@ -156,9 +156,13 @@ impl Plan {
                 .differences(&current)
                 .map(|fields| format!("differs in {fields}")),
             None if object.can_expire() => {
-                Some("it is gone again: it has ttlSecondsAfterFinished".into())
+                Some("already deleted again because of ttlSecondsAfterFinished".into())
             }
-            None => return Err(ApiError::refused("it was deleted again after its creation")),
+            None => {
+                return Err(ApiError::refused(
+                    "it was deleted again after being created",
+                ));
+            }
         });
         self.steps[index].action = Action::Done;
         self.steps[index].note = (!notes.is_empty()).then(|| notes.join("; "));
@@ -237,7 +241,7 @@ impl Step {
     }
 
     fn as_obstacle(&self) -> ApiError {
-        ApiError::refused(format!("it must wait for {}", self.object.label))
+        ApiError::refused(format!("blocked by {}", self.object.label))
     }
 
     fn line(&self, verb: &str) -> String {
@@ -274,8 +278,8 @@ fn classify(object: &Blueprint, current: &Value) -> (Action, Option<String>) {
     }
     let note = object.differences(current).map(|fields| {
         format!(
-            "it exists, but differs in {fields}. To overwrite it, recover it by name without \
-             --apply, and pass that to `kubectl replace -f -`"
+            "it exists but differs in {fields}. To overwrite it, recover it by name without \
+             --apply and pipe the output to `kubectl replace -f -`"
         )
     });
     (Action::Keep, note)

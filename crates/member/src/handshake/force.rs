@@ -22,21 +22,21 @@ pub const FORCE_MARKER: &str = "forced";
 pub enum ForceError {
     /// The state does not contain this member.
     #[error(
-        "the data directory has no state of a member; use that of another member, or restore a \
-        snapshot"
+        "the data directory contains no member state; use another member's directory, or restore a \
+         snapshot"
     )]
     NotAMember,
     /// The state is corrupt.
     #[error(
-        "the data directory is corrupt ({0}); use that of another member, or restore a snapshot"
+        "the data directory is corrupt ({0}); use another member's directory, or restore a snapshot"
     )]
     Corrupt(String),
     /// The member at this peer URL has a leader.
     #[error(
-        "refused, because the member at {0} has a leader: its cluster works, and may have writes \
-        that this member lacks. Nothing was changed. Remove the flag to rejoin that cluster; if \
-        that was itself forced, empty this data directory and add the member again. To split \
-        off a second cluster nevertheless, add --force-new-cluster-despite-leader"
+        "the member at {0} has a leader: its cluster is working and may have writes that this \
+         member is missing. Nothing was changed. Remove the flag to rejoin that cluster; if that \
+         cluster was itself forced, empty this data directory and add the member again. To split \
+         off a second cluster anyway, add --force-new-cluster-despite-leader"
     )]
     HasLeader(String),
     /// The data directory cannot be written.

@@ -46,30 +46,29 @@ pub struct Hello {
 pub enum PeerRefusal {
     /// It is not a Quorate member, or has an incompatible version.
     #[error(
-        "this is a Quorate member with the protocol {PROTOCOL}: it cannot form a cluster \
-         with members of etcd or of incompatible versions"
+        "this is a Quorate member using protocol {PROTOCOL}: it cannot form a cluster with etcd \
+         members or incompatible versions"
     )]
     InvalidHello,
     /// The hello has arrived, but not as an upgrade.
     #[error(
-        "the header `Upgrade: {PROTOCOL}` did not arrive over HTTP/1.1: let the proxy between the \
-         members pass it on, or forward the peer port as plain TCP"
+        "the `Upgrade: {PROTOCOL}` header did not arrive over HTTP/1.1: configure the proxy \
+         between the members to pass it through, or forward the peer port as plain TCP"
     )]
     NoUpgrade,
     #[error(
         "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
-         {theirs:x}. Either one of them has data from before a restore or --force-new-cluster: \
-         empty its data directory, and add it as a new member. Or they were restored or imported \
-         from different files, moments or flags: repeat that in the same way for all members. Or \
-         they were created with different settings: correct --initial-cluster, \
-         --initial-cluster-token and the peer URLs, and empty the data directory of the member \
-         that had wrong ones"
+         {theirs:x}. If one has data from before a restore or --force-new-cluster, empty its data \
+         directory and add it as a new member. If they were restored or imported with different \
+         files, points in time or flags, redo that identically on all members. If they were \
+         created with different settings, fix --initial-cluster, --initial-cluster-token and the \
+         peer URLs, and empty the misconfigured member's data directory"
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(
-        "cluster mismatch: the two members know member {member:x} with different data \
-         directories, so their cluster was created or restored twice with the same ID. Empty the \
-         data directory of the one with the older data, and add it as a new member"
+        "cluster mismatch: the two members have different data directories on record for member \
+         {member:x}, so their cluster was created or restored twice with the same ID. Empty the \
+         data directory of the one with the older data and add it as a new member"
     )]
     Lineage { member: u64 },
     #[error("this is member {ours:x}, not the expected one: check the peer URLs")]
@@ -80,30 +79,29 @@ pub enum PeerRefusal {
     #[error("the member {member:x} has been permanently removed from the cluster")]
     Removed { member: u64 },
     #[error(
-        "this member has used another data directory before, and cannot continue with a \
-         wiped or replaced one: remove the member, and add it again with an empty \
-         directory"
+        "this member previously used another data directory and cannot continue with a wiped or \
+         replaced one: remove the member and add it again with an empty directory"
     )]
     OtherDirectory,
     #[error(
-        "the data directory is older than the last one this member used: it was copied \
-         or rolled back; remove the member, and add it again with an empty directory"
+        "the data directory is older than the last one this member used: it was copied or rolled \
+         back; remove the member and add it again with an empty directory"
     )]
     Outdated,
     /// It is a copy, or the connection of its previous process has not timed out yet.
-    #[error("another process of this member is still connected")]
+    #[error("another instance of this member is still connected")]
     Duplicate,
     /// The connected process has responded after this one had called.
     #[error(
-        "another process of this member runs, so this data directory is a copy: add a new member \
-         with an empty directory instead"
+        "another instance of this member is running, so this data directory is a copy: add a new \
+         member with an empty directory instead"
     )]
     RunningCopy,
     /// Its log ends before an entry that it has acknowledged.
     #[error(
-        "the data directory has lost acknowledged entries: this member has acknowledged \
-         entry {acknowledged}, but its log ends at {last}; remove the member, and add it \
-         again with an empty directory"
+        "the data directory has lost acknowledged entries: this member acknowledged entry \
+         {acknowledged}, but its log ends at {last}; remove the member and add it again with an \
+         empty directory"
     )]
     LogTruncated { acknowledged: u64, last: u64 },
 }

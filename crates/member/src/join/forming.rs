@@ -102,7 +102,7 @@ impl Agreement {
         let corrupt = |error| Corrupt {
             file: AGREEMENT_FILE.to_owned(),
             offset: 0,
-            what: format!("{error}; the file has no data of clients, and can be deleted"),
+            what: format!("{error}; the file contains no client data and can be deleted"),
         };
         Ok(Some(decoded.map_err(corrupt)?))
     }

@@ -6,57 +6,57 @@ use super::messages::{ServerStatus, Standing};
 
 /// What to do about a cluster that has lost its quorum for good.
 pub const RECOVERY_ADVICE: &str = "Start the missing members. If their data is lost, run `quorate \
-    util recover` beside a surviving member: it continues alone, without the writes that only the \
-    lost members had, and empty servers join it";
+    util force-new-cluster` (`util recover` in 0.1) on a surviving member's host: that member \
+    continues alone, without the writes that only the lost members had, and empty servers join it";
 
 /// Why `quorate util recover` must not act on a member.
 #[allow(missing_docs, reason = "the texts say it")]
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum RecoveryRefusal {
-    #[error("{0} has a leader, so the cluster works")]
+    #[error("{0} has a leader, so the cluster is working")]
     HasLeader(String),
     #[error(
-        "{0} belongs to another cluster, which has a leader. To join it, stop this server, and \
-         move its data directory away: it may have data that the other cluster lacks"
+        "{0} belongs to another cluster, which has a leader. To join it, stop this server and move \
+         its data directory aside: it may have data that the other cluster is missing"
     )]
     OtherCluster(String),
     #[error(
-        "{0} has the data of another cluster, from before or after a recovery or restore. Keep the \
-         one that has served clients last; Raft indexes do not show which that is. Stop the other \
-         server, move its data directory away, and repeat the command. The guide to --join says \
-         how to compare them"
+        "{0} has data from another cluster, from before or after a force-new-cluster or restore. \
+         Keep the one that served clients most recently; Raft indexes do not show which that is. \
+         Stop the other server, move its data directory aside, and rerun the command. The --join \
+         documentation explains how to compare them"
     )]
     OtherHistory(String),
     #[error(
-        "the server at {0} has another join secret, so its cluster may work. Give both the same \
-         --join-secret-file, or stop that server"
+        "the server at {0} has a different join secret, so its cluster may still be working. Use \
+         the same --join-secret-file on both, or stop that server"
     )]
     OtherSecret(String),
     #[error(
-        "{0} has a newer log than this member, or the same log and the higher ID. If the missing \
-         members are lost, run `quorate util recover` beside {0}"
+        "{0} has a newer log than this member, or the same log and a higher ID. If the missing \
+         members are lost, run `quorate util force-new-cluster` on {0}"
     )]
     NewerLog(String),
     #[error(
-        "the backup has writes up to revision {0}, and this member lacks some. To keep them, stop \
-         this server, move its data directory away, and restore the backup. To give them up, add \
-         --ignore-backup"
+        "the backup has writes up to revision {0}, and this member is missing some of them. To \
+         keep them, stop this server, move its data directory aside, and restore the backup. To \
+         discard them, add --ignore-backup"
     )]
     NewerBackup(u64),
     #[error(
-        "the backup has log entries that this member lacks, which may be writes of tenants. To \
-         keep them, stop this server, move its data directory away, and restore the backup. To \
-         give them up, add --ignore-backup"
+        "the backup has log entries that this member is missing, which may include tenant writes. \
+         To keep them, stop this server, move its data directory aside, and restore the backup. To \
+         discard them, add --ignore-backup"
     )]
     LongerBackup,
     #[error(
-        "the backup belongs to another cluster, which may have succeeded this member's. To keep \
-         its writes, stop this server, move its data directory away, and restore the backup. To \
-         give them up, add --ignore-backup"
+        "the backup belongs to another cluster, which may have replaced this one. To keep its \
+         writes, stop this server, move its data directory aside, and restore the backup. To \
+         discard them, add --ignore-backup"
     )]
     LaterCluster,
     #[error(
-        "the backup may be newer than this member, and cannot be read: {0}. To recover anyway, add \
+        "the backup may be newer than this member but cannot be read: {0}. To continue anyway, add \
          --ignore-backup"
     )]
     UnreadableBackup(String),

@@ -90,11 +90,11 @@ pub(super) async fn revive(source: &Source) -> Result<(), Stop> {
 /// Tries to restart the TTLs of all leases, and fails with a request to retry.
 async fn restart(etcd: &Client) -> Result<(), Stop> {
     let action = match move_leader(etcd).await? {
-        true => "transferred its leadership, which restarts them",
-        false => "restart its leader now, which restarts them",
+        true => "transferred its leadership to reset their TTLs",
+        false => "restart its leader now to reset their TTLs",
     };
     Err(Stop::Retry(format!(
-        "leases of etcd have expired: {action}"
+        "leases have expired in etcd: {action}"
     )))
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn run(
         };
         let response = response.map_err(Stop::Retry)?;
         if response.canceled {
-            return Err(Stop::retry("the new cluster ended the watch"));
+            return Err(Stop::retry("the new cluster closed the watch"));
         }
         let kvs = Vec::from_iter(response.events.into_iter().filter_map(|event| event.kv));
         if kvs.is_empty() && response.header.unwrap_or_default().revision > done {
@@ -70,7 +70,7 @@ pub(super) fn diverged_at(revision: i64) -> String {
 
 fn not_repeatable(revision: i64) -> Stop {
     Stop::Fail(format!(
-        "cannot repeat revision {revision}: it was written with the v2 API, or etcd has writes of \
+        "cannot replay revision {revision}: it was written with the v2 API, or etcd has writes of \
          its own"
     ))
 }
@@ -98,7 +98,9 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
             etcd.request(request, false).await?
         }
         response => response.map_err(|error| match Stop::from(error) {
-            Stop::Fail(reason) => Stop::Fail(format!("etcd refuses revision {revision}: {reason}")),
+            Stop::Fail(reason) => {
+                Stop::Fail(format!("etcd rejected revision {revision}: {reason}"))
+            }
             stop => stop,
         })?,
     };

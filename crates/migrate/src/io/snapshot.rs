@@ -51,7 +51,7 @@ pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<
         download.append(&response.blob).map_err(failed)?;
         on_progress();
     }
-    let incomplete = || Stop::retry("the snapshot has a wrong checksum");
+    let incomplete = || Stop::retry("snapshot checksum mismatch");
     let database = Database::open(download.finish().ok_or_else(incomplete)?);
     open(database.map_err(|error| unreadable(error.into()))?)
 }

@@ -12,7 +12,7 @@ use crate::{compare, copy, follow, users};
 
 /// Time for the last events. A revision that only changes v2 directories has none.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const DISCARD: &str = "If the old cluster was restored meanwhile, discard the copy with --abort";
+const DISCARD: &str = "If the old cluster has since been restored, discard the copy with --abort";
 
 pub(super) struct Transfer<'a> {
     pair: Pair<'a>,
@@ -59,8 +59,8 @@ impl<'a> Transfer<'a> {
             (true, false) => follow::approach(source, target).await,
             (false, false) => follow::run(source, target, None).await,
             (false, true) => source.env.report(
-                "the tenant has directories or TTLs of the v2 API, which cannot be followed: \
-                 --cut-over copies the rest",
+                "the tenant has v2 directories or TTLs, which cannot be followed: --cut-over will \
+                 copy the rest",
             ),
         };
         self.needs_snapshot
@@ -107,13 +107,13 @@ impl<'a> Transfer<'a> {
             leases.sort_by_key(|lease| lease.id);
         }
         if leases[0] != leases[1] {
-            return Err(Stop::fail("the copy has other leases than the tenant"));
+            return Err(Stop::fail("the copy's leases differ from the tenant's"));
         }
         // Only a snapshot has the passwords, and it prolongs the pause.
         if target.have_users_changed.get() {
             let copy = target.client.snapshot(&|| source.env.watchdog.step()).await;
             if Some(users::request(&copy?.auth)) != *target.last_users.borrow() {
-                return Err(Stop::fail("the copy has other users than the tenant"));
+                return Err(Stop::fail("the copy's users differ from the tenant's"));
             }
         }
         Ok(())
@@ -165,7 +165,7 @@ impl<'a> Transfer<'a> {
             (0, 0) => Ok(()),
             (leases, ttls) => Err(Stop::Fail(format!(
                 "the tenant has {leases} leases and {ttls} v2 TTLs that clients may still renew in \
-                 etcd: first finish the migration from there with --confirm-switch"
+                 etcd: finish that migration with --confirm-switch first"
             ))),
         }
     }

@@ -51,7 +51,7 @@ pub(crate) async fn begin(source: &Source) -> Result<(), Stop> {
         let has_users = api.get("/v2/auth/users").await?.json()?["users"][0].is_object();
         if has_users || api.get(GUEST).await?.status().is_success() {
             source.env.note(
-                "warning: etcd still accepts v2 writes, because it has v2 users or roles: stop the \
+                "warning: etcd still accepts v2 writes because it has v2 users or roles: stop the \
                  clients that write v2 keys",
             );
             return Ok(());
@@ -72,11 +72,11 @@ pub(crate) async fn begin(source: &Source) -> Result<(), Stop> {
         response.allow(&[StatusCode::CONFLICT, StatusCode::BAD_REQUEST])?;
     }
     if !is_enabled(source).await? {
-        return Err(Stop::retry("etcd has not enabled authentication for v2"));
+        return Err(Stop::retry("etcd did not enable v2 authentication"));
     }
     source.env.note(format_args!(
-        "etcd refuses v2 writes now, except from the user root:{PASSWORD} and certificates with \
-         the name root"
+        "etcd now rejects v2 writes, except from user root:{PASSWORD} and certificates with the \
+         common name root"
     ));
     Ok(())
 }

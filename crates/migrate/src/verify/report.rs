@@ -106,7 +106,7 @@ impl Findings {
     }
 
     fn lines(&self) -> impl Iterator<Item = String> {
-        let more = format!("… and more than these {MAX_FINDINGS}");
+        let more = format!("… and more (only the first {MAX_FINDINGS} are shown)");
         let lines = self.lines.values().cloned();
         lines.chain(self.has_more.then_some(more))
     }
@@ -179,7 +179,7 @@ impl Report {
     pub(super) fn check_limits(&mut self, kv: &KeyValue) {
         let bytes = (kv.key.len() + kv.value.len()) as u64;
         if let Some(max) = self.max_request_bytes.filter(|max| bytes > *max) {
-            let detail = format!("has {bytes} bytes, but --max-request-bytes is {max}");
+            let detail = format!("is {bytes} bytes, but --max-request-bytes is {max}");
             self.beyond_limits.add("Limit", quote(&kv.key), &detail);
         }
     }
@@ -199,7 +199,7 @@ impl Report {
             if let (Some(used), Some(limit @ 1..)) = (gauge(used), gauge(limit))
                 && used >= limit - limit / 10
             {
-                let detail = format!("takes {} of {}: raise {flag}", size(used), size(limit));
+                let detail = format!("uses {} of {}: raise {flag}", size(used), size(limit));
                 self.beyond_limits.add("Limit", subject.to_owned(), &detail);
             }
         }
@@ -211,7 +211,7 @@ impl Report {
         if counts.any(|counts| counts[Outcome::Different as usize] > 0) {
             Err("the copy differs from etcd: do not cut over, and please report this as a bug")
         } else if self.counts[Check::Checksum as usize][Outcome::Equal as usize] == 0 {
-            Err("no checksum was compared yet, so the copy is not verified")
+            Err("no checksum has been compared yet, so the copy is not verified")
         } else if self.is_interrupted {
             Err("the copy has stopped following etcd, so it is not verified: see the last error")
         } else {
@@ -254,7 +254,7 @@ impl Report {
         let (revision, behind, passes) = (self.revision, self.behind, self.passes);
         let mut lines = vec![
             format!("Copy: revision {revision}, {behind} behind; passes over all keys: {passes}"),
-            format!("Peak usage of a member: memory {memory}, disk {disk}"),
+            format!("Peak usage per member: memory {memory}, disk {disk}"),
             format!(
                 "etcd: database {etcd}, read for comparisons {}",
                 size(self.read_bytes)
@@ -262,7 +262,7 @@ impl Report {
         ];
         if self.snapshots > 0 {
             lines.push(format!(
-                "Unequal checksums, decided by snapshots: {}",
+                "Checksum mismatches resolved by comparing snapshots: {}",
                 self.snapshots
             ));
         }

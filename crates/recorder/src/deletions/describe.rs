@@ -117,8 +117,8 @@ fn notes(group: &Group<'_>) -> Vec<String> {
     let notes = [
         note(
             |record| record.began_earlier,
-            "Already terminating before this period",
-            "Search a longer period to see the whole incident.",
+            "Already terminating before this time range",
+            "Search a longer time range to see the whole incident.",
         ),
         note(
             |record| record.ended.is_none(),
@@ -127,12 +127,12 @@ fn notes(group: &Group<'_>) -> Vec<String> {
         ),
         note(
             |record| record.exists_again,
-            "Created again since",
+            "Since recreated",
             "Existing objects are not overwritten.",
         ),
         note(
             |record| record.is_encrypted,
-            "Encrypted, and grouped only by name and time",
+            "Encrypted (grouped only by name and time)",
             "Replace FILE with the API server's encryption configuration.",
         ),
     ];

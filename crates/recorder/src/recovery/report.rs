@@ -10,8 +10,8 @@ use quorate_store::Revision;
 
 use super::{ALL_HISTORY, Candidate, MAX_BYTES, Recovery, TooLarge};
 
-const BEGAN_EARLIER: &str = "its deletion began before the history that was searched, so objects \
-    may be missing: use --from-backup, with an earlier --since if necessary";
+const BEGAN_EARLIER: &str = "its deletion began before the start of the searched history, so \
+    objects may be missing: use --from-backup, with an earlier --since if necessary";
 
 impl Recovery {
     /// Returns the manifests and notes, without a header.
@@ -72,8 +72,8 @@ impl Recovery {
         });
         let ((first, key), (last, _)) = (times.clone().min()?, times.max()?);
         let text = format!(
-            "it was deleted first, at {}, and the last object at {}. To leave out deletions that \
-             were intended, use --since",
+            "it was deleted first, at {}, and the last object at {}. To exclude intentional \
+             deletions, use --since",
             rfc3339(first),
             rfc3339(last)
         );
@@ -107,8 +107,8 @@ impl Recovery {
             .collect();
         let notes = keys.iter().filter_map(|key| {
             if printed.contains(key) {
-                let text = "kubectl does not know the new kind yet while it applies this \
-                            definition: apply the manifests a second time";
+                let text = "kubectl will not recognize the new kind until this CRD is applied: \
+                    apply the manifests a second time";
                 return Some(note(key, text, false));
             }
             let text = "the manifests require this CRD: if it was deleted, recover it too";
@@ -137,7 +137,7 @@ impl Recovery {
             }
             let text = format!(
                 "this Helm release may also have lost objects that are not selected, such as those \
-                 outside its namespace. To get all, use --release {} -n {}",
+                 outside its namespace. To recover them all, use --release {} -n {}",
                 name.escape_debug(),
                 namespace.escape_debug()
             );
@@ -149,10 +149,10 @@ impl Recovery {
     /// Reports the names that match no object, or objects of several groups.
     fn notes_on_names(&self) -> Vec<RecoveryNote> {
         let text = match self.at {
-            Some(_) => "there was no such object at that moment",
+            Some(_) => "the object did not exist at that time",
             None => {
-                "no deletion of it was found. For an older one, use --from-backup or an earlier \
-                     --since. For an earlier version, name a moment (--at)"
+                "no deletion found. For an older deletion, use --from-backup or an earlier \
+                 --since. For an earlier version, specify a point in time with --at"
             }
         };
         let selection = &self.selection;
@@ -170,11 +170,11 @@ impl Recovery {
             let resources: BTreeSet<_> = keys.map(|key| key.qualified_resource()).collect();
             let text = match resources.len() {
                 0 => format!(
-                    "{text}. Also check the resource, and -n {}",
+                    "{text}. Also check the resource type and -n {}",
                     selection.scope
                 ),
                 1 => continue,
-                _ => format!("it is ambiguous: use one of {resources:?}"),
+                _ => format!("the resource type is ambiguous: use one of {resources:?}"),
             };
             let is_error = pattern.name.is_some() || !resources.is_empty();
             notes.push(note(&pattern.text.clone().into(), &text, is_error));
@@ -198,8 +198,7 @@ impl Recovery {
         let notes = lists.iter().filter_map(|(key, list)| {
             let flag = self.selection.flag_for_dependents(key)?;
             let text = format!(
-                "objects that were deleted with it, and are not selected: {list}. To get them, use \
-                 {}",
+                "objects deleted with it but not selected: {list}. To recover them, use {}",
                 flag.escape_debug()
             );
             Some(note(key, &text, false))
@@ -233,7 +232,8 @@ impl Recovery {
                 None => return None,
             };
             let text = format!(
-                "it was being deleted at that moment, so objects {list}. To get all, use --at {}",
+                "it was being deleted at that time, so objects {list}. To recover them all, use \
+                 --at {}",
                 beginning.previous().get()
             );
             Some(note(key, &text, false))
@@ -294,8 +294,8 @@ impl Recovery {
         }
         for (container, count) in earlier {
             let text = format!(
-                "objects that are left out, because they were deleted before it: {count}. To get \
-                 them, name them, or an earlier moment (--at)"
+                "objects skipped because they were deleted before it: {count}. To recover them, \
+                 select them by name, or use an earlier --at"
             );
             response.notes.push(note(&container, &text, false));
         }
@@ -329,8 +329,8 @@ impl Recovery {
     fn count_generated(&self, key: &Bytes, response: &mut RecoverResponse) {
         let is_secret = |key: ObjectKey<'_>| key.group.is_none() && key.resource == "secrets";
         if !self.candidates[key].exists_again && self.selection.parse(key).is_some_and(is_secret) {
-            let text = "left out, because a controller owns it, which may create it with other \
-                        data. To get the old data, name it";
+            let text = "skipped because a controller owns it and may recreate it with different \
+                data. To recover the old data, select it by name";
             response.notes.push(note(key, text, false));
         }
         response.generated += 1;
@@ -343,7 +343,7 @@ impl Recovery {
         let decoded = match decode(candidate.value.as_ref()?) {
             _ if is_replaced => Err(note(
                 key,
-                "left out, because it was created again. To replace it, name it",
+                "skipped because it was recreated. To replace it, select it by name",
                 false,
             )),
             Some(decoded) => decoded.map_err(|error| note_on_omission(key, &error.into())),
@@ -356,7 +356,7 @@ impl Recovery {
         let object = decoded.map_err(|note| notes.push(note)).ok()?;
         if let Some(end) = candidate.earlier_end {
             let text = format!(
-                "an earlier object of this name was deleted at revision {end}: for that one, use \
+                "an earlier object with this name was deleted at revision {end}: for that one, use \
                  --at {}",
                 end.previous()
             );
@@ -381,7 +381,7 @@ impl Recovery {
         let (candidate, mut manifest) =
             (&self.candidates[key], object.manifest(self.with_secrets)?);
         if candidate.exists_again {
-            let text = "it was created again, and this manifest changes the new object";
+            let text = "it was recreated, so this manifest will modify the new object";
             manifest.warnings.push(text.into());
         }
         response
@@ -403,7 +403,7 @@ impl Recovery {
 
 fn note_on_omission(key: &Bytes, omission: &Omission) -> RecoveryNote {
     let advice = match omission {
-        Omission::Secret => return note(key, &format!("left out: {omission}"), false),
+        Omission::Secret => return note(key, &format!("skipped: {omission}"), false),
         Omission::Undecodable(Error::Encrypted { provider, .. }) if provider == "kms" => {
             ". Only an API server with the KMS plugin can read it: restore the backup into a \
              scratch cluster (`quorate restore --at`), start such a server on it, and copy the \

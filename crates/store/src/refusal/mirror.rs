@@ -9,8 +9,8 @@ use crate::Revision;
 pub enum MirrorRefusal {
     /// A write of a client.
     #[error(
-        "this cluster is a copy of another one and read-only: write to the old cluster until \
-         `quorate migrate --cut-over` says that clients may switch"
+        "this cluster is a read-only migration target: write to the old cluster until `quorate \
+         migrate --cut-over` reports that clients can switch"
     )]
     ReadOnly,
     /// Only an empty cluster can become a mirror.
@@ -20,11 +20,11 @@ pub enum MirrorRefusal {
     #[error("the new cluster is already a copy of cluster {0:x}: migrate to an empty cluster")]
     OtherSource(u64),
     /// The cluster is not a mirror, or no longer.
-    #[error("this cluster is not a copy of another one")]
+    #[error("this cluster is not a migration target")]
     NotMirror,
     /// The command was made for another revision than the latest, for example because it was sent
     /// twice.
-    #[error("the copy is at revision {0}, not at the one before this change")]
+    #[error("the copy is at revision {0}, which does not directly precede this change")]
     OtherRevision(Revision),
     /// It cannot be read, and cannot end yet.
     #[error("the copy is incomplete until revision {0}")]
@@ -34,14 +34,15 @@ pub enum MirrorRefusal {
     LeaseMissing(i64),
     /// Copying users would replace those that an operator has added.
     #[error(
-        "the new cluster has users or roles of its own: delete them, or keep them with --without-auth"
+        "the new cluster has users or roles of its own: delete them, or keep them with \
+         --without-auth"
     )]
     OwnUsers,
     /// A v2 node would replace or delete a v3 key.
-    #[error("{0:?} of the v2 API conflicts with a v3 key: rename one, or use --without-v2")]
+    #[error("v2 key {0:?} conflicts with a v3 key: rename one, or use --without-v2")]
     V2Conflict(String),
     /// A later attempt has fenced this one.
-    #[error("another `quorate migrate` has cancelled this cut-over: run only one at a time")]
+    #[error("another `quorate migrate` canceled this cut-over: run only one at a time")]
     OtherAttempt,
     /// The source cannot have sent this.
     #[error("invalid {0}")]

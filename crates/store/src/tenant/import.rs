@@ -45,11 +45,11 @@ pub enum Refusal {
     )]
     Revision(u64),
     /// This key has a length above [`super::MAX_KEY_BYTES`].
-    #[error("key {0} is too long, with {1} bytes: delete it in the source, and compact")]
+    #[error("key {0} is too long ({1} bytes): delete it in the source, then compact")]
     LongKey(String, usize),
     /// The value of this key exceeds [`MAX_VALUE_BYTES`].
     #[error(
-        "the value of key {} is longer than {} MiB: delete it in the source, and compact",
+        "the value of key {} is larger than {} MiB: delete it in the source, then compact",
         .0, MAX_VALUE_BYTES >> 20
     )]
     LongValue(String),
@@ -59,12 +59,12 @@ pub enum Refusal {
     /// The hash of this user exceeds [`MAX_HASH_COST`].
     #[error(
         "the password hash of user {0} has a bcrypt cost above {MAX_HASH_COST}, which would delay \
-         the logins of other tenants: set that password again, with a lower --bcrypt-cost"
+         other tenants' logins: reset that password with a lower --bcrypt-cost"
     )]
     ExpensiveHash(String),
     /// Users and roles have this size in bytes, far above [`super::MAX_AUTH_BYTES`].
     #[error(
-        "users and roles are too large, with {0} bytes: delete users, roles or permissions in the \
+        "users and roles are too large ({0} bytes): delete users, roles or permissions in the \
          source"
     )]
     TooManyUsers(usize),
@@ -76,13 +76,13 @@ pub enum Refusal {
     EmptyRange(String),
     /// Nobody in the tenant could change its users.
     #[error(
-        "authentication is enabled, but there is no user root with the role root: add that user \
-         in the source"
+        "authentication is enabled, but there is no root user with the root role: add that user in \
+         the source"
     )]
     NoRoot,
     /// Something exceeds a limit by more than [`HEADROOM`].
     #[error(
-        "{item} exceeds the limit --{} with a count of {count}: raise the limit, or delete that \
+        "{item} exceeds the --{} limit with a count of {count}: raise the limit, or delete that \
          data in the source and compact",
         .limit.name()
     )]

@@ -321,9 +321,9 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Copying => f.write_str("is copying"),
-            Self::Prepared => f.write_str("is prepared, and waits for the source's verdict"),
+            Self::Prepared => f.write_str("is prepared and waiting for the source's decision"),
             Self::Aborted => f.write_str("was aborted"),
-            Self::Holding => f.write_str("holds its tenant"),
+            Self::Holding => f.write_str("has paused its tenant"),
             Self::Delivering(outcome) | Self::Finished(outcome) => outcome.fmt(f),
         }
     }
@@ -350,43 +350,45 @@ pub enum Refusal {
     #[error("job {0} {1}")]
     Ended(JobId, Outcome),
     /// The job is running, but its kind or step does not allow the action.
-    #[error("job {0} {1}, so it refuses this request: see `quoratectl job list`")]
+    #[error("job {0} {1}, so this request is not allowed: see `quoratectl job list`")]
     WrongStep(JobId, Step),
     /// The job of the command does not fill its store (PHASE-2).
-    #[error("job {0} cannot change this store, or no longer: see `quoratectl job list`")]
+    #[error("job {0} is not currently allowed to change this store: see `quoratectl job list`")]
     Fenced(JobId),
     /// The tenant with this name has another job (PHASE-3).
     #[error(
-        "tenant {0} has the running job {1}: wait for it with `quoratectl job wait {1}`, or cancel \
-         it with `quoratectl job cancel {1}`"
+        "tenant {0} is busy with job {1}: wait for it with `quoratectl job wait {1}`, or cancel it \
+         with `quoratectl job cancel {1}`"
     )]
     Busy(String, JobId),
     /// The tenant with this name does not have the instance of the plan.
     #[error(
-        "tenant {0} was restored, or deleted and created again, since this command began: check it \
+        "tenant {0} was restored, or deleted and recreated, since this command started: check it \
          with `quoratectl tenant show {0}`"
     )]
     OtherInstance(String),
     /// The tenant is the target of a migration from etcd, or has returned there.
     #[error(
-        "the tenant is being copied from etcd, or its clients have returned there: finish that \
+        "the tenant is being copied from etcd, or its clients have moved back to etcd: finish that \
          migration first, or delete the tenant"
     )]
     IsMirror,
     /// The store lacks keys, or does not have the revision of the action.
-    #[error("the store of job {0} is incomplete, or has changed since it was compared")]
+    #[error("the copy for job {0} is incomplete or has changed since it was compared")]
     Unverified(JobId),
     /// The copy has no keys, and would replace this many.
     #[error(
-        "the restored state has no keys, and the tenant has {0}. Was the snapshot saved without \
+        "the restored state has no keys, but the tenant has {0}. Was the snapshot saved without \
          --tenant? To restore it anyway, delete those keys first"
     )]
     Empty(u64),
     /// The copy needs this value of a limit.
-    #[error("the data exceeds a limit of the tenant: raise --{} to {} or more", .0.name(), .1)]
+    #[error("the data exceeds a tenant limit: raise --{} to {} or more", .0.name(), .1)]
     Exceeds(Limit, u64),
     /// The cluster has [`MAX_JOBS`].
-    #[error("the cluster has {MAX_JOBS} unfinished jobs: finish some, see `quoratectl job list`")]
+    #[error(
+        "the cluster has {MAX_JOBS} unfinished jobs: finish some first (see `quoratectl job list`)"
+    )]
     TooMany,
     /// This field is out of range.
     #[error("the job's {0} is invalid")]

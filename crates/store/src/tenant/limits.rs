@@ -59,14 +59,14 @@ impl Limit {
     /// The name, the default, and what a client can do when it is exceeded.
     const fn properties(self) -> (&'static str, u64, &'static str) {
         match self {
-            Self::QuotaBytes => ("quota-bytes", 2 << 30, "delete keys, and compact"),
+            Self::QuotaBytes => ("quota-bytes", 2 << 30, "delete keys and compact"),
             Self::HistoryBytes => ("history-bytes", 64 << 20, "compact"),
             Self::Keys => ("max-keys", 1_000_000, "delete keys"),
             Self::Leases => ("max-leases", 100_000, "revoke leases"),
             Self::KeysPerWrite => (
                 "max-keys-per-write",
                 10_000,
-                "use smaller ranges, and let fewer keys expire with one lease or directory",
+                "use smaller ranges and fewer expiring keys per lease or directory",
             ),
             Self::Watches => ("max-watches", 10_000, "cancel watches"),
             // An API server opens 62 connections, and one more for each CRD. This is enough for
@@ -76,7 +76,7 @@ impl Limit {
             Self::LogBytesPerSecond => (
                 "log-bytes-per-second",
                 2 << 20,
-                "write less, try again later",
+                "reduce the write rate, retry later",
             ),
         }
     }
@@ -85,7 +85,7 @@ impl Limit {
     pub(super) fn exceeded(self, value: u64) -> String {
         let (name, _, advice) = self.properties();
         format!(
-            "the tenant's limit {name} of {value} is exceeded: {advice}, or ask the operator to \
+            "the tenant's {name} limit of {value} was exceeded: {advice}, or ask the operator to \
              raise it"
         )
     }

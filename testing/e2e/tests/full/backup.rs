@@ -277,7 +277,7 @@ fn logs_and_status_do_not_reveal_the_endpoint_password() {
     ];
     start(&mut member, &store, &variables, &flags);
     let error = wait_for_error(&member);
-    member.process().wait_for_log("cannot write the backup");
+    member.process().wait_for_log("cannot write backup");
     let listing = member.try_call("inspect/backups", json!({})).unwrap_err();
     let arguments = member.http("GET", "/debug/vars", &[], "").text();
     assert!(arguments.contains("--discovery-password"), "{arguments}");

@@ -69,7 +69,7 @@ fn the_jobs_of_killed_workers_expire_and_that_of_a_slow_one_does_not() {
     // The copy has no deadline. A follower takes it over, and ends at the v2 directory.
     let follow = migrate.replace(" --cut-over", "");
     let text = run(program("quorate").args(follow.split(' ')).arg(new.url())).success();
-    assert!(text.contains("waiting until job"), "{text}");
+    assert!(text.contains("waiting for the current worker"), "{text}");
     assert!(!text.contains("reading a snapshot"), "{text}");
     let mut repeated = Process::spawn(program("quorate").args(migrate.split(' ')).arg(new.url()));
     repeated.wait().success();

@@ -151,12 +151,7 @@ fn a_namespace_is_listed_despite_too_many_deletions_in_others() {
     assert!(titles(&first).len() == 1 && first.contains("older incidents"));
     ('a'..='t').for_each(|letter| create(10, &letter.to_string().repeat(100_000)));
     delete(&member, "secrets/");
-    assert!(
-        member
-            .ctl(&["deletions"])
-            .text
-            .contains("choose a shorter one")
-    );
+    assert!(member.ctl(&["deletions"]).text.contains("narrow the range"));
     create_and_delete(&member, "secrets/shop/web", ENCRYPTED);
     let list = member.ctl(&["deletions", "-n", "shop"]).success();
     assert_eq!(titles(&list), ["secret/web in shop"]);

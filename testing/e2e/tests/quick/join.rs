@@ -172,14 +172,12 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
         &format!("no response from 127.0.0.1:{}", servers[2].peer.number),
     );
     servers[2].restart();
-    wait_for_reason(&servers[1], "the cluster of q-2 has no quorum");
+    wait_for_reason(&servers[1], "q-2's cluster has no quorum");
     wait_until("the reason in a client's error", || {
         let output = servers[1].ctl(&["--command-timeout=1s", "get", "key"]);
-        output
-            .failure()
-            .contains("the cluster of q-2 has no quorum")
+        output.failure().contains("q-2's cluster has no quorum")
     });
-    let command = "quorate util recover";
+    let command = "quorate util force-new-cluster";
     wait_until("advice in the status", || {
         servers[2]
             .ctl(&["cluster", "status"])
@@ -210,7 +208,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     servers[1].kill();
     wait_until("a refusal for the other data", || {
         let refusal = recover(&servers[0]).failure();
-        refusal.contains("q-2 has the data of another cluster")
+        refusal.contains("q-2 has data from another cluster")
     });
     servers[..2].iter_mut().for_each(wipe);
     recover(&servers[2]).success();
@@ -236,9 +234,11 @@ fn a_recovery_is_refused_beside_a_newer_log_or_another_secret() {
     for server in &mut servers[..2] {
         server.restart();
     }
-    servers[0].process().wait_for_log("has another join secret");
+    servers[0]
+        .process()
+        .wait_for_log("has a different join secret");
     let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("has another join secret"), "{refusal}");
+    assert!(refusal.contains("has a different join secret"), "{refusal}");
     fs::write(servers[1].path("secret"), SECRET).unwrap();
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("q-1 has a newer log"), "{refusal}");
@@ -299,7 +299,7 @@ fn a_recovery_is_refused_if_the_backup_has_newer_writes_of_a_tenant() {
     servers[0].restart();
     servers[0].process().wait_for_log("no leader yet");
     let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("writes of tenants"), "{refusal}");
+    assert!(refusal.contains("tenant writes"), "{refusal}");
 }
 
 /// The other members may be back by then.
@@ -419,7 +419,7 @@ fn a_server_with_another_secret_learns_nothing_and_joins_nothing() {
     fs::write(servers[2].path("secret"), SECRET.to_uppercase()).unwrap();
     servers[2].restart();
     servers[2].process().wait_for_log("secret");
-    wait_for_reason(&servers[2], "no member responds");
+    wait_for_reason(&servers[2], "no member is responding");
     assert_eq!(
         http::get(servers[0].peer.number, "/members")
             .unwrap()
@@ -564,7 +564,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     let [voters @ .., replica] = &mut servers;
     replica.flags.push("--replica".to_owned());
     replica.restart();
-    wait_for_reason(replica, "a replica does not form a cluster");
+    wait_for_reason(replica, "a replica cannot form a cluster");
     voters.iter_mut().for_each(Member::restart);
     wait_complete(voters);
     for value in ["first", "after a wipe"] {

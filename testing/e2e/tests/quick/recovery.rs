@@ -174,7 +174,7 @@ fn members_restored_from_different_snapshots_refuse_each_other() {
     other.start(&[]);
     start_all(majority);
     assert_separate(majority, other);
-    other.process().wait_for_log("from different files");
+    other.process().wait_for_log("with different files");
     other.kill();
     let export = other.path("export");
     let args = ["util", "export", text(&other.path("data")), text(&export)].map(str::to_owned);

@@ -26,13 +26,13 @@ fn tenants_are_created_changed_and_deleted() {
     ctl(&member, "tenant create a --max-keys=1 --quota-bytes=1MiB").success();
     ctl(&member, "--tenant=a put key 1").success();
     for (line, error) in [
-        ("tenant create a", "tenant a exists already"),
-        ("tenant create A", "lower-case letters"),
+        ("tenant create a", "tenant a already exists"),
+        ("tenant create A", "lowercase letters"),
         ("tenant show b", "tenant b not found"),
         ("tenant set a", "nothing to set"),
         ("tenant delete a", "add --force"),
         ("--tenant=b put key 1", "tenant b not found"),
-        ("--tenant=a put other 1", "limit max-keys of 1 is exceeded"),
+        ("--tenant=a put other 1", "max-keys limit of 1 was exceeded"),
     ] {
         let text = ctl(&member, line).failure();
         assert!(text.contains(error), "{line}: {text}");

@@ -213,7 +213,7 @@ impl Test {
             self.compare(member, self.last_state())?;
         }
         self.restart_all(&[]);
-        self.await_output("backup status", "the backups of another cluster")?;
+        self.await_output("backup status", "backups of another cluster")?;
         let leader = self.members[self.leader()].client.number;
         ensure!(
             http::metric(leader, "quorate_backup_failing")? == 1.0,

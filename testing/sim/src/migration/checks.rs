@@ -14,8 +14,11 @@ const EVENTS: [(&str, &str); 12] = [
     ("comparing snapshots", "checksums differ"),
     ("no progress", "stall"),
     ("etcd accepts writes again", "release"),
-    ("because the new cluster may accept them", "no release"),
-    ("that etcd may lack", "refused abort"),
+    (
+        "because the new cluster may be accepting writes",
+        "no release",
+    ),
+    ("that etcd may be missing", "refused abort"),
     (
         "not checking that the cluster",
         "abort without the new cluster",
@@ -24,7 +27,7 @@ const EVENTS: [(&str, &str); 12] = [
     ("listed v2 keys", "cut-over of v2 keys"),
     ("a write of its own", "stray write"),
     ("transferred its leadership", "revived leases"),
-    ("can expire now", "confirmation"),
+    ("can now expire", "confirmation"),
 ];
 
 /// The state of the mirror before a request.
@@ -184,7 +187,8 @@ pub(super) fn output(world: &mut World, line: &str) {
             "MIGRATE-3: the return is incomplete"
         );
         world.announced = Side::Source;
-    } else if line.starts_with("etcd refuses writes again") || line.ends_with("etcd refuses them") {
+    } else if line.starts_with("etcd is read-only again") || line.ends_with("and etcd is read-only")
+    {
         assert!(world.etcd.has_alarm, "MIGRATE-3: {line}");
         world.is_back_open = false;
     } else if line.starts_with("warning: not checking that the cluster at --to") {
@@ -201,7 +205,7 @@ pub(super) fn failed_cut_over(world: &mut World, error: &str) {
             "CUTOVER-2: {error}"
         );
     } else if world.command.has_sent_alarm && world.etcd.has_alarm && world.new.is_following() {
-        let is_repeat = error.contains("an earlier cut-over has stopped it");
+        let is_repeat = error.contains("because of an earlier cut-over");
         let is_excused =
             (world.command.has_network_fault || is_repeat) && error.contains("--abort");
         assert!(is_excused, "CUTOVER-2: etcd stays read-only: {error}");

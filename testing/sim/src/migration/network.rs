@@ -352,7 +352,7 @@ fn execute(
     let result = respond_to(world, side, call);
     match &result {
         Ok(_) if late_end => world.count("late End"),
-        Err(error) if late_end && error.text.contains("cancelled") => world.count("fenced End"),
+        Err(error) if late_end && error.text.contains("canceled") => world.count("fenced End"),
         Ok(_) => {}
         Err(error) => world.log(format_args!("  refused: {}", error.text)),
     }

@@ -447,7 +447,7 @@ fn a_revision_that_cannot_be_read_is_refused() {
             (
                 to(5, "k"),
                 Code::OutOfRange,
-                "revision 5 is compacted; the oldest kept is 6",
+                "revision 5 is compacted; the oldest available is 6",
             ),
             (
                 to(10, "k"),

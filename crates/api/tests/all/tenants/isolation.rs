@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::client::{Client, assert_refused, base64, change, create, start, start_with};
 
-const OPERATOR_ONLY: &str = "only the operator";
+const OPERATOR_ONLY: &str = "only the cluster operator";
 
 /// POLICY-2.
 #[test]

@@ -59,7 +59,7 @@ fn writes_beyond_the_rate_of_the_log_are_refused_but_reads_and_keep_alives_conti
         set(&member, Limit::LogBytesPerSecond, 1).await;
         let nothing = json!({"key": base64(&"x".repeat(100_000))});
         a.ok("KV/DeleteRange", nothing.clone()).await;
-        let text = "limit log-bytes-per-second of 1 is exceeded";
+        let text = "log-bytes-per-second limit of 1 was exceeded";
         assert_refused(a.call("KV/DeleteRange", nothing).await, text);
         assert!(a.http("PUT", "/v2/keys/k", "").await.2.contains(text));
         assert_eq!(
@@ -117,7 +117,7 @@ fn watches_of_both_apis_are_limited_together() {
         let create = |key: &str| json!({"create_request": {"key": base64(key)}});
         let long = a.ok("Watch/Watch", create(&"k".repeat(20_000))).await;
         assert!(long["cancel_reason"].to_string().contains("too large"));
-        let (text, mut watches) = ("limit max-watches of 3 is exceeded", Vec::new());
+        let (text, mut watches) = ("max-watches limit of 3 was exceeded", Vec::new());
         for _ in 0..100 {
             let mut responses = a.open("Watch/Watch", create("k")).await;
             match responses.next().await.unwrap()["cancel_reason"].as_str() {
@@ -149,7 +149,10 @@ fn connections_beyond_the_limit_are_refused_and_closed() {
         a.get().await.unwrap();
         let refused = (0..100).map(async |_| {
             let (client, ended) = Client::with_end(&member, "a.etcd.test").await;
-            assert_refused(client.get().await, "limit max-connections of 1 is exceeded");
+            assert_refused(
+                client.get().await,
+                "max-connections limit of 1 was exceeded",
+            );
             timeout(HANG_TIMEOUT, ended).await.unwrap().unwrap();
         });
         join_all(refused).await;

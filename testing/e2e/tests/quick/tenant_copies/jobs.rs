@@ -186,7 +186,7 @@ fn a_move_that_is_killed_during_its_hold_is_cancelled_aborted_or_repeated() {
 
     let (mut worker, _gate) = stall_move(&old, &new);
     worker.signal(Signal::INT);
-    assert_fails(worker.wait(), "The old cluster keeps tenant a");
+    assert_fails(worker.wait(), "Tenant a stays in the old cluster");
     source.put("k", "last");
 
     let (mut worker, gate) = stall_move(&old, &new);
@@ -221,7 +221,7 @@ fn a_cut_over_takes_over_from_a_follower_which_then_cannot_undo_it() {
     follower.signal(Signal::CONT);
     assert_fails(follower.wait(), "taken over");
     let restarted = Process::spawn(&mut migrate([&old, &new], "--from-tenant=a"));
-    restarted.wait_for_log("waiting until job");
+    restarted.wait_for_log("waiting for the current worker");
     gate.open();
     worker.wait().success();
 }
@@ -255,7 +255,7 @@ fn a_move_fails_if_a_late_request_has_set_outdated_users() {
         client.set_users(late).await.unwrap();
     });
     holding.open();
-    assert_fails(worker.wait(), "other users");
+    assert_fails(worker.wait(), "users differ");
 
     // The same without the late request.
     let copying = Gate::new(new.client.number, "first-role");
@@ -322,7 +322,7 @@ fn a_prepared_copy_ends_only_on_the_verdict_of_its_source() {
             .contains("may not be served")
     );
     let wrong_target = run(&mut migrate([&old, &other], "--from-tenant=a --cut-over"));
-    assert_fails(wrong_target, "has moved already");
+    assert_fails(wrong_target, "has already moved");
     assert_fails(ctl(&old, "doctor"), "nobody serves it");
     assert_fails(ctl(&old, "tenant delete a"), "may be its only copy");
     let mut waiter = spawn_ctl(&old.url(), &format!("job wait {}", unfinished_id(&old)));
@@ -382,7 +382,7 @@ fn an_abort_reports_what_has_become_of_the_copy() {
     assert!(error.contains("tenant clone"), "{error}");
     assert!(!error.contains("may still have a copy"), "{error}");
     ctl(&old, &format!("job finish {id} --force")).success();
-    assert_fails(abort(), "Nor does the one at --to");
+    assert_fails(abort(), "--to does not serve it either");
 
     ctl(&old, "tenant delete a").success();
     ctl(&old, "tenant create a").success();

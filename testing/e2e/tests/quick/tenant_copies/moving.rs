@@ -108,7 +108,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
     assert_fails(
         run(&mut migrate([&old, &new], "--from-tenant=a --abort")),
-        "never serves",
+        "will never serve",
     );
     assert_fails(
         run(&mut migrate([&old, &third], "--from-tenant=a --cut-over")),
@@ -126,7 +126,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     ctl(&old, &format!("--tenant a snapshot save {file}")).success();
     ctl(&old, &format!("tenant restore a --from-snapshot {file}")).success();
     let repeated = run(&mut migrate([&new, &old], "--from-tenant=a --cut-over"));
-    assert_fails(repeated, "has moved already");
+    assert_fails(repeated, "has already moved");
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_source_that_has_lost_a_move_does_not_move_again() {
     ctl(&old, "tenant delete a").success();
     old.call("inspect/tenant/change", json!({"name": "a", "id": id}));
     for flags in ["--from-tenant=a --cut-over", "--from-tenant=a --abort"] {
-        assert_fails(run(&mut migrate([&old, &new], flags)), "have used last");
+        assert_fails(run(&mut migrate([&old, &new], flags)), "clients used last");
     }
 }
 
@@ -233,10 +233,10 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     put_leased("/b/leased", 2);
     ctl(&old, "role add of-b").success();
     let mistyped = run(&mut migrate([&old, &new], "--prefix=/A/ --to-tenant=a"));
-    assert_fails(mistyped, "no key of etcd begins with --prefix");
+    assert_fails(mistyped, "no key in etcd starts with --prefix");
     ctl(&new, "tenant set a --max-keys=1").success();
     let limited = run(&mut migrate([&old, &new], flags));
-    assert_fails(limited, "set a --max-keys` with more than 1");
+    assert_fails(limited, "set a --max-keys` with a value above 1");
     assert_fails(ctl(&new, "doctor"), "a is an unfinished copy");
     ctl(&new, "tenant set a --max-keys=100").success();
     let follower = Process::spawn(&mut migrate([&old, &new], flags));
@@ -262,10 +262,10 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     assert_eq!(target.put("/a/k", "new"), old.put("/b/k", "others go on"));
     assert!(!cut_over().success().contains("deleted"));
     ctl(&old, "del /a/late").success();
-    let warning = "1 keys of the prefix were deleted";
+    let warning = "1 keys under the prefix were deleted";
     assert!(cut_over().success().contains(warning));
     old.put("/a/k", "stray");
-    assert_fails(cut_over(), "a client has written \"/a/k\"");
+    assert_fails(cut_over(), "a client wrote \"/a/k\"");
 }
 
 /// MOVE-1

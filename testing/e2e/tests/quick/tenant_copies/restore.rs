@@ -238,7 +238,7 @@ fn a_failed_restore_changes_nothing() {
     assert_fails(ctl(&member, &unforced), "is of tenant \"big\"");
     let restore = || ctl(&member, &format!("{unforced} --force"));
     for (limits, error) in [
-        ("--quota-bytes=300000", "the --quota-bytes of the tenant"),
+        ("--quota-bytes=300000", "the tenant's --quota-bytes"),
         ("--quota-bytes=0 --max-keys=4", "raise --max-keys to 5"),
     ] {
         ctl(&member, &format!("tenant set a {limits}")).success();

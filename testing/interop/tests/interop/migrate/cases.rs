@@ -213,7 +213,7 @@ fn v3_writes_after_a_copy_of_v2_keys_are_refused() -> Result<()> {
     pair.await_output(QUORATE, "get /a", "old")?;
     drop(following);
     (0..6).try_for_each(|_| pair.etcdctl(ETCD, "put b 1", Ok("")))?;
-    pair.migrate("--with-v2 --cut-over", Err("cannot take the revisions"))?;
+    pair.migrate("--with-v2 --cut-over", Err("cannot preserve v3 revisions"))?;
     pair.etcdctl(ETCD, "put b 2", Ok(""))
 }
 
@@ -257,7 +257,7 @@ fn an_aborted_cut_over_is_not_repeated() -> Result<()> {
         let channel = grpc::channel(pair.members[ETCD].client.number)?;
         anyhow::Ok(MaintenanceClient::new(channel).alarm(alarm).await?)
     })?;
-    pair.migrate("--back --cut-over", Err("has the alarm NOSPACE"))
+    pair.migrate("--back --cut-over", Err("has a NOSPACE alarm"))
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn an_interrupted_return_keeps_etcd_read_only() -> Result<()> {
         "/v2/keys/d?dir=true",
         "",
     )?;
-    pair.migrate("--back", Err("cannot repeat revision 3"))?;
+    pair.migrate("--back", Err("cannot replay revision 3"))?;
     pair.etcdctl(QUORATE, "compact 4", Ok(""))?;
     pair.migrate("--back", Err("has compacted its history"))
 }

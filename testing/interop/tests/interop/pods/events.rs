@@ -152,7 +152,7 @@ fn two_lost_volumes_form_no_cluster(node: &Node) {
     node.run("kubectl scale statefulset quorate --replicas=2");
     for pod in ["quorate-0", "quorate-1"] {
         let line = node.retry(&format!(
-            "kubectl logs {pod} | grep 'no response from quorate-2[^ ]* Start.*util recover'"
+            "kubectl logs {pod} | grep 'no response from quorate-2[^ ]* Start.*force-new-cluster'"
         ));
         print!("{pod} says: {line}");
     }
@@ -160,7 +160,8 @@ fn two_lost_volumes_form_no_cluster(node: &Node) {
 
     // The third has the data, but no quorum.
     node.run("kubectl scale statefulset quorate --replicas=3");
-    let line = node.retry("kubectl logs quorate-2 | grep 'quorate util recover' | tail -n 1");
+    let line =
+        node.retry("kubectl logs quorate-2 | grep 'quorate util force-new-cluster' | tail -n 1");
     print!("quorate-2 says: {line}");
     assert!(release.pods().iter().all(|pod| !pod.is_ready));
 

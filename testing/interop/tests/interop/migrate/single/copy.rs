@@ -115,7 +115,7 @@ fn the_error_names_a_revision_that_is_too_large() {
     let pair = Pair::start(&[], &[]);
     pair.old.put("a", &"x".repeat(700_000));
     let error = pair.migrate("--divide-limits=10000").failure();
-    assert_contains(&error, "revision 2 of etcd changes 700033 bytes");
+    assert_contains(&error, "etcd revision 2 changes 700033 bytes");
 }
 
 #[test]
@@ -137,6 +137,9 @@ fn back_fails_at_a_revision_that_is_too_large_for_etcd() {
     let pair = Pair::start(&["--max-request-bytes=10000"], &[]);
     pair.migrate("--cut-over").success();
     pair.new.put("a", &"x".repeat(1_000_000));
-    assert_contains(&pair.migrate("--back").failure(), "etcd refuses revision 2");
+    assert_contains(
+        &pair.migrate("--back").failure(),
+        "etcd rejected revision 2",
+    );
     assert!(is_writable(&pair.new) && !is_writable(&pair.old));
 }

@@ -108,7 +108,7 @@ fn a_cut_over_without_progress_releases_etcd() {
     // CUTOVER-2: this may be the alarm of a cut-over to another cluster.
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     let error = pair.migrate("--cut-over --stall-timeout=5").failure();
-    assert_contains(&error, "an earlier cut-over has stopped it");
+    assert_contains(&error, "because of an earlier cut-over");
     assert!(!is_writable(&pair.old));
 }
 
@@ -116,7 +116,7 @@ fn a_cut_over_without_progress_releases_etcd() {
 #[test]
 fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it() {
     let mut pair = beyond_the_quota();
-    let mut cut_over = pair.spawn("--cut-over", "etcd refuses v3 writes now");
+    let mut cut_over = pair.spawn("--cut-over", "etcd now rejects v3 writes");
     pair.new.kill();
     cut_over.signal(Signal::TERM);
     assert_contains(&cut_over.wait().failure(), "etcd accepts writes again");
@@ -124,7 +124,7 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
 
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     let error = pair.migrate("--cut-over --stall-timeout=5").failure();
-    assert_contains(&error, "etcd still refuses writes");
+    assert_contains(&error, "etcd is still read-only");
     assert_contains(&error, &format!("--to {} --abort", pair.new.url()));
     assert_contains(&pair.migrate("--abort").failure(), "add --force");
     assert!(!is_writable(&pair.old));

@@ -24,7 +24,7 @@ fn stop(mut process: Process) -> Output {
 }
 
 fn all_equal() -> [String; 3] {
-    CHECKS.map(|check| format!("the first {check} is equal"))
+    CHECKS.map(|check| format!("the first {check} matches"))
 }
 
 fn all_different() -> [String; 3] {
@@ -133,7 +133,7 @@ fn the_report_of_many_differences_is_bounded() {
     });
     plant(&pair.new, extra.collect());
     let output = verify_until(&pair, "", &all_different()).failure();
-    assert_eq!(output.matches("and more than these 100").count(), 3);
+    assert_eq!(output.matches("only the first 100 are shown").count(), 3);
     assert!(output.len() < 60_000, "{output}");
 }
 
@@ -149,13 +149,13 @@ fn verification_leaves_the_log_of_etcd_unchanged_and_reports_limits() {
     assert_eq!(log_index(), before);
     assert_contains(
         &report,
-        "\"large\" has 60005 bytes, but --max-request-bytes is 50000",
+        "\"large\" is 60005 bytes, but --max-request-bytes is 50000",
     );
     assert_contains(&report, "Not tested: client writes, leases, failover");
     assert!(!report.contains("disk unknown"), "{report}");
 
     let output = pair.migrate("--cut-over").success();
-    assert_contains(&output, "etcd still answers reads with its old data");
+    assert_contains(&output, "etcd still serves reads from its stale data");
     assert_eq!(pair.old.get("x").as_deref(), Some("last"));
 }
 
@@ -170,7 +170,10 @@ fn a_tenant_without_history_is_verified() {
 
     pair.old.put(&"k".repeat(5_000), "");
     let report = pair.migrate("--verify --to-tenant=a").failure();
-    assert_contains(&report, "Last error: a tenant cannot have this data");
+    assert_contains(
+        &report,
+        "Last error: this data cannot be stored in a tenant",
+    );
 }
 
 #[test]
@@ -187,7 +190,7 @@ fn a_copy_beyond_the_quota_is_not_verified() {
 fn verification_continues_after_restarts_of_both_clusters() {
     let (mut pair, port) = (Pair::start(&[], &[]), Port::reserve());
     let flags = format!("--verify --listen-metrics=127.0.0.1:{}", port.number);
-    let process = pair.spawn(&flags, "the first checksum is equal");
+    let process = pair.spawn(&flags, "the first checksum matches");
     for member in [&mut pair.old, &mut pair.new] {
         member.restart();
         member.wait_ready();
@@ -204,7 +207,7 @@ fn verification_continues_after_restarts_of_both_clusters() {
 #[test]
 fn a_copy_that_gets_stuck_is_no_longer_verified() {
     let pair = Pair::start(&[], &["--quota-backend-bytes=100000"]);
-    let process = pair.spawn("--verify", "the first checksum is equal");
+    let process = pair.spawn("--verify", "the first checksum matches");
     pair.old.put("large", &"x".repeat(500_000));
     process.wait_for_log("--quota-backend-bytes");
     let report = stop(process).failure();
@@ -217,7 +220,7 @@ fn an_etcd_that_loses_revisions_ends_the_verification() {
     let mut pair = Pair::start(&[], &[]);
     pair.old.put("key", "");
     compact(&pair.old);
-    let mut process = pair.spawn("--verify", "the first checksum is equal");
+    let mut process = pair.spawn("--verify", "the first checksum matches");
     pair.old.kill();
     std::fs::remove_dir_all(pair.old.data_dir()).expect("the directory is deleted");
     pair.old.start(&[]);
