@@ -148,7 +148,7 @@ pub(crate) async fn finish(config: &Config, cluster_id: u64) {
     );
     if config.member.is_replica {
         text += ". This replica is now a voter: once the other servers have joined, `quoratectl \
-            status` shows how to make it a replica again";
+            status` shows how to hand over its vote";
     }
     // An unchanged ID means that the attempt had no effect, and the old cluster is back.
     let is_recovered = old_id != cluster_id;

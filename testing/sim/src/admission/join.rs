@@ -357,7 +357,7 @@ impl Site {
         first
     }
 
-    /// `quorate util recover`.
+    /// `quorate util force-new-cluster`.
     fn force(&mut self, index: usize) {
         self.count("recovers");
         self.deployment.abandoned.insert(self.hosts[index].history);
