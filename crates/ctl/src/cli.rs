@@ -22,7 +22,6 @@ use crate::print::{Format, Printer};
 #[command(
     name = "quoratectl",
     args_override_self = true,
-    disable_version_flag = true,
     infer_subcommands = true
 )]
 pub(crate) struct Cli {
@@ -81,11 +80,19 @@ pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
 /// The command line definition, with the name that this process was called by.
 fn command() -> Command {
     let path = std::env::args_os().next().unwrap_or_default();
-    let name = match Path::new(&path).file_name() {
-        Some(name) if name == "etcdctl" => "etcdctl",
-        _ => "quoratectl",
+    let root = if Path::new(&path).ends_with("etcdctl") {
+        // etcdctl 3 has no --version.
+        Cli::command().name("etcdctl").bin_name("etcdctl")
+    } else {
+        Cli::command()
+            .bin_name("quoratectl")
+            .version(env!("CARGO_PKG_VERSION"))
+            // Our name for this is `quorate restore`.
+            .mut_subcommand("snapshot", |snapshot| {
+                snapshot.mut_subcommand("restore", |restore| restore.hide(true))
+            })
     };
-    with_global_flags(Cli::command().name(name).bin_name(name))
+    with_global_flags(root)
 }
 
 /// Moves a command's flags after its name, as in `--consistency s get k`.
@@ -158,3 +165,6 @@ pub(crate) fn is_extra_argument(error: &clap::Error) -> bool {
     let word = error.get(ContextKind::InvalidArg).map(ToString::to_string);
     error.kind() == ErrorKind::UnknownArgument && word.is_some_and(|word| !word.starts_with('-'))
 }
+
+#[cfg(test)]
+mod tests;

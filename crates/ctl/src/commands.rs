@@ -75,7 +75,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Alarm(alarm::Alarm),
     Defrag(defrag::Defrag),
-    #[command(subcommand)]
+    // The abbreviation is unique in etcdctl.
+    #[command(subcommand, alias = "s")]
     Snapshot(snapshot::Snapshot),
     #[command(subcommand)]
     Backup(backup::Backup),
@@ -92,6 +93,11 @@ pub(crate) enum Command {
     Tenant(tenant::Tenant),
     #[command(subcommand)]
     Job(job::Job),
+    /// Check whether the cluster is OK, and print what to do if not.
+    ///
+    /// Exits with 1 if a voter is missing or not responding, or if any other action is needed. For
+    /// a full check, including alarms, disks and backups, run `doctor`.
+    Status,
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(du::Du),
@@ -160,6 +166,7 @@ impl Command {
             Self::Tenant(tenant) => tenant.run(context).await,
             Self::Job(job) => job.run(context).await,
             Self::Cluster(cluster) => cluster.run(context).await,
+            Self::Status => cluster::status(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,
             Self::Top(top) => top.run(context).await,
             Self::Du(du) => du.run(context).await,

@@ -20,9 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Print or change the size of a cluster whose members run with --join.
 #[derive(clap::Subcommand)]
 pub(crate) enum Cluster {
-    /// Print the size and the members, and what to do if something is missing.
-    ///
-    /// The exit code is 1 unless all voters of the size respond, and nothing is left to do.
+    /// Same as `quoratectl status`.
+    #[command(hide = true)]
     Status,
     /// Set the number of voters, and wait until the cluster has them.
     ///
@@ -70,7 +69,7 @@ impl Cluster {
     }
 }
 
-async fn status(context: &Context) -> Result<(), Failure> {
+pub(super) async fn status(context: &Context) -> Result<(), Failure> {
     let status = context.inspect(MembersRequest {}).await;
     let status = status.map_err(|mut failure| {
         if matches!(
@@ -122,7 +121,7 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
                 return context.print.response(&response, |out| {
                     out.line(format!(
                         "The size is now {size}, and this member was removed. Before you stop \
-                         other servers, run `quoratectl cluster status` on one that stays"
+                         other servers, run `quoratectl status` on one that stays"
                     ))
                 });
             }

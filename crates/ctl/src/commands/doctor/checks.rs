@@ -204,11 +204,7 @@ impl Cluster {
         let (count, size) = (self.voters(), self.inspected.size as usize);
         (size > 0 && count != size).then(|| {
             let problem = format!("the cluster has {count} voting members, but its size is {size}");
-            finding(
-                "members",
-                problem,
-                "`quoratectl cluster status` says what to do",
-            )
+            finding("members", problem, "`quoratectl status` says what to do")
         })
     }
 
