@@ -11,6 +11,7 @@ pub mod failure;
 pub mod flags;
 mod notes;
 pub mod retries;
+pub mod suggestions;
 pub mod terminal;
 
 use tokio::runtime::{Builder, Runtime};

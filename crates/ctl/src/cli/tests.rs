@@ -48,3 +48,22 @@ fn abbreviations_that_are_unique_in_etcdctl_select_the_same_command() {
     }
     assert_eq!(output("s s -h"), output("snapshot save -h"));
 }
+
+#[test]
+fn typo_suggestions_omit_hidden_commands_and_aliases() {
+    for (line, hidden) in [
+        ("stauts", "'t'"),
+        ("stauts", "'s'"),
+        ("dox", "'do'"),
+        ("snapshot svae", "'s'"),
+        ("s restoer", "'restore'"),
+        ("cluster rolout", "'rollout'"),
+        ("--user tenant cluster stauts", "'status'"),
+    ] {
+        let error = output(line);
+        assert!(error.contains("unrecognized subcommand"), "{error}");
+        assert!(!error.contains(hidden), "{error}");
+    }
+    assert!(output("stauts").contains("'status'"));
+    assert!(output("tenant restoer").contains("'restore'"));
+}
