@@ -1,7 +1,8 @@
 //! Checks whether a cluster can change to another version, one member at a time, and back.
 //!
 //! Versions can be mixed freely, but each reads only data up to its own command format
-//! (docs/formats/command.md).
+//! (docs/formats/command.md). The continuous backup has a separate format
+//! (docs/formats/backup.md), which changes as soon as all members are upgraded.
 
 use quorate_cli::failure::Failure;
 use serde_json::json;
@@ -18,6 +19,8 @@ pub(crate) struct Release {
     format: u32,
     /// The features that need this format.
     features: &'static str,
+    /// The newest backup format that it reads and writes.
+    backup_format: u32,
 }
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
@@ -26,11 +29,13 @@ const RELEASES: &[Release] = &[
         version: "0.1.0",
         format: 3,
         features: "any feature",
+        backup_format: 1,
     },
     Release {
         version: "0.2.0",
         format: 5,
         features: "--join, replicas or tenants",
+        backup_format: 2,
     },
 ];
 
@@ -70,7 +75,9 @@ impl Upgrade {
         let (cluster, _) = super::doctor::collect(client).await?;
         let obstacles = obstacles(RELEASES, &cluster, target);
         let order = order(RELEASES, &cluster, target);
-        let notes = notes(RELEASES, &cluster, target);
+        let warning = backup_warning(RELEASES, &cluster, target);
+        let mut notes = notes(RELEASES, &cluster, target);
+        notes.extend(warning.clone());
         let version = target.version;
         print.line(match print.format {
             Format::Json => {
@@ -79,7 +86,9 @@ impl Upgrade {
             }
             Format::Simple if !obstacles.is_empty() => format!(
                 "do not change to {version} now:\n  {}",
-                obstacles.join("\n  ")
+                [obstacles.as_slice(), warning.as_slice()]
+                    .concat()
+                    .join("\n  ")
             ),
             Format::Simple if order.is_empty() => format!("all members run {version}"),
             Format::Simple => format!(
@@ -162,6 +171,36 @@ fn notes(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String
     vec![availability.to_owned(), back]
 }
 
+/// Warns if the older version of an upgrade or downgrade cannot read the newer one's backup.
+///
+/// This is not an obstacle, because the members themselves can still be downgraded. A mixed cluster
+/// gets the warning too: it may be halfway through a downgrade.
+fn backup_warning(releases: &[Release], cluster: &Cluster, target: Release) -> Option<String> {
+    let has_backup = |member: &Member| member.metrics.total("quorate_backup_enabled") == Some(1.0);
+    if !cluster.members.iter().any(has_backup) {
+        return None;
+    }
+    let members = cluster.members.iter();
+    let in_use = members.filter_map(|member| running(releases, member));
+    let oldest = in_use.clone().min_by_key(|release| release.backup_format)?;
+    let newest = in_use.max_by_key(|release| release.backup_format)?;
+    if newest.backup_format > target.backup_format {
+        let (old, new) = (target.version, newest.version);
+        return Some(format!(
+            "warning: {old} cannot read the continuous backup once all members have run {new}. \
+             Point --backup-to at an empty location when you downgrade, and keep a {new} binary to \
+             restore from the current location"
+        ));
+    }
+    (oldest.backup_format < target.backup_format).then(|| {
+        let (old, new) = (oldest.version, target.version);
+        format!(
+            "warning: {old} will not be able to read the continuous backup once all members run \
+             {new}. A later downgrade will need an empty --backup-to location"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_proto::etcdserverpb::{self, StatusResponse};
@@ -175,11 +214,13 @@ mod tests {
             version: "1.0.0",
             format: 1,
             features: "keys",
+            backup_format: 1,
         },
         Release {
             version: "2.0.0",
             format: 3,
             features: "users",
+            backup_format: 2,
         },
     ];
     const OLD: &str = "quorate_build_info{version=\"1.0.0+local\"} 1";
@@ -220,6 +261,27 @@ mod tests {
         assert_eq!(last.format, u32::from(quorate_store::command::FORMAT));
         let specification = include_str!("../../../../docs/formats/command.md");
         assert!(specification.contains(&format!("Format version {}.", last.format)));
+        let specification = include_str!("../../../../docs/formats/backup.md");
+        assert!(specification.contains(&format!("Format version {}.", last.backup_format)));
+    }
+
+    #[test]
+    fn a_backup_that_the_older_version_cannot_read_is_a_warning() {
+        let with_backup = |metrics: &str| format!("{metrics}\nquorate_backup_enabled 1");
+        let (older, newer) = (with_backup(OLD), with_backup(&new(1)));
+        let (older, newer) = (older.as_str(), newer.as_str());
+        for members in [[newer, newer], [older, newer]] {
+            let warning = backup_warning(TWO, &cluster(&members), TWO[0]).unwrap();
+            assert!(warning.contains("1.0.0 cannot read"), "{warning}");
+            assert!(obstacles(TWO, &cluster(&members), TWO[0]).is_empty());
+        }
+        let warning = backup_warning(TWO, &cluster(&[older]), TWO[1]).unwrap();
+        assert!(warning.contains("1.0.0 will not be able"), "{warning}");
+
+        assert_eq!(backup_warning(TWO, &cluster(&[older]), TWO[0]), None);
+        assert_eq!(backup_warning(TWO, &cluster(&[newer]), TWO[1]), None);
+        let no_backup = new(1) + "\nquorate_backup_enabled 0";
+        assert_eq!(backup_warning(TWO, &cluster(&[&no_backup]), TWO[0]), None);
     }
 
     #[test]

@@ -28,6 +28,17 @@ fn status_also_works_under_its_old_name() {
 }
 
 #[test]
+fn upgrade_check_warns_that_0_1_0_cannot_read_the_backup() {
+    let backup = tempfile::tempdir().unwrap();
+    let [member] = cluster(&[&format!("--backup-to={}", backup.path().display())]);
+    member.put("a", "b");
+    let text = member.ctl(&["upgrade", "check", "0.1.0"]).success();
+    assert!(text.contains("warning: 0.1.0 cannot read"), "{text}");
+    let text = member.ctl(&["upgrade", "check"]).success();
+    assert!(!text.contains("warning"), "{text}");
+}
+
+#[test]
 fn doctor_reports_an_open_cluster_without_a_backup() {
     let [mut member] = Member::group();
     let listen = format!(
