@@ -74,10 +74,13 @@ NR == 1 {
             write(escape(description))
         term_indent = indent
         has_description = gap
-        if (section == "Commands")
+        # The server repeats its name before a command, and quoratectl has a heading per task.
+        if ($1 == page) {
+            if ($2 ~ /^[a-z]/)
+                subcommand($2)
+        } else if (section == "Commands" || (page == "quoratectl" && $1 ~ /^[a-z]/)) {
             subcommand($1)
-        else if (page == "quorate" && $1 == page && $2 ~ /^[a-z]/)
-            subcommand($2)
+        }
     } else {
         if (has_description || !term_indent)
             write(follows_blank ? ".sp" : ".br")

@@ -16,6 +16,7 @@ use quorate_kubernetes::View;
 use crate::commands;
 use crate::context::{Context, Globals};
 use crate::extra_arguments;
+use crate::help::group_by_task;
 use crate::print::{Format, Printer};
 
 /// A command line client for Quorate, and for etcd 3.
@@ -95,7 +96,7 @@ fn command() -> Command {
                 snapshot.mut_subcommand("restore", |restore| restore.hide(true))
             })
     };
-    with_global_flags(root)
+    group_by_task(with_global_flags(root))
 }
 
 /// Moves a command's flags after its name, as in `--consistency s get k`.

@@ -15,6 +15,7 @@ mod commands;
 mod context;
 mod extra_arguments;
 mod from_backup;
+mod help;
 mod message;
 mod metrics;
 mod print;

@@ -1,6 +1,7 @@
 //! Tests of command names and help.
 
 use super::*;
+use crate::help::GROUPS;
 
 fn parse_line(line: &str) -> Result<Cli, clap::Error> {
     let words = ["quoratectl"].into_iter().chain(line.split_whitespace());
@@ -66,4 +67,40 @@ fn typo_suggestions_omit_hidden_commands_and_aliases() {
     }
     assert!(output("stauts").contains("'status'"));
     assert!(output("tenant restoer").contains("'restore'"));
+}
+
+#[test]
+fn every_command_is_in_exactly_one_group() {
+    let root = command();
+    let mut names: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
+    let mut grouped: Vec<_> = GROUPS.iter().flat_map(|group| group.1).copied().collect();
+    names.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, names);
+    let (short, long) = (output("-h"), output("--help"));
+    for name in names {
+        assert!(short.contains(name), "{name}: {short}");
+        assert!(long.contains(&format!("\n  {name}  ")), "{name}: {long}");
+    }
+}
+
+#[test]
+fn short_help_fits_on_one_screen() {
+    let root = command();
+    let (mut pending, mut oversized) = (vec![(String::new(), &root)], String::new());
+    while let Some((path, command)) = pending.pop() {
+        // These commands pass `-h` on to the server binary.
+        if command.is_disable_help_flag_set() {
+            continue;
+        }
+        let help = output(&format!("{path} -h"));
+        assert!(help.contains("-h, --help"), "{help}");
+        if help.lines().count() > 40 || help.lines().any(|line| line.chars().count() > 100) {
+            oversized += &help;
+        }
+        for child in command.get_subcommands() {
+            pending.push((format!("{path} {}", child.get_name()), child));
+        }
+    }
+    assert!(oversized.is_empty(), "{oversized}");
 }
