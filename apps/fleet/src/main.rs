@@ -30,6 +30,7 @@ use quorate_cli::completion::Completion;
 use quorate_cli::failure::Failure;
 use quorate_cli::flags::{ConnectionFlags, flags_from_variables, with_global_flags};
 use quorate_cli::runtime;
+use quorate_cli::suggestions::without_hidden;
 use quorate_client::Client;
 
 use agent::Agent;
@@ -96,14 +97,15 @@ fn parse(
     mut line: Vec<OsString>,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli, clap::Error> {
-    let command = command_line();
+    let mut command = command_line();
     // Without arguments, clap prints the help. A keeper does not connect, and its output is that of
     // a unit.
     if line.get(1).is_some_and(|word| word != "keep") {
         let flags = flags_from_variables(&command, &line, variables);
         line.splice(1..1, flags);
     }
-    Cli::from_arg_matches(&command.try_get_matches_from(line)?)
+    let matches = command.try_get_matches_from_mut(line);
+    Cli::from_arg_matches(&matches.map_err(|error| without_hidden(error, &command))?)
 }
 
 fn main() -> ExitCode {
