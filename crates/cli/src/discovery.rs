@@ -46,6 +46,7 @@ async fn look_up(record: &str) -> io::Result<Vec<String>> {
     let response = StubResolver::new().query((name, Rtype::SRV)).await?;
     let records = response.answer().map_err(io::Error::other)?;
     let records = records.limit_to::<Srv<ParsedName<_>>>().flatten();
-    let targets = records.map(|it| format!("{}:{}", it.data().target(), it.data().port()));
+    let targets =
+        records.map(|record| format!("{}:{}", record.data().target(), record.data().port()));
     Ok(targets.collect())
 }

@@ -99,7 +99,7 @@ fn tenant_name(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty()
         && text
             .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || it == b'-');
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     is_name
         .then(|| text.to_owned())
         .ok_or("a tenant's name has letters, digits and hyphens")

@@ -116,7 +116,12 @@ impl BackupLocation {
             // No entry follows this index, so no log is downloaded.
             match all.end_of_cluster(cluster_id, (u64::MAX, 0)) {
                 Err(BackupError::OtherCluster) => Ok(None),
-                _ if selected.generation.is_some_and(|it| it != newest) => Ok(None),
+                _ if selected
+                    .generation
+                    .is_some_and(|generation| generation != newest) =>
+                {
+                    Ok(None)
+                }
                 end => Ok(Some(end?.map_or(0, |(end, _)| end.index))),
             }
         });
@@ -278,7 +283,7 @@ impl Backup {
                 store.revision()
             ));
         }
-        let store = store.or_else(|| state.walked_stores().map(|(_, it)| it).find(is_named));
+        let store = store.or_else(|| state.walked_stores().map(|(_, store)| store).find(is_named));
         let Some(id) = store.and_then(|store| Some(store.tenant()?.id)) else {
             return Ok(None);
         };

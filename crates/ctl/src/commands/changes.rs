@@ -214,7 +214,9 @@ impl Output {
             return Ok(());
         }
         self.print.response(page, |out| {
-            page.changes.iter().for_each(|it| out.line(line(it)))
+            page.changes
+                .iter()
+                .for_each(|change| out.line(line(change)))
         })
     }
 

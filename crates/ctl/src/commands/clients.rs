@@ -44,8 +44,8 @@ impl Clients {
         let response = context.inspect(request).await?;
         let mut clients = Vec::new();
         for member in &response.members {
-            let own = member.clients.iter().cloned();
-            clients.extend(own.map(|client| (member.name.clone(), client)));
+            let connections = member.clients.iter().cloned();
+            clients.extend(connections.map(|client| (member.name.clone(), client)));
         }
         clients.sort_by_key(|(_, client)| Reverse(client.requests));
         context.print.columns(&response, &clients, row)?;

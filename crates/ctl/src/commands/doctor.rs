@@ -42,7 +42,7 @@ impl Doctor {
         findings.extend(migration::check(client).await);
         let (tenants, jobs) = tokio::join!(tenants::check(client), jobs::check(client));
         findings.extend(tenants.into_iter().chain(jobs));
-        findings.extend(own_certificates(client));
+        findings.extend(client_certificates(client));
         findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
         let mut notes = checks::notes(&cluster);
         if self.skip.iter().any(|check| check == "capacity") {
@@ -91,7 +91,7 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
 }
 
 /// Checks the certificates that this program uses: members need not know their clients' authority.
-fn own_certificates(client: &Client) -> impl Iterator<Item = Finding> {
+fn client_certificates(client: &Client) -> impl Iterator<Item = Finding> {
     let now_s = (unix_ms(SystemTime::now()) / 1_000).cast_signed();
     client.certificates().into_iter().filter_map(move |file| {
         let certificate = Certificate {
@@ -181,7 +181,7 @@ async fn query_member(
     cluster_id: u64,
     endpoints: &[(String, ResponseHeader)],
 ) -> Member {
-    let is_it =
+    let is_expected_member =
         |header: &ResponseHeader| (header.member_id, header.cluster_id) == (member.id, cluster_id);
     let query = async |urls: &[String]| {
         if urls.is_empty() {
@@ -189,7 +189,7 @@ async fn query_member(
         }
         let client = member_client(client, urls)?;
         let status = client.read(StatusRequest {}).await?;
-        if !status.header.as_ref().is_some_and(is_it) {
+        if !status.header.as_ref().is_some_and(is_expected_member) {
             return Err(Failure::error("another server responds at its URL"));
         }
         let metrics = client.http_get("/metrics").await.unwrap_or_default();
@@ -197,7 +197,9 @@ async fn query_member(
     };
     let (mut result, mut url_error) = (query(&member.client_ur_ls).await, None);
     if let Err(failure) = &result
-        && let Some((endpoint, _)) = endpoints.iter().find(|(_, header)| is_it(header))
+        && let Some((endpoint, _)) = endpoints
+            .iter()
+            .find(|(_, header)| is_expected_member(header))
         && let Ok(report) = query(std::slice::from_ref(endpoint)).await
     {
         url_error = Some(failure.text.clone());

@@ -165,7 +165,7 @@ fn summary(id: u64, what: &str, header: Option<ResponseHeader>) -> String {
 }
 
 async fn add(context: &Context, name: &str, request: MemberAddRequest) -> Result<(), Failure> {
-    let own_urls = request.peer_ur_ls.join(",");
+    let advertised_urls = request.peer_ur_ls.join(",");
     let response = context.client.write(request).await?;
     let id = response.member.as_ref().map_or(0, |member| member.id);
     let mut urls = Vec::new();
@@ -183,7 +183,7 @@ async fn add(context: &Context, name: &str, request: MemberAddRequest) -> Result
         for (variable, value) in [
             ("NAME", name),
             ("INITIAL_CLUSTER", &urls.join(",")),
-            ("INITIAL_ADVERTISE_PEER_URLS", &own_urls),
+            ("INITIAL_ADVERTISE_PEER_URLS", &advertised_urls),
         ] {
             out.line(format_args!("ETCD_{variable}={}", quoted(value.as_bytes())));
         }

@@ -79,7 +79,8 @@ impl RebootLock {
             Action::Unlock => {
                 let machine = machine()?;
                 let _local_lock = lock_locally(&machine)?;
-                if self.machine.is_some() && !machine_id().is_ok_and(|own| own == machine) {
+                if self.machine.is_some() && !machine_id().is_ok_and(|local_id| local_id == machine)
+                {
                     note!("warning: if {machine} is still down, too many machines may reboot");
                 }
                 group.unlock(&machine).await

@@ -88,7 +88,7 @@ impl Tenant {
                 let texts = response
                     .tenants
                     .iter()
-                    .map(|it| describe(it, &response.domain));
+                    .map(|tenant| describe(tenant, &response.domain));
                 let text = String::from_iter(texts);
                 context
                     .print
@@ -163,14 +163,17 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
     // Nothing is changed unless the whole file is valid.
     let requests = settings::parse_file(&text).map_err(|error| invalid(&error))?;
     let existing = context.inspect(TenantsRequest::default()).await?.tenants;
-    let existing = BTreeMap::from_iter(existing.iter().map(|it| (it.name.as_str(), it)));
+    let existing =
+        BTreeMap::from_iter(existing.iter().map(|tenant| (tenant.name.as_str(), tenant)));
     for mut request in requests {
         let (name, is_open) = (request.name.clone(), request.openness() == Openness::Open);
         let done = match existing.get(name.as_str()) {
             None => "created",
             // A tenant that has moved can no longer be changed.
-            Some(it) if it.status() == Status::Moved => continue,
-            Some(it) if (it.is_open, &it.limits) == (is_open, &request.limits) => continue,
+            Some(tenant) if tenant.status() == Status::Moved => continue,
+            Some(tenant) if (tenant.is_open, &tenant.limits) == (is_open, &request.limits) => {
+                continue;
+            }
             Some(_) => {
                 request.set_action(Action::Set);
                 "changed"
@@ -287,7 +290,9 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
     }
     let load = tenant.load.unwrap_or_default();
     let row = |limit: &inspect::TenantLimit| {
-        let known = Limit::ALL.into_iter().find(|it| it.name() == limit.name);
+        let known = Limit::ALL
+            .into_iter()
+            .find(|kind| kind.name() == limit.name);
         let used = known.and_then(|known| match known {
             Limit::QuotaBytes => Some(tenant.bytes),
             Limit::HistoryBytes => Some(tenant.history_bytes),

@@ -402,11 +402,12 @@ fn full_memory(member: &Member) -> Option<Finding> {
 
 /// URLs at which other machines cannot reach a member.
 fn bad_urls(member: &Member, is_local_only: bool) -> Vec<Finding> {
-    let own = &member.member;
-    let local = own.client_ur_ls.iter().find(|url| is_local(url));
-    let is_elsewhere = own.peer_ur_ls.iter().all(|url| !is_local(url));
-    let local = local.filter(|_| is_elsewhere && own.client_ur_ls.len() == 1 && !is_local_only);
-    let urls = own.client_ur_ls.iter().chain(&own.peer_ur_ls);
+    let advertised = &member.member;
+    let local = advertised.client_ur_ls.iter().find(|url| is_local(url));
+    let is_elsewhere = advertised.peer_ur_ls.iter().all(|url| !is_local(url));
+    let local =
+        local.filter(|_| is_elsewhere && advertised.client_ur_ls.len() == 1 && !is_local_only);
+    let urls = advertised.client_ur_ls.iter().chain(&advertised.peer_ur_ls);
     let unspecified = urls.filter(|url| url.contains("://0.0.0.0") || url.contains("://[::]"));
     let found = unspecified.chain(local).map(|url| {
         let problem = format!("{} advertises {url}, which other machines cannot use", member.name());

@@ -100,7 +100,10 @@ fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {
         ),
     ];
     usage.into_iter().find_map(|(limit, used)| {
-        let max = tenant.limits.iter().find(|it| it.name == limit.name())?;
+        let max = tenant
+            .limits
+            .iter()
+            .find(|setting| setting.name == limit.name())?;
         let part = used as f64 / max.value as f64;
         let problem = format!("uses {:.0} % of its --{}", 100.0 * part, limit.name());
         (max.value > 0 && part > 1.0 - MIN_FREE_QUOTA)

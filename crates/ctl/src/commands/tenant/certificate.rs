@@ -77,7 +77,7 @@ impl Certificate {
             cert.display(),
             key.display()
         );
-        let absolute = |file: &Path| path::absolute(file).map(|it| it.display().to_string());
+        let absolute = |file: &Path| path::absolute(file).map(|path| path.display().to_string());
         context.print.line(format!(
             "--etcd-servers={}\n--etcd-cafile={}\n--etcd-certfile={}\n--etcd-keyfile={}",
             urls.join(","),
@@ -97,7 +97,10 @@ async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Fa
         ..settings.clone()
     })?;
     match client.read(MemberListRequest::default()).await {
-        Ok(response) if response.header.is_some_and(|it| it.cluster_id == tenant.id) => {}
+        Ok(response)
+            if response
+                .header
+                .is_some_and(|header| header.cluster_id == tenant.id) => {}
         Ok(_) => {
             return Err(Failure::error(format!(
                 "{url} ignores the certificate, and would serve the default store: start the \

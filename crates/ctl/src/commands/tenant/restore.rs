@@ -334,7 +334,10 @@ impl Origin {
             return Ok(None);
         }
         let cluster = context.inspect(MembersRequest {}).await?;
-        let statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
+        let statuses = cluster
+            .members
+            .iter()
+            .filter_map(|member| member.status.as_ref());
         let committed = statuses.map(|status| status.raft_index).max();
         let cluster_id = cluster.header.unwrap_or_default().cluster_id;
         let deadline = Instant::now() + BACKUP_TIMEOUT;
@@ -354,7 +357,7 @@ impl Origin {
 
 /// The users come from the copied state, but `--open` from the last settings.
 fn note_missing_auth(before: Option<&Tenant>, after: &Tenant) {
-    if before.map_or(after.is_open, |it| it.is_auth_enabled) && !after.is_auth_enabled {
+    if before.map_or(after.is_open, |tenant| tenant.is_auth_enabled) && !after.is_auth_enabled {
         note("in that state, the tenant's authentication is disabled");
     }
 }
@@ -386,7 +389,10 @@ fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<T
         let file = SnapshotWriter::new((store, values), header).write(file);
         let file = file.map_err(failed)?.into_inner().map_err(failed)?;
         let revision = restored.head.revision;
-        Ok((file, store.tenant().map(|it| describe(it, revision))))
+        Ok((
+            file,
+            store.tenant().map(|tenant| describe(tenant, revision)),
+        ))
     })
 }
 

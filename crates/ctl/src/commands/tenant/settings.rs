@@ -117,7 +117,7 @@ fn help(limit: Limit) -> &'static str {
 /// A whole number, with an optional unit such as `MB` or `GiB`.
 fn parse_size(text: &str) -> Result<u64, &'static str> {
     let (number, unit) = text.split_at(
-        text.find(|it: char| !it.is_ascii_digit())
+        text.find(|character: char| !character.is_ascii_digit())
             .unwrap_or(text.len()),
     );
     let factor = UNITS
