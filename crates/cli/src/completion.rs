@@ -3,10 +3,10 @@
 use clap::Command;
 use clap_complete::Shell;
 
-/// Print the completion script of a shell, to be sourced or installed.
+/// Print a shell completion script.
 #[derive(clap::Args)]
 pub struct Completion {
-    /// The shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

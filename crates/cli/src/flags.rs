@@ -22,13 +22,13 @@ const FALLBACK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub struct ConnectionFlags {
-    /// Client URLs of the members, separated by commas; tried in turn.
+    /// Comma-separated client URLs of the members, tried in order.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// A domain with SRV records for the endpoints.
+    /// Discover endpoints from this domain's SRV records.
     #[arg(short, long, value_name = "DOMAIN")]
     pub discovery_srv: Option<String>,
-    /// Selects one of several clusters in the domain.
+    /// Service name suffix, if the domain has SRV records for several clusters.
     #[arg(
         long,
         default_value = "",
@@ -36,28 +36,28 @@ pub struct ConnectionFlags {
         value_name = "NAME"
     )]
     pub discovery_srv_name: String,
-    /// Accept endpoints without TLS from SRV records. If false, certificates must name the domain.
+    /// Accept non-TLS endpoints from SRV records. If false, certificates must match the domain.
     #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
     pub insecure_discovery: bool,
-    /// Timeout for connecting; 0 for that of the command.
+    /// Connection timeout (0 = use --command-timeout).
     #[arg(long, value_parser = duration::parse, default_value = "2s")]
     pub dial_timeout: Duration,
-    /// Timeout for short commands.
+    /// Timeout for short-running commands.
     #[arg(long, value_parser = duration::parse, default_value = "5s")]
     pub command_timeout: Duration,
-    /// Idle time after which a connection is checked with a ping.
+    /// Idle time before a keepalive ping is sent.
     #[arg(long, value_parser = duration::parse, default_value = "2s")]
     pub keepalive_time: Duration,
-    /// Timeout for the ping.
+    /// Timeout for keepalive pings.
     #[arg(long, value_parser = duration::parse, default_value = "6s")]
     pub keepalive_timeout: Duration,
-    /// Refuse to send a request of more bytes; 0 for the limit of the server.
+    /// Maximum request size (0 = the server's limit).
     #[arg(long, default_value_t = 0, value_name = "BYTES")]
     pub max_request_bytes: usize,
-    /// Refuse to receive a message of more bytes; 0 for no limit.
+    /// Maximum response size (0 = unlimited).
     #[arg(long, default_value_t = 0, value_name = "BYTES")]
     pub max_recv_bytes: usize,
-    /// A token that the cluster has issued, instead of --user and --password.
+    /// Authenticate with this token instead of --user and --password.
     #[arg(
         long,
         default_value = "",
@@ -65,28 +65,28 @@ pub struct ConnectionFlags {
         value_name = "TOKEN"
     )]
     pub auth_jwt_token: String,
-    /// The user, as NAME or NAME:PASSWORD. Prompts for a missing password.
+    /// User, as NAME or NAME:PASSWORD. Prompts for the password if omitted.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub user: String,
-    /// The password, if --user has none.
+    /// Password, if not included in --user.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub password: String,
-    /// Act in this tenant, as the operator of the cluster.
+    /// Run the command in this tenant, as the cluster operator (preview).
     #[arg(long, value_name = "NAME", value_parser = tenant_name)]
     pub tenant: Option<String>,
-    /// A file of trusted CA certificates; enables TLS.
+    /// CA bundle for verifying servers. Enables TLS.
     #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub cacert: Option<PathBuf>,
-    /// The client certificate.
+    /// Client certificate.
     #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub cert: Option<PathBuf>,
-    /// The key of --cert.
+    /// Private key for --cert.
     #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub key: Option<PathBuf>,
-    /// Connect without TLS to endpoints without a scheme.
+    /// Use plaintext for endpoints that have no URL scheme.
     #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
     pub insecure_transport: bool,
-    /// Accept any server certificate: for tests only.
+    /// Skip server certificate verification (for testing only).
     #[arg(long)]
     pub insecure_skip_tls_verify: bool,
     /// Log connection attempts to standard error.

@@ -13,13 +13,13 @@ use quorate_proto::{duration, time};
 /// A key, a range of keys, or all keys with a prefix.
 #[derive(clap::Args)]
 pub(crate) struct Keys {
-    /// The key, and optionally the end of a range (exclusive).
+    /// Key, optionally followed by a range end (exclusive).
     #[arg(value_name = "KEY")]
     pub(crate) keys: Vec<OsString>,
-    /// Match a key prefix.
+    /// Match all keys that start with KEY.
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Match all later keys, too.
+    /// Match all keys greater than or equal to KEY.
     #[arg(long)]
     pub(crate) from_key: bool,
 }

@@ -19,7 +19,7 @@ use crate::extra_arguments;
 use crate::help::group_by_task;
 use crate::print::{Format, Printer};
 
-/// A command line client for Quorate, and for etcd 3.
+/// Command-line client for Quorate and etcd 3.
 #[derive(Parser)]
 #[command(
     name = "quoratectl",

@@ -115,7 +115,7 @@ pub(crate) enum Command {
     /// Print the version.
     Version,
     Completion(Completion),
-    /// List the global flags.
+    /// List the global options.
     Options,
 }
 

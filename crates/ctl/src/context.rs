@@ -15,7 +15,7 @@ use crate::print::Printer;
 pub(crate) struct Globals {
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
-    /// Output format; not every command supports all.
+    /// Output format. Not every command supports every format.
     #[arg(
         short,
         long,
@@ -26,13 +26,13 @@ pub(crate) struct Globals {
     /// Print keys and values in hex.
     #[arg(long)]
     pub(crate) hex: bool,
-    /// Print Kubernetes' objects as YAML. `history` and `undo` always do.
+    /// Print Kubernetes objects as YAML (always on for `history` and `undo`).
     #[arg(long)]
     pub(crate) decode: bool,
-    /// Do not hide the data of decoded Secrets.
+    /// Show the data in decoded Secrets.
     #[arg(long)]
     pub(crate) show_secrets: bool,
-    /// Do not leave out the managedFields of decoded objects.
+    /// Show managedFields in decoded objects.
     #[arg(long)]
     pub(crate) show_managed_fields: bool,
 }

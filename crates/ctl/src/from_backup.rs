@@ -26,15 +26,18 @@ use crate::print::note;
 /// The flags of the commands that can read a backup.
 #[derive(clap::Args)]
 pub(crate) struct FromBackup {
-    /// Read the continuous backup at this location, as given to --backup-to. It has history that
-    /// the cluster has compacted, and needs no running member.
+    /// Read from the continuous backup at this location.
+    ///
+    /// Takes the same value as --backup-to. The backup includes compacted history, and can be read
+    /// while the cluster is down.
     #[arg(long, value_name = "URL")]
     from_backup: Option<String>,
-    /// The file with the key of an encrypted backup.
+    /// Key file for an encrypted backup.
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
-    /// Read this generation of the backup, for the time before a `quorate restore`. Default: the
-    /// newest.
+    /// Backup generation to read [default: latest].
+    ///
+    /// Older generations hold the history from before a `quorate restore`.
     #[arg(long, value_name = "NUMBER", requires = "from_backup")]
     backup_generation: Option<u64>,
 }

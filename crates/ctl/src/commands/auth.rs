@@ -10,11 +10,11 @@ use crate::context::Context;
 /// Enable or disable authentication.
 #[derive(clap::Subcommand)]
 pub(crate) enum Auth {
-    /// Require a user with permission for each request. The user root must exist.
+    /// Enable authentication (the root user must exist).
     Enable,
-    /// Allow every request without a user.
+    /// Disable authentication.
     Disable,
-    /// Print whether it is enabled.
+    /// Show whether authentication is enabled.
     Status,
 }
 

@@ -13,15 +13,20 @@ use crate::print::{Format, Row, Text, columns, size};
 /// Listing and verifying a large backup take much longer than other requests.
 const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Inspect the continuous backup of servers with --backup-to. To restore it, run `quorate restore`.
+/// Inspect and verify the continuous backup.
+///
+/// Enable the backup with the server's --backup-to flag. To restore it, run `quorate restore`.
 #[derive(clap::Subcommand)]
 pub(crate) enum Backup {
-    /// Print how recent the backup is. The exit code is 1 if it is failing, or not complete yet.
+    /// Show how up to date the backup is.
+    ///
+    /// Exits with 1 if the backup is failing or not yet complete.
     Status,
-    /// Print the full copies, and the periods that can be restored.
+    /// List the full copies and the restorable time ranges.
     List,
-    /// Check all objects, and restore the last revision as a trial. The member needs space for that
-    /// in its $TMPDIR.
+    /// Check all backup objects and test-restore the latest revision.
+    ///
+    /// The member needs enough space in $TMPDIR for the restore.
     Verify,
 }
 

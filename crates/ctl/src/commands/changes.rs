@@ -16,16 +16,18 @@ use crate::print::{Format, Printer, key, note, size};
 /// The number of changes in a page.
 const LIMIT: i64 = 1_000;
 
-/// Print each write of a period, the oldest first, with what it has changed.
+/// List recent writes and what they changed, oldest first.
 ///
-/// For Kubernetes' objects, it names the fields, and in brackets the field manager. A moment is a
-/// duration before now (10m, 1h30m), a time (2026-12-24T18:30:00Z) or a revision.
+/// For Kubernetes objects, shows the changed fields, with the field manager in brackets.
+///
+/// --since and --until take a duration (10m, 1h30m), a timestamp (2026-12-24T18:30:00Z) or a
+/// revision.
 #[derive(clap::Args)]
 pub(crate) struct Changes {
-    /// The beginning of the period.
+    /// Start of the time range.
     #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "10m")]
     since: Moment,
-    /// Its end. Default: now.
+    /// End of the time range [default: now].
     #[arg(long, value_name = MOMENT, value_parser = moment)]
     until: Option<Moment>,
     /// Only keys with this prefix.
@@ -36,7 +38,7 @@ pub(crate) struct Changes {
     /// Only deletions.
     #[arg(long)]
     deleted: bool,
-    /// Print the renewals of Kubernetes' Leases, instead of counting them.
+    /// List Kubernetes Lease renewals instead of counting them.
     #[arg(long)]
     renewals: bool,
     #[command(flatten)]
@@ -49,9 +51,13 @@ pub(super) struct Filter {
     /// Only this Kubernetes namespace and its objects.
     #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
-    /// Only Kubernetes objects of this kind, such as deployment, svc or widgets.example.com.
+    /// Only Kubernetes objects of this kind.
+    ///
+    /// Examples: deployment, svc, widgets.example.com.
     #[arg(long)]
     kind: Option<String>,
+    /// Kubernetes key prefix.
+    ///
     /// Same as kube-apiserver's --etcd-prefix.
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_ROOT)]
     etcd_prefix: String,

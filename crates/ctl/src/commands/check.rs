@@ -25,29 +25,33 @@ const PERF_TIME: Duration = Duration::from_secs(60);
 const MAX_LATENCY_S: f64 = 0.5;
 const MAX_STDDEV_S: f64 = 0.1;
 
-/// Measure a cluster by writing to it, then delete the written keys.
+/// Run a load test, then delete the test keys.
 #[derive(clap::Subcommand)]
 pub(crate) enum Check {
-    /// Check that it sustains 150 (s), 1000 (m), 8000 (l) or 15000 (xl) writes per second, for a
-    /// minute.
+    /// Check that the cluster can sustain a write load for one minute.
+    ///
+    /// The loads are 150 (s), 1,000 (m), 8,000 (l) and 15,000 (xl) writes per second.
     Perf(Options),
-    /// Measure the memory that the first endpoint needs for 10 thousand (s), 100 thousand (m), 1
-    /// million (l) or 3 million (xl) keys of 1 KiB.
+    /// Measure the first endpoint's memory usage for a number of keys.
+    ///
+    /// The loads are 10,000 (s), 100,000 (m), 1 million (l) and 3 million (xl) keys of 1 KiB each.
     Datascale(Options),
 }
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// s, m, l or xl.
+    /// Workload size: s, m, l or xl.
     #[arg(long, default_value = "s")]
     load: String,
-    /// Prefix of the keys, instead of `/etcdctl-check-perf/` or `/etcdctl-check-datascale/`.
+    /// Prefix for the test keys.
+    ///
+    /// Defaults to `/etcdctl-check-perf/` or `/etcdctl-check-datascale/`.
     #[arg(long)]
     prefix: Option<String>,
-    /// Compact the history at the end.
+    /// Compact the history after the test.
     #[arg(long)]
     auto_compact: bool,
-    /// Defragment at the end.
+    /// Defragment after the test.
     #[arg(long)]
     auto_defrag: bool,
 }

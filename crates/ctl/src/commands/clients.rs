@@ -9,24 +9,26 @@ use crate::arguments::number;
 use crate::context::Context;
 use crate::print::{Row, size};
 
-/// Print the connections of clients to all members, those with the most requests first.
+/// List client connections on all members, busiest first.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Clients {
     #[command(subcommand)]
     action: Option<Action>,
-    /// The number of connections of each member.
+    /// Maximum connections to list per member.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Close a connection. Its requests are cancelled, and the client may connect again.
+    /// Close a connection and cancel its requests (the client may reconnect).
     Close {
-        /// The id from the list.
+        /// Connection ID, as listed by `clients`.
         id: String,
-        /// The name or id of the member that has the connection. Required if there are several.
+        /// Name or ID of the member that the client is connected to.
+        ///
+        /// Required unless the cluster has only one member.
         #[arg(long)]
         member: Option<String>,
     },

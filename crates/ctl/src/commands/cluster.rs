@@ -17,27 +17,29 @@ use crate::context::Context;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Print or change the size of a cluster whose members run with --join.
+/// Resize a cluster whose members run with --join.
 #[derive(clap::Subcommand)]
 pub(crate) enum Cluster {
     /// Same as `quoratectl status`.
     #[command(hide = true)]
     Status,
-    /// Set the number of voters, and wait until the cluster has them.
+    /// Set the number of voters and wait for the cluster to reach it.
     ///
-    /// Empty servers join one at a time. A smaller size removes the members with the highest names;
-    /// stop those servers only afterwards.
+    /// Empty servers join one at a time. Scaling down removes the members whose names sort last.
+    /// Keep those servers running until they have been removed.
     Resize {
-        /// From 1 to 15. An odd number tolerates as many failures as the next even one.
+        /// Number of voters, from 1 to 15.
+        ///
+        /// Prefer an odd number: the next even number tolerates no more failures.
         size: u32,
-        /// Only set the size.
+        /// Set the size without waiting.
         #[arg(long)]
         no_wait: bool,
-        /// For a deployment tool that starts or stops servers next, as the Helm chart does.
+        /// Run as a hook before scaling, as the Helm chart does.
         ///
-        /// `ETCD_CLUSTER_SIZE` is their number so far. Wait and fail only for a smaller size, so
-        /// that a cluster that is down can still get new settings, or the servers that it lacks.
-        /// A refused login always fails.
+        /// `ETCD_CLUSTER_SIZE` must hold the current number of servers. The command waits or fails
+        /// only when scaling down, so a cluster that is down can still get new settings or its
+        /// missing servers. A rejected login is always an error.
         #[arg(long, conflicts_with = "no_wait")]
         before_scaling: bool,
         /// How long to wait.

@@ -4,7 +4,9 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use crate::arguments::{number, required};
 use crate::context::Context;
 
-/// Discard the history before a revision. The latest values at it stay readable.
+/// Discard the history before a revision.
+///
+/// Keys can still be read at that revision and later ones.
 #[derive(clap::Args)]
 pub(crate) struct Compaction {
     /// The oldest revision to keep.

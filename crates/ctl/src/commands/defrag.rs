@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::print::duration;
 use crate::progress::Progress;
 
-/// Release unused disk space. Quorate does so automatically.
+/// Reclaim unused disk space (Quorate does this automatically).
 #[derive(clap::Args)]
 pub(crate) struct Defrag {
     #[command(flatten)]

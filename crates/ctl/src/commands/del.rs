@@ -12,7 +12,7 @@ use crate::print::Text;
 /// Time for the user to interrupt `del KEY END`, which may be meant as a list of two keys.
 const RANGE_DELAY: Duration = Duration::from_secs(2);
 
-/// Delete a key, or a range of keys.
+/// Delete a key or a range of keys.
 #[derive(clap::Args)]
 pub(crate) struct Del {
     #[command(flatten)]
@@ -20,7 +20,7 @@ pub(crate) struct Del {
     /// Print deleted keys.
     #[arg(long)]
     prev_kv: bool,
-    /// Delete the range between two keys at once, without a warning and a delay of 2 seconds.
+    /// Delete a key range without the warning and 2-second delay.
     #[arg(long)]
     range: bool,
 }

@@ -16,23 +16,24 @@ use crate::print::{Text, note};
 /// A member searches its backup in one request.
 const MIN_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// List deleted Kubernetes objects by incident, the newest first, with the commands that recover
-/// them.
+/// List deleted Kubernetes objects and the commands to recover them.
 ///
-/// A namespace, a Helm release or a CRD is one incident. For root, the member reads compacted
-/// history from its continuous backup. A moment is a duration before now (10m, 1d), a time
-/// (2026-12-24T18:30:00Z) or a revision.
+/// Deletions are grouped into incidents, newest first. A namespace, Helm release or CRD counts as
+/// one incident. If you are root, the member also searches its continuous backup for compacted
+/// history.
+///
+/// --since and --until take a duration (10m, 1d), a timestamp (2026-12-24T18:30:00Z) or a revision.
 #[derive(clap::Args)]
 pub(crate) struct Deletions {
-    /// The beginning of the period.
+    /// Start of the time range.
     #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "1h")]
     since: Moment,
-    /// Its end. Default: now.
+    /// End of the time range [default: now].
     #[arg(long, value_name = MOMENT, value_parser = moment)]
     until: Option<Moment>,
     #[command(flatten)]
     filter: Filter,
-    /// The number of incidents.
+    /// Maximum incidents to list.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(i64).range(1..=10_000))]
     limit: i64,
     #[command(flatten)]

@@ -23,14 +23,16 @@ use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
 
-/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups, tenants,
-/// security and configuration.
+/// Diagnose problems and suggest fixes.
 ///
-/// Prints each problem and what to do about it. The exit code is 1 if there is any. Also checks
-/// clusters of etcd, with fewer checks.
+/// Checks members, disks, clocks, certificates, quota, alarms, backups, tenants, security and
+/// configuration. Exits with 1 if there are problems. Also works on etcd clusters, with fewer
+/// checks.
 #[derive(clap::Args)]
 pub(crate) struct Doctor {
-    /// Omit the problems of these checks, such as `backups`. Each problem starts with its check.
+    /// Checks to skip, such as `backups`.
+    ///
+    /// Each reported problem starts with the name of its check.
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     skip: Vec<String>,
 }

@@ -5,20 +5,20 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::arguments::required;
 use crate::context::Context;
 
-/// Prepare a cluster for an older server version.
+/// Call etcd's downgrade API (for Quorate versions, see `upgrade check`).
 #[derive(clap::Subcommand)]
 pub(crate) enum Downgrade {
-    /// Check whether it is possible.
+    /// Check whether the cluster can be downgraded.
     Validate {
-        /// The older version, such as 3.6.
+        /// Target version, such as 3.6.
         version: Option<String>,
     },
-    /// Start it.
+    /// Start a downgrade.
     Enable {
-        /// The older version, such as 3.6.
+        /// Target version, such as 3.6.
         version: Option<String>,
     },
-    /// Cancel it.
+    /// Cancel a downgrade.
     Cancel,
 }
 

@@ -10,45 +10,45 @@ use crate::arguments::bytes;
 use crate::context::Context;
 use crate::print::{Format, key, size};
 
-/// Print the space that keys take, the largest first.
+/// Show which keys use the most space.
 ///
-/// TOTAL is what counts against the quota. HISTORY is the part of older versions and deletions,
+/// TOTAL counts against the quota. HISTORY is the space used by old versions and deleted keys,
 /// which compaction frees.
 ///
-/// Without a prefix and --by, Kubernetes' objects are also listed by kind, by namespace and by
-/// writes.
+/// With no prefix and no --by, also breaks down Kubernetes objects by kind, namespace and write
+/// count.
 #[derive(clap::Args)]
 pub(crate) struct Du {
     /// Only keys with this prefix.
     prefix: Option<OsString>,
-    /// Print only this list.
+    /// Grouping.
     #[arg(long)]
     by: Option<By>,
-    /// The number of segments after the prefix by which keys are grouped.
+    /// Key segments after the prefix to group by.
     #[arg(long, default_value_t = 1)]
     depth: i64,
-    /// What ends a segment.
+    /// Key segment separator.
     #[arg(long, default_value = "/")]
     delimiter: String,
-    /// The number of rows of each list.
+    /// Maximum rows per table.
     #[arg(long, default_value_t = 20)]
     limit: i64,
-    /// The --etcd-prefix of Kubernetes' API server.
+    /// Same as kube-apiserver's --etcd-prefix.
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_ROOT)]
     etcd_prefix: String,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum By {
-    /// Space by the next segments of the keys.
+    /// Space used per key prefix.
     Prefix,
-    /// Space of single keys.
+    /// Space used per key.
     Key,
-    /// Space of Kubernetes' objects by resource.
+    /// Space used per Kubernetes resource type.
     Kind,
-    /// Space of Kubernetes' objects by namespace.
+    /// Space used per Kubernetes namespace.
     Namespace,
-    /// The keys that the last 100,000 changes wrote most often.
+    /// Most frequently written keys in the last 100,000 changes.
     Writes,
 }
 

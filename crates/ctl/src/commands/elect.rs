@@ -11,21 +11,21 @@ use super::{get, work};
 use crate::arguments::bytes;
 use crate::context::Context;
 
-/// Campaign in an election, or print the leader.
+/// Campaign in a leader election, or observe one.
 ///
-/// The winner leads until it is interrupted, or while its command runs. As with `lock`, the command
-/// is killed before another can lead. Its key and fencing token are in ETCD_LOCK_KEY and
-/// ETCD_LOCK_REV.
+/// The winner stays leader until it is interrupted or its command exits. As with `lock`, the
+/// command is killed before another candidate can take over. ETCD_LOCK_KEY and ETCD_LOCK_REV hold
+/// the leader's key and fencing token.
 #[derive(clap::Args)]
 pub(crate) struct Elect {
-    /// The election's name.
+    /// Election name.
     name: Option<OsString>,
-    /// The value that the leader publishes.
+    /// Value to publish as leader.
     proposal: Option<OsString>,
-    /// Run this while it leads.
+    /// Command to run while leader.
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
-    /// Only print the leader, now and after each change.
+    /// Print the leader and each change, without campaigning.
     #[arg(short, long)]
     listen: bool,
     /// Seconds until a failed leader is replaced.

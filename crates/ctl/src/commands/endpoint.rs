@@ -15,18 +15,18 @@ use crate::context::Context;
 use crate::message::{json, quoted, string};
 use crate::print::{Format, Printer, Row, duration, size};
 
-/// Check the members.
+/// Check the health and status of individual members.
 #[derive(clap::Subcommand)]
 pub(crate) enum Endpoint {
     /// Check whether each member can serve requests.
     Health(Targets),
     /// Print the status of each member.
     Status(Targets),
-    /// Print a hash of each member's history: equal at equal revisions.
+    /// Print each member's history hash (hashes at the same revision must match).
     Hashkv {
         #[command(flatten)]
         which: Targets,
-        /// The last revision to hash; 0 for all.
+        /// Last revision to hash (0 = latest).
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
@@ -35,7 +35,7 @@ pub(crate) enum Endpoint {
 /// Selects members.
 #[derive(clap::Args)]
 pub(crate) struct Targets {
-    /// Use all members of the cluster, not only those in --endpoints.
+    /// Use all cluster members instead of only those in --endpoints.
     #[arg(long)]
     cluster: bool,
 }

@@ -12,24 +12,26 @@ use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{Format, Text};
 
-/// Read a key, or a range of keys.
+/// Read a key or a range of keys.
 #[derive(clap::Args)]
 pub(crate) struct Get {
     #[command(flatten)]
     keys: Keys,
-    /// Read from a quorum (l: linearizable) or from one member, which may lag (s: serializable).
+    /// Linearizable (l) or serializable (s).
+    ///
+    /// A serializable read is served by one member and may be stale.
     #[arg(long, default_value = "l", value_name = "l|s")]
     consistency: String,
-    /// ASCEND or DESCEND.
+    /// Sort order: ASCEND or DESCEND.
     #[arg(long, default_value = "", hide_default_value = true)]
     order: String,
-    /// CREATE, KEY, MODIFY, VALUE or VERSION.
+    /// Sort by CREATE, KEY, MODIFY, VALUE or VERSION.
     #[arg(long, default_value = "", hide_default_value = true)]
     sort_by: String,
-    /// The maximum; 0 for all.
+    /// Maximum number of keys (0 = all).
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// Read at this revision; 0 for the latest.
+    /// Read at this revision (0 = latest).
     #[arg(long, default_value_t = 0)]
     rev: i64,
     /// Print only keys.
@@ -38,22 +40,24 @@ pub(crate) struct Get {
     /// Print only the count.
     #[arg(long)]
     count_only: bool,
-    /// Print only values, in the simple format.
+    /// Print only values (simple format only).
     #[arg(long)]
     print_value_only: bool,
-    /// Leave out keys created before this revision.
+    /// Minimum create revision.
     #[arg(long, default_value_t = 0)]
     min_create_rev: i64,
-    /// Leave out keys created after this revision.
+    /// Maximum create revision.
     #[arg(long, default_value_t = 0)]
     max_create_rev: i64,
-    /// Leave out keys last changed before this revision.
+    /// Minimum modification revision.
     #[arg(long, default_value_t = 0)]
     min_mod_rev: i64,
-    /// Leave out keys last changed after this revision.
+    /// Maximum modification revision.
     #[arg(long, default_value_t = 0)]
     max_mod_rev: i64,
-    /// Receive the result in pieces. The simple format prints each at once, in bounded memory.
+    /// Stream the result in chunks.
+    ///
+    /// The simple format prints each chunk as it arrives, which bounds memory usage.
     #[arg(long)]
     stream: bool,
     #[command(flatten)]

@@ -24,17 +24,18 @@ const MAX_LINES: usize = 40;
 const MAX_LINE_CHARS: usize = 1_000;
 const SAME: &str = "  (the same value)";
 
-/// Print the versions of a key that are not compacted, the newest first, with what each has
-/// changed.
+/// Show a key's versions and what changed in each, newest first.
+///
+/// To include compacted versions, use --from-backup.
 #[derive(clap::Args)]
 pub(crate) struct History {
     // `key` is a global flag.
     #[arg(value_name = "KEY")]
     name: OsString,
-    /// The number of versions.
+    /// Maximum versions to show.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only versions before this revision; 0 for all.
+    /// Only versions before this revision (0 = all).
     #[arg(long, default_value_t = 0, value_name = "REVISION")]
     before: i64,
     #[command(flatten)]

@@ -16,32 +16,34 @@ use crate::print::Row;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// List, await and cancel the restores, clones and moves of tenants.
+/// Manage tenant restore, clone and move jobs (preview).
 #[derive(clap::Subcommand)]
 pub(crate) enum Job {
-    /// Print the jobs with their progress, the oldest first, and the steps that are left.
+    /// List jobs with their progress and remaining steps, oldest first.
     List,
-    /// Print the progress of a job until it ends. Fails unless it is done.
+    /// Wait for a job, showing its progress. Fails unless the job succeeds.
     Wait {
         #[arg(value_parser = parse_id)]
         id: u64,
     },
-    /// Roll a job back: delete its copy, or serve the tenant that it holds.
+    /// Roll back a job: delete its copy, or resume the tenant it is holding.
     Cancel {
         #[arg(value_parser = parse_id)]
         id: u64,
-        /// Also delete the prepared copy of a move. If the old cluster has committed the move, no
-        /// cluster serves the tenant then.
+        /// Delete a move's copy even if it is already prepared.
+        ///
+        /// If the old cluster has committed the move, neither cluster will serve the tenant.
         #[arg(long)]
         force: bool,
     },
-    /// Finish one side of a move whose other cluster is lost for good.
+    /// Finish a move after the other cluster has been permanently lost.
     ///
-    /// The new cluster serves its prepared copy. The old one forgets its verdict.
+    /// On the new cluster, this starts serving the prepared copy. On the old cluster, it discards
+    /// the undelivered outcome.
     Finish {
         #[arg(value_parser = parse_id)]
         id: u64,
-        /// Confirm that the other cluster never runs again (risk of split brain).
+        /// Confirm the other cluster will never run again (risk of split brain).
         #[arg(long, required = true)]
         force: bool,
     },

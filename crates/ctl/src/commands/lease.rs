@@ -12,24 +12,26 @@ use crate::context::Context;
 use crate::message::{base64, json, lease_hex};
 use crate::print::Format;
 
-/// Create, renew and revoke leases. Keys attached to a lease are deleted with it.
+/// Create, renew and revoke leases.
+///
+/// When a lease expires or is revoked, its keys are deleted.
 #[derive(clap::Subcommand)]
 pub(crate) enum Lease {
     /// Create a lease.
     Grant {
-        /// Time to live in seconds, unless it is renewed.
+        /// Time to live in seconds.
         ttl: Option<String>,
     },
-    /// Revoke a lease, and delete its keys.
+    /// Revoke a lease and delete its keys.
     Revoke {
-        /// The lease id, in hex.
+        /// Lease ID in hex.
         id: Option<String>,
     },
     /// Print a lease's remaining time.
     Timetolive {
-        /// The lease id, in hex.
+        /// Lease ID in hex.
         id: Option<String>,
-        /// Print its keys, too.
+        /// Also list the attached keys.
         #[arg(long)]
         keys: bool,
     },
@@ -37,7 +39,7 @@ pub(crate) enum Lease {
     List,
     /// Renew a lease until interrupted.
     KeepAlive {
-        /// The lease id, in hex.
+        /// Lease ID in hex.
         id: Option<String>,
         /// Renew once.
         #[arg(long)]

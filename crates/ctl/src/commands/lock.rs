@@ -7,19 +7,19 @@ use super::work;
 use crate::arguments::{bytes, required};
 use crate::context::Context;
 
-/// Hold a lock, until interrupted or while a command runs.
+/// Hold a lock while a command runs, or until interrupted.
 ///
 /// The command and its child processes are killed before anyone else can acquire the lock.
-/// ETCD_LOCK_KEY contains the lock's key, ETCD_LOCK_REV the fencing token. To reject writes after
-/// the lock is lost, compare both: txn with `create("$ETCD_LOCK_KEY") = "$ETCD_LOCK_REV"`.
+/// ETCD_LOCK_KEY and ETCD_LOCK_REV hold the lock's key and fencing token. To prevent writes after
+/// the lock is lost, use a txn with the condition `create("$ETCD_LOCK_KEY") = "$ETCD_LOCK_REV"`.
 #[derive(clap::Args)]
 pub(crate) struct Lock {
-    /// The lock's name.
+    /// Lock name.
     name: Option<OsString>,
-    /// Run this while it is held.
+    /// Command to run while holding the lock.
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
-    /// Seconds until the lock of a failed holder is released.
+    /// Seconds until the lock is released if its holder dies.
     #[arg(long, default_value_t = 10)]
     ttl: i64,
 }

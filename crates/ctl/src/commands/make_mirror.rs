@@ -28,8 +28,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Copy keys to another cluster, then replicate all changes.
 ///
-/// Changes of one revision are written together. Leases are not copied, and other keys of the
-/// destination are kept. Prints the number of written changes every 30 seconds.
+/// Changes from the same revision are written together. Leases are not copied, and other keys at
+/// the destination are left alone. Prints the number of changes written every 30 seconds.
 #[derive(clap::Args)]
 pub(crate) struct MakeMirror {
     /// Client URL of the destination cluster.
@@ -43,28 +43,30 @@ pub(crate) struct MakeMirror {
     /// Remove the prefix at the destination.
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Copy nothing, and start with the changes at this revision, if it is above 1.
+    /// Revision to start replicating from.
+    ///
+    /// A revision above 1 skips the initial copy.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Maximum writes per transaction at the destination; 0 for no limit.
+    /// Writes per transaction (0 = unlimited).
     #[arg(long, default_value_t = 128)]
     max_txn_ops: u32,
-    /// Like --user, there.
+    /// User for the destination.
     #[arg(long, default_value = "", hide_default_value = true)]
     dest_user: String,
-    /// Like --password, there.
+    /// Password for the destination.
     #[arg(long, default_value = "", hide_default_value = true)]
     dest_password: String,
-    /// Like --cacert, there.
+    /// CA bundle for the destination.
     #[arg(long, value_name = "FILE")]
     dest_cacert: Option<PathBuf>,
-    /// Like --cert, there.
+    /// Client certificate for the destination.
     #[arg(long, value_name = "FILE")]
     dest_cert: Option<PathBuf>,
-    /// Like --key, there.
+    /// Private key for --dest-cert.
     #[arg(long, value_name = "FILE")]
     dest_key: Option<PathBuf>,
-    /// Like --insecure-transport, there.
+    /// Use plaintext if the URL has no scheme.
     #[arg(long, default_value = "true", action = clap::ArgAction::SetTrue)]
     dest_insecure_transport: bool,
 }

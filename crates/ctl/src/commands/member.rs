@@ -15,11 +15,11 @@ const NO_MEMBER: &str = "member ID is not provided";
 /// List, add and remove members.
 #[derive(clap::Subcommand)]
 pub(crate) enum Member {
-    /// Add a member, and print the flags for starting it.
+    /// Add a member and print the settings to start it with.
     Add {
-        /// Its name.
+        /// Member name.
         name: Option<String>,
-        /// Its peer URLs, separated by commas.
+        /// Comma-separated peer URLs.
         #[arg(long, value_delimiter = ',')]
         peer_urls: Vec<String>,
         /// Add a learner, which cannot vote until promoted.
@@ -28,27 +28,28 @@ pub(crate) enum Member {
     },
     /// Remove a member permanently.
     Remove {
-        /// The member's name, or its id in hex.
+        /// Member name, or ID in hex.
         member: Option<String>,
     },
     /// Change a member's peer URLs.
     Update {
-        /// The member's name, or its id in hex.
+        /// Member name, or ID in hex.
         member: Option<String>,
-        /// Its new URLs, separated by commas.
+        /// New peer URLs, comma-separated.
         #[arg(long, value_delimiter = ',')]
         peer_urls: Vec<String>,
     },
     /// List the members.
     List {
-        /// Read from a quorum (l: linearizable) or from one member, which may lag (s:
-        /// serializable).
+        /// Linearizable (l) or serializable (s).
+        ///
+        /// A serializable read is served by one member and may be stale.
         #[arg(long, default_value = "l", value_name = "l|s")]
         consistency: String,
     },
     /// Promote a learner.
     Promote {
-        /// The member's name, or its id in hex.
+        /// Member name, or ID in hex.
         member: Option<String>,
     },
 }

@@ -5,10 +5,10 @@ use super::member;
 use crate::arguments::{member_id, required};
 use crate::context::Context;
 
-/// Transfer the leadership.
+/// Transfer leadership to another member.
 #[derive(clap::Args)]
 pub(crate) struct MoveLeader {
-    /// The new leader's name, or its id in hex.
+    /// Name or hex ID of the new leader.
     member: Option<String>,
 }
 

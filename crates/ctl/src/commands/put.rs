@@ -11,23 +11,23 @@ use crate::print::Text;
 
 /// Write a key.
 ///
-/// A value that starts with `-` needs `--` before it: put KEY -- VALUE. Without a value, standard
-/// input is read.
+/// If VALUE is omitted, it is read from standard input. If it starts with `-`, write: put KEY --
+/// VALUE.
 #[derive(clap::Args)]
 pub(crate) struct Put {
-    /// The key, and its value.
+    /// Key and value.
     #[arg(value_name = "KEY [VALUE]")]
     words: Vec<OsString>,
     /// Print the previous value.
     #[arg(long)]
     prev_kv: bool,
-    /// The lease to attach the key to, in hex.
+    /// Lease ID to attach the key to, in hex.
     #[arg(long, default_value = "0")]
     lease: String,
     /// Keep the current value.
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the lease.
+    /// Keep the current lease.
     #[arg(long)]
     ignore_lease: bool,
 }

@@ -14,16 +14,16 @@ use quorate_recipes::{Semaphore, SemaphoreError, TxnResponse};
 use super::work::{self, Signals};
 use crate::context::Context;
 
-/// Limit how many machines reboot at once.
+/// Limit how many machines reboot at the same time.
 ///
-/// A machine takes a place before it reboots, and releases it afterwards: run `reboot-lock unlock`
-/// at each start. The places are compatible with locksmith.
+/// A machine takes a slot before it reboots and releases it afterward, so run `reboot-lock unlock`
+/// on every boot. Compatible with locksmith.
 #[derive(clap::Args)]
 pub(crate) struct RebootLock {
-    /// The group of machines. Each group has its own places.
+    /// Machine group (each group has its own slots).
     #[arg(long, global = true, value_name = "NAME")]
     group: Option<String>,
-    /// The machine's id, instead of the one in /etc/machine-id.
+    /// Machine ID [default: from /etc/machine-id].
     #[arg(long, global = true, value_name = "ID")]
     machine: Option<String>,
     #[command(subcommand)]
@@ -32,26 +32,26 @@ pub(crate) struct RebootLock {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Print the number of places and their holders.
+    /// Show the number of slots and who holds them.
     Status,
-    /// Change how many machines may reboot at once. Holders keep their places.
+    /// Set the number of slots (current holders keep theirs).
     SetMax {
-        /// The maximum; 0 for none.
+        /// Number of slots (0 blocks all reboots).
         max: u32,
     },
-    /// Take a place for the machine, if one is free.
+    /// Take a slot for the machine, if one is free.
     Lock,
-    /// Release the machine's place, if it has one.
+    /// Release the machine's slot, if it holds one.
     Unlock,
-    /// Wait for a place, and run a command that reboots the machine.
+    /// Wait for a slot, then run a command that reboots the machine.
     ///
-    /// If the command fails, the place is released at once. If it succeeds, the machine is
-    /// rebooting, and `reboot-lock unlock` releases the place afterwards.
+    /// If the command fails, the slot is released immediately. Otherwise it is held until
+    /// `reboot-lock unlock` runs after the reboot.
     Run {
-        /// Release the place when the command ends, because it does not reboot the machine.
+        /// Release the slot on exit (for commands that do not reboot).
         #[arg(long)]
         stays_up: bool,
-        /// The command.
+        /// Command to run.
         #[arg(required = true, trailing_var_arg = true)]
         command: Vec<OsString>,
     },

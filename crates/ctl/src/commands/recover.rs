@@ -30,30 +30,38 @@ const MANIFEST_WARNING: &str = "passing these manifests to `kubectl apply` recor
     conflict. To avoid that, use --apply";
 const REPEAT: &str = "run the same command again to continue";
 
-/// Recover deleted Kubernetes objects: print their manifests, or create them with --apply.
+/// Recover deleted Kubernetes objects.
 ///
-/// Each object returns as it was just before its deletion. Objects that a controller creates are
-/// left out, unless they are named. The exit code is 1 if an object cannot be recovered, or if
-/// there is none.
+/// Prints their manifests, or recreates them with --apply. Each object comes back as it was just
+/// before it was deleted. Objects that a controller would recreate are skipped unless you list them
+/// explicitly. Exits with 1 if nothing is found or an object cannot be recovered.
 ///
-/// A moment is a duration before now (10m, 1d), a time (2026-12-24T18:30:00Z) or a revision.
+/// --at and --since take a duration (10m, 1d), a timestamp (2026-12-24T18:30:00Z) or a revision.
 #[derive(clap::Args)]
 pub(crate) struct Recover {
-    /// Objects as kubectl names them (deployment/web, cats.example.net/tom, configmaps), or their
-    /// storage keys. namespace/NAME and crd/NAME include the objects that were deleted with them.
+    /// Objects to recover, such as deployment/web or namespace/shop.
+    ///
+    /// Accepts kubectl names (cats.example.net/tom, configmaps) and storage keys. namespace/NAME
+    /// and crd/NAME include the objects that were deleted with them.
     #[arg(value_name = "RESOURCE/NAME")]
     objects: Vec<OsString>,
-    /// The arguments are prefixes of storage keys. With --namespace, only its objects match.
+    /// Treat the arguments as storage key prefixes.
+    ///
+    /// With --namespace, only objects in that namespace match.
     #[arg(long, requires = "objects")]
     prefix: bool,
-    /// The namespace of the objects or the release. On its own: same as namespace/NAME, or the
-    /// deleted objects of a namespace that still exists.
+    /// Namespace of the objects or release.
+    ///
+    /// On its own, same as namespace/NAME. If the namespace still exists, recovers the objects
+    /// deleted from it.
     #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
-    /// Only objects with these labels, such as app=web.
+    /// Label selector, such as app=web.
     #[arg(short = 'l', long)]
     selector: Option<LabelSelector>,
-    /// Recover a Helm release, with its history and its objects outside the namespace.
+    /// Recover a Helm release.
+    ///
+    /// Includes its history and its objects outside the namespace.
     #[arg(
         long,
         value_name = "NAME",
@@ -61,34 +69,40 @@ pub(crate) struct Recover {
         requires = "namespace"
     )]
     release: Option<String>,
-    /// Take the objects as they were at this moment, whether or not they were deleted.
+    /// Use the state at this point in time, deleted or not.
     #[arg(long, value_name = MOMENT, value_parser = moment)]
     at: Option<inspect::Moment>,
-    /// Only deletions from this moment on. Default: the history of the cluster, or the last 24
-    /// hours of a backup.
+    /// Only objects deleted since this point in time.
+    ///
+    /// Defaults to the cluster's entire history, or the last 24 hours of a backup.
     #[arg(long, value_name = MOMENT, value_parser = moment, conflicts_with = "at")]
     since: Option<inspect::Moment>,
-    /// Show a plan, ask, and create the objects by running kubectl. Includes Secrets. Never
-    /// overwrites an object, and can be repeated after an interruption.
+    /// Recreate the objects with kubectl, after confirmation.
+    ///
+    /// Includes Secrets. Never overwrites an object, and is safe to rerun if interrupted.
     #[arg(long)]
     apply: bool,
     /// Only show the plan.
     #[arg(long, requires = "apply")]
     dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, requires = "apply")]
     yes: bool,
-    /// Create the other objects even if some cannot be recovered.
+    /// Continue even if some objects cannot be recovered.
     #[arg(long, requires = "apply")]
     allow_partial: bool,
-    /// Create the objects even if they come from another Kubernetes cluster.
+    /// Allow objects from a different Kubernetes cluster.
     #[arg(long, requires = "apply")]
     allow_other_cluster: bool,
     #[command(flatten)]
     kubectl: Kubectl,
-    /// Same as kube-apiserver's --encryption-provider-config. Its keys are not sent anywhere.
+    /// Decrypt objects with this EncryptionConfiguration.
+    ///
+    /// Same as kube-apiserver's --encryption-provider-config. The keys never leave this machine.
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
+    /// Kubernetes key prefix.
+    ///
     /// Same as kube-apiserver's --etcd-prefix.
     #[arg(long, value_name = "PREFIX", default_value = DEFAULT_ROOT)]
     etcd_prefix: String,

@@ -16,9 +16,9 @@ use crate::context::Context;
 /// Manage roles.
 #[derive(clap::Subcommand)]
 pub(crate) enum Role {
-    /// Add a role without permissions.
+    /// Add a role with no permissions.
     Add { name: Option<String> },
-    /// Delete a role, and revoke it from its users.
+    /// Delete a role and revoke it from all users.
     Delete { name: Option<String> },
     /// Print a role's permissions.
     Get { name: Option<String> },
@@ -32,7 +32,7 @@ pub(crate) enum Role {
         #[command(flatten)]
         keys: Keys,
     },
-    /// Revoke a permission, which must match the granted one.
+    /// Revoke a permission (the key or range must match the grant).
     RevokePermission {
         role: Option<String>,
         #[command(flatten)]

@@ -18,26 +18,30 @@ use crate::progress::Progress;
 /// Length of the final SHA-256.
 const CHECKSUM_BYTES: usize = 32;
 
-/// Save the database to a file, and inspect or restore it.
+/// Save and inspect snapshot files.
+///
+/// To restore a snapshot, run `quorate restore --from FILE`.
 #[derive(clap::Subcommand)]
 pub(crate) enum Snapshot {
-    /// Save a member's data to a file.
+    /// Save a snapshot to a file.
     // The abbreviation is unique in etcdctl.
     #[command(alias = "s")]
     Save {
-        /// The file. It appears only when it is complete.
+        /// Output file (appears only once the snapshot is complete).
         file: Option<PathBuf>,
-        /// Save only the default store. A cluster with tenants requires this or --tenant.
+        /// Save only the default store.
+        ///
+        /// If the cluster has tenants, either this flag or --tenant is required.
         #[arg(long)]
         default_store: bool,
     },
-    /// Describe a file: `quorate util snapshot status`.
+    /// Show information about a snapshot file.
     #[command(disable_help_flag = true)]
     Status {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<std::ffi::OsString>,
     },
-    /// Create a data directory from a file: `quorate util snapshot restore`.
+    /// Create a data directory from a snapshot file.
     #[command(disable_help_flag = true)]
     Restore {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

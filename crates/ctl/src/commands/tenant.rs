@@ -28,44 +28,46 @@ use settings::Settings;
 /// The pause before `tenant apply` repeats a change that was refused for now.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Manage tenants: to its clients, each is a whole etcd.
+/// Manage tenants (preview).
 ///
-/// To run any other command in a tenant, add --tenant NAME.
+/// Each tenant looks like a separate etcd cluster to its clients. To run any other command in a
+/// tenant, add --tenant NAME.
 #[derive(clap::Subcommand)]
 pub(crate) enum Tenant {
     /// Create a tenant.
     Create {
-        /// Lower-case letters, digits and hyphens; the first part of its host name.
+        /// Tenant name (lowercase letters, digits and hyphens), also used in its hostname.
         name: String,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Create the tenants in a file, or change them if they exist.
+    /// Create or update the tenants listed in a file.
     ///
-    /// Each line has the arguments of `create`. Settings that it lacks get their defaults. Tenants
-    /// that are not in the file stay.
+    /// Each line holds the arguments to `create`. Omitted settings are reset to their defaults.
+    /// Tenants that are not in the file are left alone.
     Apply {
         file: PathBuf,
     },
-    /// Print the tenants and their sizes.
+    /// List tenants and their sizes.
     List,
-    /// Print the settings of a tenant, and how much of its limits it uses.
+    /// Show a tenant's settings, limits and usage.
     Show {
         name: String,
     },
-    /// Change settings of a tenant.
+    /// Change a tenant's settings.
     Set {
         name: String,
         #[command(flatten)]
         settings: Settings,
-        /// Refuse its clients, and stop its leases from expiring. --suspended=false ends that.
+        /// Reject clients and pause lease expiry (=false to resume).
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        #[arg(value_name = "BOOL", hide_possible_values = true)]
         suspended: Option<bool>,
     },
-    /// Delete a tenant with all its keys, and close its connections.
+    /// Delete a tenant and all its keys, and disconnect its clients.
     Delete {
         name: String,
-        /// Delete it although it has keys, or although its move is unfinished.
+        /// Delete even if the tenant has keys or an unfinished move.
         #[arg(long)]
         force: bool,
     },

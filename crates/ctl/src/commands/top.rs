@@ -17,20 +17,19 @@ use crate::print::{Format, columns, key, size};
 /// Number of clients of each member whose rates are calculated.
 const CLIENTS: u32 = 10_000;
 
-/// Print the requests of all members, the busiest clients and the prefixes with most writes, every
-/// two seconds.
+/// Show live request rates, the busiest clients and the most written prefixes.
 #[derive(clap::Args)]
 pub(crate) struct Top {
-    /// Print once, after the first interval.
+    /// Print one update and exit.
     #[arg(long)]
     once: bool,
-    /// The time between two updates.
+    /// Time between updates.
     #[arg(long, value_parser = duration::parse, default_value = "2s")]
     interval: Duration,
-    /// The number of clients and of prefixes.
+    /// Maximum clients and prefixes to show.
     #[arg(long, default_value_t = 10)]
     limit: usize,
-    /// The number of segments by which keys are grouped.
+    /// Key segments to group by.
     #[arg(long, default_value_t = 1)]
     depth: i64,
 }

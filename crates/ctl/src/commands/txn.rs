@@ -14,12 +14,14 @@ use crate::print::Text;
 
 /// Run several operations as one transaction if all conditions hold.
 ///
-/// Reads three parts from standard input, each ended by an empty line: compares, operations if all
-/// hold, other operations. A compare is TARGET("KEY") OP "VALUE": TARGET is value, version, create,
-/// mod or lease, OP is <, >, = or !=. Operations are get, put and del, as on the command line.
+/// Reads three sections from standard input, each followed by an empty line: conditions, operations
+/// to run on success, and operations to run on failure.
+///
+/// A condition is TARGET("KEY") OP "VALUE", where TARGET is value, version, create, mod or lease,
+/// and OP is <, >, = or !=. Operations are get, put and del, written as on the command line.
 #[derive(clap::Args)]
 pub(crate) struct Txn {
-    /// Prompt for each part.
+    /// Prompt for each section.
     #[arg(short, long)]
     interactive: bool,
 }

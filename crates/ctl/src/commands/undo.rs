@@ -17,43 +17,45 @@ Writing them here bypasses the API server:
   - An encrypted value whose key was retired makes every list of its kind fail.
   - A deletion skips finalizers, so volumes and load balancers stay behind.";
 
-/// Put back what a mistaken delete or script has changed, in one transaction.
+/// Undo accidental writes or deletes (for Kubernetes objects, use `recover`).
 ///
-/// Prints the difference first, and asks before it writes. If another client changes one of the
-/// keys meanwhile, nothing is written. Keys whose lease or TTL has ended are left out, because they
-/// would never expire.
+/// Shows a diff, asks for confirmation, and writes in one transaction. If another client changes
+/// one of the keys in the meantime, nothing is written. Keys whose lease or TTL has run out are
+/// skipped, since they would never expire.
 ///
-/// `undo --revision 7` undoes revision 7, or only a part with KEY, --prefix or --from-key.
-/// `undo --prefix app/ --to 6` returns all keys below app/ to their state at revision 6. `history`
-/// prints the revisions of a key.
+/// `undo --revision 7` undoes revision 7. Add KEY, --prefix or --from-key to undo only part of it.
 ///
-/// For objects of Kubernetes, use `recover` instead.
+/// `undo --prefix app/ --to 6` rolls all keys under app/ back to revision 6.
+///
+/// Use `history` to find a key's revisions.
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("state").required(true))]
 pub(crate) struct Undo {
     #[command(flatten)]
     keys: Keys,
-    /// The revision to undo: its keys get the state that they had before it.
+    /// Revision to undo.
     #[arg(long, group = "state", value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
-    /// Return the keys to their state at this revision; keys that did not exist are deleted.
+    /// Roll back to this revision, deleting keys created since.
     #[arg(long, group = "state", value_name = "REVISION")]
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     to: Option<i64>,
-    /// With --revision: undo later changes of the same keys, too.
+    /// With --revision, also undo later changes to the same keys.
     #[arg(long, conflicts_with = "to")]
     overwrite: bool,
-    /// Write and delete objects of Kubernetes, too, without the checks of its API server. It may
-    /// delete them again, or give their addresses to others: prefer `recover`.
+    /// Also change Kubernetes objects, bypassing the API server.
+    ///
+    /// Kubernetes may delete the objects again or assign their addresses to others. Prefer
+    /// `recover`.
     #[arg(long)]
     bypass_kubernetes: bool,
-    /// The number of keys whose changes are printed.
+    /// Maximum keys to show in the diff.
     #[arg(long, default_value_t = 40)]
     limit: i64,
-    /// Only print the difference.
+    /// Only show the diff.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
 }

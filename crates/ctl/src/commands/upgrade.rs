@@ -39,15 +39,15 @@ const RELEASES: &[Release] = &[
     },
 ];
 
-/// Prepare a change of the servers' version.
+/// Plan a rolling upgrade or downgrade.
 #[derive(clap::Subcommand)]
 pub(crate) enum Upgrade {
-    /// Check whether the members can change to a version one at a time, and back. Prints their
-    /// order.
+    /// Check whether a rolling upgrade or downgrade is safe, and print the restart order.
     ///
-    /// The exit code is 1 if no member should be restarted now. Run it again after each member.
+    /// Exits with 1 if it is not safe to restart a member now. Warns if the older version cannot
+    /// read the continuous backup. Run the check again after each member.
     Check {
-        /// A newer or older version of Quorate, up to that of this program.
+        /// Target Quorate version, no newer than this quoratectl.
         #[arg(default_value = env!("CARGO_PKG_VERSION"), value_parser = release)]
         version: Release,
     },

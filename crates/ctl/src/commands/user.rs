@@ -15,15 +15,17 @@ use crate::context::Context;
 pub(crate) enum User {
     /// Add a user.
     Add {
-        /// NAME or NAME:PASSWORD. Prompts for a missing password.
+        /// NAME or NAME:PASSWORD (prompts for the password if omitted).
         name: Option<String>,
-        /// The password.
-        #[arg(long)]
+        /// Password for the new user.
+        #[arg(long, value_name = "PASSWORD")]
         new_user_password: Option<String>,
-        /// Create it without password, for certificates only.
+        /// Set no password (certificate login only).
         #[arg(long)]
         no_password: bool,
-        /// Prompt for the password twice; false: read standard input.
+        /// Prompt for the password.
+        ///
+        /// If false, the password is read from standard input.
         #[arg(long, default_value = "true", action = clap::ArgAction::SetTrue)]
         interactive: bool,
     },
@@ -41,7 +43,9 @@ pub(crate) enum User {
     /// Change a user's password.
     Passwd {
         name: Option<String>,
-        /// Prompt for the password twice; false: read standard input.
+        /// Prompt for the password.
+        ///
+        /// If false, the password is read from standard input.
         #[arg(long, default_value = "true", action = clap::ArgAction::SetTrue)]
         interactive: bool,
     },

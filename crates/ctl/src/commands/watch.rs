@@ -18,32 +18,33 @@ use crate::print::{Format, Printer, Text};
 const CANCELED: &str = "watch is canceled by the server";
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// Print changes of a key, a range or a prefix, from now or from a revision on.
+/// Watch a key, range or prefix for changes.
 ///
-/// A command after `--` runs for each change. ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
-/// ETCD_WATCH_KEY and ETCD_WATCH_VALUE contain the change, quoted.
+/// A command after `--` runs for each change, with the details (quoted) in ETCD_WATCH_REVISION,
+/// ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.
 #[derive(clap::Args)]
 pub(crate) struct Watch {
-    /// The key, and optionally the end of a range (exclusive). Or set ETCDCTL_WATCH_KEY and
-    /// ETCDCTL_WATCH_RANGE_END.
+    /// Key, optionally followed by a range end (exclusive).
+    ///
+    /// Can also be set with ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
-    /// Match a key prefix.
+    /// Match all keys that start with KEY.
     #[arg(long)]
     prefix: bool,
-    /// The first revision; 0 for new changes.
+    /// Revision to start from (0 = now).
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Print previous values, too.
+    /// Also print previous values.
     #[arg(long)]
     prev_kv: bool,
-    /// Print the revision now and then if nothing changes.
+    /// Print the revision periodically while idle.
     #[arg(long)]
     progress_notify: bool,
     /// Read `watch` and `progress` commands from standard input.
     #[arg(short, long)]
     interactive: bool,
-    /// Run this for each change.
+    /// Command to run for each change.
     #[arg(last = true)]
     command: Vec<OsString>,
 }

@@ -13,10 +13,10 @@ use super::pods::{Repair, find_conflict};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Guard or repair a rollout, in a Job of the Helm chart.
+/// Guard or repair a rollout (used by the Helm chart's Jobs).
 #[derive(clap::Subcommand)]
 pub(crate) enum Rollout {
-    /// Wait until a rollout would stop no ready pod while another one is down.
+    /// Wait until a rollout would not stop a ready pod while another is down.
     Guard {
         #[command(flatten)]
         target: Target,
@@ -30,9 +30,9 @@ pub(crate) enum Rollout {
 
 #[derive(clap::Args)]
 pub(crate) struct Target {
-    /// The name of the stateful set.
+    /// StatefulSet name.
     name: String,
-    /// Its new number of pods.
+    /// New number of pods.
     size: u32,
     /// How long to wait.
     #[arg(long, value_parser = duration::parse)]

@@ -13,19 +13,19 @@ use quorate_proto::inspect::Tenant;
 
 use crate::context::Context;
 
-/// Write a client certificate for a tenant, and print the flags of an API server.
+/// Issue a client certificate for a tenant and print kube-apiserver flags.
 ///
-/// The certificate gives access to this tenant only, and not to a later one of the same name.
+/// The certificate is valid only for this tenant, not for a later tenant with the same name.
 #[derive(clap::Args)]
 pub(crate) struct Certificate {
     pub(super) name: String,
-    /// The user, if the tenant has users.
+    /// User name, if the tenant has users.
     #[arg(long, default_value = "root", value_name = "USER")]
     common_name: String,
-    /// The authority that the members trust for clients [default: --cacert].
+    /// Client CA that the members trust [default: --cacert].
     #[arg(long, value_name = "FILE")]
     ca_cert: Option<PathBuf>,
-    /// Its key [default: the same file, with the extension .key].
+    /// CA private key [default: the CA file with a .key extension].
     #[arg(long, value_name = "FILE")]
     ca_key: Option<PathBuf>,
     /// Where to write NAME.crt and NAME.key.

@@ -29,33 +29,36 @@ use crate::print::note;
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Replace the data of a tenant with that of a snapshot or of the continuous backup.
+/// Restore a tenant from a snapshot or the continuous backup.
 ///
-/// It keeps its id and settings, and gets the keys, leases and users of that moment. Its
-/// connections are closed, its revision increases, and all earlier ones are compacted. Until the
-/// copy is complete, it is served unchanged. A deleted tenant is created again from the backup.
+/// Replaces the tenant's keys, leases and users, but keeps its ID and settings. The tenant stays
+/// online with its current data until the copy is complete. Then its clients are disconnected, its
+/// revision is bumped, and all earlier revisions are compacted. A deleted tenant is recreated from
+/// the backup.
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("data").args(["from_snapshot", "from_backup"]).required(true)))]
 pub(crate) struct Restore {
-    /// The tenant.
+    /// Tenant to restore.
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Restore even from another tenant's snapshot, from a backup that may lack later writes, from
-    /// a time when another cluster served it, or no keys into an empty tenant. A deleted tenant may
-    /// be live elsewhere (risk of split brain).
+    /// Override the safety checks (risk of split brain).
+    ///
+    /// Allows restoring another tenant's snapshot, a backup that may be missing recent writes, a
+    /// point in time when another cluster served the tenant, an empty state into an empty tenant,
+    /// or a deleted tenant that may be live elsewhere.
     #[arg(long)]
     force: bool,
 }
 
-/// Create a tenant with a new id, and with the settings, keys, leases and users of another.
+/// Copy a tenant's settings, keys, leases and users to a new tenant.
 ///
-/// Copies its current state, unless a snapshot or a backup is given.
+/// Copies the current state unless you specify a snapshot or backup. The clone gets a new ID.
 #[derive(clap::Args)]
 pub(crate) struct CloneTenant {
-    /// The tenant to copy.
+    /// Tenant to copy.
     name: String,
-    /// The name of the copy.
+    /// Name of the new tenant.
     new: String,
     #[command(flatten)]
     origin: Origin,
@@ -63,12 +66,12 @@ pub(crate) struct CloneTenant {
 
 #[derive(clap::Args)]
 struct Origin {
-    /// Read this snapshot of a tenant or of an etcd.
+    /// Read from this tenant snapshot or etcd snapshot.
     #[arg(long, value_name = "FILE", conflicts_with = "from_backup")]
     from_snapshot: Option<PathBuf>,
     #[command(flatten)]
     backup: FromBackup,
-    /// The moment in the backup; a revision is one of the tenant. Default: its last state.
+    /// Point in time, or tenant revision [default: latest].
     #[arg(long, value_name = MOMENT, value_parser = moment, requires = "from_backup")]
     at: Option<Moment>,
 }

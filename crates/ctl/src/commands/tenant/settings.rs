@@ -22,8 +22,12 @@ const UNITS: [(&str, u64); 9] = [
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Settings {
-    /// Let everybody in who knows its host name, while it has no users. --open=false ends that.
+    /// Allow access without a login.
+    ///
+    /// Anyone who knows the tenant's hostname can connect until authentication is enabled. Turn
+    /// this off with --open=false.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_name = "BOOL", hide_possible_values = true)]
     pub(super) open: Option<bool>,
     #[command(flatten)]
     limits: LimitFlags,
@@ -100,17 +104,15 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
 
 fn help(limit: Limit) -> &'static str {
     match limit {
-        Limit::QuotaBytes => "Size of its data, above which it gets NOSPACE",
-        Limit::HistoryBytes => "Memory for older versions of keys, above which they are compacted",
-        Limit::Keys => "Number of keys",
-        Limit::Leases => "Number of leases",
-        Limit::KeysPerWrite => "Keys that one write deletes or examines, and keys of one lease",
-        Limit::Watches => "Watches on each member",
-        Limit::Connections => "Connections to each member",
-        Limit::MemoryBytes => {
-            "Memory for its keys and history, and again for its connections; follows the quota"
-        }
-        Limit::LogBytesPerSecond => "Average rate of its writes to the log; follows the quota",
+        Limit::QuotaBytes => "Storage quota; exceeding it raises NOSPACE",
+        Limit::HistoryBytes => "Memory for history before it is compacted",
+        Limit::Keys => "Maximum number of keys",
+        Limit::Leases => "Maximum number of leases",
+        Limit::KeysPerWrite => "Keys touched per write, and keys per lease",
+        Limit::Watches => "Watches per member",
+        Limit::Connections => "Connections per member",
+        Limit::MemoryBytes => "Memory for data, and again for connections",
+        Limit::LogBytesPerSecond => "Average log write rate",
     }
 }
 
@@ -128,15 +130,26 @@ fn parse_size(text: &str) -> Result<u64, &'static str> {
     bytes.ok_or("expected a whole number, with an optional unit such as MB or GiB")
 }
 
+/// Formats a whole number of MiB so that [`parse_size`] accepts it.
+fn format_size(bytes: u64) -> String {
+    if bytes.is_multiple_of(1 << 30) {
+        format!("{}GiB", bytes >> 30)
+    } else {
+        format!("{}MiB", bytes >> 20)
+    }
+}
+
 impl clap::Args for LimitFlags {
     fn augment_args(command: Command) -> Command {
         command.args(Limit::ALL.map(|limit| {
             let (name, default) = (limit.name(), Limits::default().get(limit));
-            let flag = Arg::new(name).long(name).help_heading("Limits; 0 for none");
+            let flag = Arg::new(name).long(name).help_heading(
+                "Limits (0 = unlimited; memory and log defaults scale with the quota)",
+            );
             let (flag, default) = match name.contains("bytes") {
                 true => (
                     flag.value_name("SIZE").value_parser(parse_size),
-                    format!("{}MiB", default >> 20),
+                    format_size(default),
                 ),
                 false => (
                     flag.value_name("NUMBER")
@@ -144,7 +157,7 @@ impl clap::Args for LimitFlags {
                     default.to_string(),
                 ),
             };
-            flag.help(format!("{} [at first: {default}]", help(limit)))
+            flag.help(format!("{} [default: {default}]", help(limit)))
         }))
     }
 
