@@ -186,7 +186,7 @@ def check_other_cluster(api, *words):
     wrapper.write_text("""#!/bin/sh\necho '{"metadata": {"uid": "other"}}'\n""")
     wrapper.chmod(0o755)
     env = {**os.environ, "PATH": str(wrapper.parent)}
-    assert "from another cluster" in recover(api, *words, *APPLY, code=1, env=env).stderr
+    assert "from a different cluster" in recover(api, *words, *APPLY, code=1, env=env).stderr
     assert "Plan for" in recover(api, *words, *APPLY, "--allow-other-cluster", env=env).stdout
 
 

@@ -34,7 +34,7 @@ pub(crate) async fn endpoints(
         endpoints.extend(found.iter().map(|target| format!("{scheme}://{target}")));
     }
     if endpoints.is_empty() {
-        let text = format!("{domain} has no SRV records for clients: set --endpoints instead");
+        let text = format!("{domain} has no client SRV records: set --endpoints instead");
         return Err(Failure::connection(text));
     }
     Ok(endpoints)

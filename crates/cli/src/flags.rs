@@ -102,7 +102,7 @@ fn tenant_name(text: &str) -> Result<String, &'static str> {
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     is_name
         .then(|| text.to_owned())
-        .ok_or("a tenant's name has letters, digits and hyphens")
+        .ok_or("a tenant name must consist of letters, digits and hyphens")
 }
 
 /// Also accepts an empty path, for which [`ConnectionFlags::resolve`] has etcdctl's error.
@@ -204,7 +204,7 @@ pub fn flags_from_variables(
         if known.all(|arg| arg.get_long() != Some(&name)) {
             if !OTHER_VARIABLES.contains(&suffix) {
                 note!(
-                    "warning: there is no flag --{name} for {}",
+                    "warning: ignoring {}: there is no --{name} flag",
                     variable.display()
                 );
             }

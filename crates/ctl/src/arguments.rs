@@ -84,8 +84,8 @@ pub(crate) fn moment(text: &str) -> Result<Moment, &'static str> {
             time: time.max(1),
         }),
         _ => Err(
-            "expected a duration such as 10m or 2d, a time with a zone such as \
-                  2026-12-24T18:30:00Z, or a revision from 1",
+            "expected a duration such as 10m or 2d, a timestamp such as 2026-12-24T18:30:00Z, or a \
+             positive revision",
         ),
     }
 }

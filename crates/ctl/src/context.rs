@@ -58,7 +58,8 @@ impl Context {
                 return error.into();
             }
             Failure::feature(
-                "this server does not have this command: it is an etcd, or a Quorate that must be upgraded",
+                "the server does not support this command: it is running etcd or an older version \
+                 of Quorate",
             )
         })
     }

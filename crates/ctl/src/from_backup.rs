@@ -145,8 +145,8 @@ pub(crate) async fn read<T: Send + 'static>(
         && let Some(id) = settings.cert.as_deref().and_then(certificate_tenant)
     {
         return Err(Failure::arguments(format!(
-            "--cert selects the tenant {id:x}, but only --tenant selects one in a backup: use it, \
-             with the operator's certificate"
+            "--cert belongs to tenant {id:x}, but a certificate cannot select a tenant in a \
+             backup: use --tenant with the operator's certificate"
         )));
     }
     read_store(settings.tenant.clone(), location, work).await
@@ -281,8 +281,8 @@ impl Backup {
             && self.tenant_id.get() == store.tenant().map(|tenant| tenant.id)
         {
             note(format_args!(
-                "tenant {name} was restored before its revision {}. That has replaced all keys, \
-                 and is not shown as a write",
+                "tenant {name} was restored before revision {}. The restore replaced all keys and \
+                 is not shown as a write",
                 store.revision()
             ));
         }
@@ -292,8 +292,8 @@ impl Backup {
         };
         match self.tenant_id.replace(Some(id)) {
             Some(other) if other != id => Err(failed(format!(
-                "two tenants had the name {name} in this period of the backup: choose a shorter \
-                 one by its times"
+                "two tenants were named {name} during this time range: narrow the range using \
+                 timestamps"
             ))),
             _ => Ok(store),
         }
@@ -311,7 +311,7 @@ impl Backup {
         let periods = self.catalog.periods().into_iter();
         let periods = periods.map(|(first, last)| {
             format!(
-                "\nit has {} to {}",
+                "\nrestorable: {} to {}",
                 self.describe(first),
                 self.describe(last)
             )
@@ -320,7 +320,7 @@ impl Backup {
             BackupError::NotCovered(_) => failed(format!("{error}{}", String::from_iter(periods))),
             BackupError::Corrupt(name, _) => match self.catalog.before(name) {
                 Some(end) => failed(format!(
-                    "{error}\nto read up to {}, name {}",
+                    "{error}\nto read up to {}, specify {}",
                     self.describe(end),
                     self.tenant.as_ref().map_or("a revision", |_| "that time")
                 )),
@@ -395,14 +395,16 @@ impl Backup {
                 Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd::Complete),
                 Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
                     if position + 1 == count {
-                        note(format_args!("the last writes are missing, because {error}"));
+                        note(format_args!(
+                            "the latest writes are missing because {error}"
+                        ));
                         return Ok(ReplayEnd::CutShort(self.gap_after(revision)));
                     }
                     ends_with_damage = true;
                     (self.first_damaged)
                         .update(|first| first.into_iter().chain([revision.next()]).min());
                     note(format_args!(
-                        "continuing with the next full copy, because {error}"
+                        "continuing with the next full copy because {error}"
                     ));
                 }
                 Err(error) => return Err(self.explain(error)),

@@ -55,7 +55,7 @@ impl Printer {
 
     pub(crate) fn with_view(self, view: View, decodes: bool) -> Result<Self, Failure> {
         if decodes && self.format != Format::Simple {
-            let text = "--decode prints YAML, and is only for `--write-out=simple`";
+            let text = "--decode prints YAML and requires `--write-out=simple`";
             return Err(Failure::arguments(text));
         }
         Ok(Self {
@@ -203,10 +203,7 @@ pub(crate) fn note(text: impl Display) {
 
 /// Describes a value from Kubernetes that cannot be shown.
 pub(crate) fn undecoded(error: &Error, value: &[u8]) -> String {
-    format!(
-        "a Kubernetes object of {}, {error}",
-        size(value.len() as u64)
-    )
+    format!("Kubernetes object ({}), {error}", size(value.len() as u64))
 }
 
 /// Aligned columns with headings.

@@ -48,10 +48,13 @@ impl Backup {
                 let revision = response.restored_revision;
                 problems.extend(response.problems);
                 if (1..uploaded).contains(&revision) {
-                    problems.push(format!("the backup ends with revision {revision}, but the leader has uploaded {uploaded}"));
+                    problems.push(format!(
+                        "the backup ends at revision {revision}, but the leader \
+                        has uploaded {uploaded}"
+                    ));
                 }
                 if problems.is_empty() && matches!(context.print.format, Format::Simple) {
-                    let text = "all objects are intact, and a trial restore has succeeded";
+                    let text = "all objects are intact and a trial restore succeeded";
                     context
                         .print
                         .line(format_args!("{text}: revision {revision}"))?;
@@ -111,8 +114,9 @@ fn status(
     let no_leader = || Failure::error("there is no leader, and only a leader writes backups");
     let (name, status) = leader.ok_or_else(no_leader)?;
     let Some(backup) = &status.backup else {
-        let reason =
-            format!("the leader {name} writes no backups: start all members with --backup-to");
+        let reason = format!(
+            "continuous backup is off on the leader ({name}): start all members with --backup-to"
+        );
         return Err(Failure::error(reason));
     };
     if problems.is_empty() && backup.complete_at == 0 {
@@ -121,7 +125,7 @@ fn status(
     context.print.response(backup, |out| {
         let not = if backup.is_encrypted { "" } else { "not " };
         out.line(format_args!(
-            "{name} writes to {}, {not}encrypted",
+            "{name} is backing up to {}, {not}encrypted",
             backup.url
         ));
         if backup.complete_at > 0 {

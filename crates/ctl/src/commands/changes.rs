@@ -157,10 +157,10 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
 }
 
 /// Why a cluster, and a backup, lack revisions.
-pub(super) const COMPACTED: &str = "compacted: to read them from a backup, use --from-backup";
+pub(super) const COMPACTED: &str = "compacted: use --from-backup to read them from a backup";
 pub(super) const NOT_IN_BACKUP: &str = "not in the backup";
 /// The error after output with a hole.
-const INCOMPLETE: &str = "the output may be incomplete: the notes name what is missing";
+const INCOMPLETE: &str = "the output may be incomplete: see the notes above";
 
 /// Fails if a period ends before it begins. `default` is that of `--since`.
 pub(super) fn check_period(
@@ -170,7 +170,7 @@ pub(super) fn check_period(
 ) -> Result<(), Failure> {
     let until = until.unwrap_or_default();
     if (1..since.revision).contains(&until.revision) || (1..since.time).contains(&until.time) {
-        let reason = format!("--until is before --since, whose default is {default}");
+        let reason = format!("--until is before --since (default: {default})");
         return Err(Failure::arguments(reason));
     }
     Ok(())
@@ -188,7 +188,7 @@ pub(super) fn check_complete(gaps: &[Gap]) -> Result<(), Failure> {
 pub(super) fn check_current(stale: Option<ResponseHeader>) -> Result<(), Failure> {
     stale.map_or(Ok(()), |ResponseHeader { member_id, revision, .. }| {
         Err(Failure::error(format!(
-            "writes after revision {revision} may be missing, because member {member_id:x} has not \
+            "writes after revision {revision} may be missing because member {member_id:x} has not \
              caught up with a quorum: try again, or set --endpoints to another member"
         )))
     })
@@ -197,8 +197,8 @@ pub(super) fn check_current(stale: Option<ResponseHeader>) -> Result<(), Failure
 pub(super) fn note_gap(gap: &Gap, reason: &str) {
     let (first, last) = (gap.first_revision, gap.last_revision);
     match first {
-        0 => note(format_args!("the revisions up to {last} are {reason}")),
-        _ => note(format_args!("the revisions {first} to {last} are {reason}")),
+        0 => note(format_args!("revisions up to {last} are {reason}")),
+        _ => note(format_args!("revisions {first} to {last} are {reason}")),
     }
 }
 
@@ -233,10 +233,10 @@ impl Output {
         if self.renewals > 0 {
             let count = self.renewals;
             note(format_args!(
-                "renewals of Leases that are not shown: {count} (--renewals)"
+                "Lease renewals hidden: {count} (use --renewals to show them)"
             ));
         } else if self.lines == 0 {
-            note("there is no write in this period: for an earlier one, use --since");
+            note("no writes in this time range: use --since to look further back");
         }
     }
 }

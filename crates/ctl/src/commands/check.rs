@@ -121,7 +121,9 @@ impl Check {
                     return Err(Failure::exit(1));
                 }
                 if outcome.latencies.len() < writes {
-                    return Err(Failure::interrupted("interrupted; the keys are deleted"));
+                    return Err(Failure::interrupted(
+                        "interrupted; the test keys were deleted",
+                    ));
                 }
                 let text = format!("PASS: Approximate system memory used : {used:.2} MB.");
                 context.print.line(text)

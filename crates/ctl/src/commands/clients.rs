@@ -52,7 +52,11 @@ impl Clients {
         clients.sort_by_key(|(_, client)| Reverse(client.requests));
         context.print.columns(&response, &clients, row)?;
         for member in response.members.iter().filter(|one| !one.error.is_empty()) {
-            note!("{} {}: its clients are missing", member.name, member.error);
+            note!(
+                "{} {}: its clients are not listed",
+                member.name,
+                member.error
+            );
         }
         Ok(())
     }
@@ -70,7 +74,9 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
             .iter()
             .map(|one| format!("{} ({:x})", one.name, one.id));
         let names = Vec::from_iter(names).join(", ");
-        let text = format!("select the member of client {id} with --member: one of {names}");
+        let text = format!(
+            "use --member to specify which member client {id} is connected to: one of {names}"
+        );
         return Err(Failure::arguments(text));
     };
     let member_id = member.id;

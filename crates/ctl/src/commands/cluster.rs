@@ -78,8 +78,7 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
             failure.reason,
             Some(Reason::LoginTimedOut | Reason::NoLeader)
         ) {
-            failure.text +=
-                ". Nobody can log in without a quorum: the member's log says what to do";
+            failure.text += ". Logging in requires a quorum: see the member's log for what to do";
         }
         failure
     })?;
@@ -98,9 +97,9 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     let before = context.inspect(MembersRequest {}).await?;
     let response = context.inspect(ResizeRequest { size }).await?;
     let Some(timeout) = timeout else {
-        return context
-            .print
-            .response(&response, |out| out.line(format!("The size is now {size}")));
+        return context.print.response(&response, |out| {
+            out.line(format!("Cluster size set to {size}"))
+        });
     };
     // The members at the endpoints may be among those that are removed.
     let urls = before.members.iter().flat_map(|member| &member.client_urls);
@@ -122,8 +121,8 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
             Err(failure) if is_local && failure.reason == Some(Reason::MemberRemoved) => {
                 return context.print.response(&response, |out| {
                     out.line(format!(
-                        "The size is now {size}, and this member was removed. Before you stop \
-                         other servers, run `quoratectl status` on one that stays"
+                        "Cluster size set to {size}, and this member was removed. Before you stop \
+                         other servers, run `quoratectl status` on a remaining member"
                     ))
                 });
             }
@@ -136,7 +135,7 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
             status => {
                 let status = describe(&status?);
                 return Err(Failure::error(format!(
-                    "the cluster has not reached its size in time, and keeps trying:\n{status}"
+                    "timed out waiting for the resize, which continues in the background:\n{status}"
                 )));
             }
         }
@@ -158,8 +157,8 @@ async fn resize_before_scaling(
     // Also if the number stays: an earlier attempt may have set another size, and then failed.
     match resize(context, size, (size < servers).then_some(timeout)).await {
         Err(mut failure) if failure.reason == Some(Reason::LoginFailed) => {
-            failure.text += ". Correct the password in the Secret, or give root that password with \
-                             `quorate util reset-root-password` beside a member";
+            failure.text += ". Correct the password in the Secret, or set it as root's password by \
+                             running `quorate util reset-root-password` in a member's pod";
             Err(failure)
         }
         // Unlike a missing quorum, further servers cannot cure this.
@@ -191,10 +190,8 @@ fn voters(status: &MembersResponse) -> usize {
 
 fn describe(status: &MembersResponse) -> String {
     let mut lines = vec![match status.size {
-        0 => format!(
-            "voters: {}; no size, because the members run without --join",
-            voters(status)
-        ),
+        0 if voters(status) == 1 => "1 voter (static membership)".to_owned(),
+        0 => format!("{} voters (static membership)", voters(status)),
         size => format!("voters: {} of {size}", voters(status)),
     }];
     let mut members = Vec::from_iter(&status.members);
@@ -209,17 +206,17 @@ fn line(member: &Member) -> String {
         Member {
             is_reachable: false,
             ..
-        } => "does not respond",
+        } => "is not responding",
         Member {
             is_leader: true, ..
-        } => "leads",
+        } => "is the leader",
         Member {
             is_replica: true, ..
         } => "is a read replica",
         Member {
             is_learner: true, ..
-        } => "has no vote",
-        Member { .. } => "follows",
+        } => "is a learner",
+        Member { .. } => "is a follower",
     };
     format!(
         "  {} ({:x}, {}) {role}",

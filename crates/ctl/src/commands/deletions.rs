@@ -126,7 +126,7 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
     if response.more {
         note("older incidents are not shown: use --limit, --until or --namespace");
     } else if response.incidents.is_empty() {
-        note("no deletion was found in this period: for an earlier one, use --since");
+        note("no deletions in this time range: use --since to look further back");
     }
     if !problems.is_empty() {
         let problems = problems.join("; ");

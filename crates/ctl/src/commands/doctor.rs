@@ -68,7 +68,7 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
         Ok(response) => (response, None),
         Err(error) if error.reason() == Some(Reason::UnknownMethod) => (
             Default::default(),
-            Some("this server is an etcd, or a Quorate that must be upgraded".to_owned()),
+            Some("the server is running etcd or an older version of Quorate".to_owned()),
         ),
         Err(error) => (Default::default(), Some(Failure::from(error).text)),
     };
@@ -192,7 +192,7 @@ async fn query_member(
         let client = member_client(client, urls)?;
         let status = client.read(StatusRequest {}).await?;
         if !status.header.as_ref().is_some_and(is_expected_member) {
-            return Err(Failure::error("another server responds at its URL"));
+            return Err(Failure::error("a different server is listening at its URL"));
         }
         let metrics = client.http_get("/metrics").await.unwrap_or_default();
         Ok((status, Metrics::parse(&metrics)))
@@ -228,7 +228,8 @@ fn show(
     match print.format {
         Format::Json => {
             let problems = findings.iter().map(|finding| {
-                json!({"check": finding.check, "problem": finding.problem, "action": finding.action})
+                let (check, problem, action) = (finding.check, &finding.problem, &finding.action);
+                json!({"check": check, "problem": problem, "action": action})
             });
             let problems = Vec::from_iter(problems);
             let checks = if skipped.is_some() {

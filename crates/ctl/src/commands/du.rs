@@ -121,7 +121,7 @@ impl Du {
 }
 
 fn check_grouping(actual: Grouping, requested: Grouping) -> Result<(), Failure> {
-    let text = "this member groups only by prefix: upgrade it, or leave out --by";
+    let text = "this member can only group by prefix: upgrade it, or omit --by";
     (actual == requested)
         .then_some(())
         .ok_or_else(|| Failure::feature(text))

@@ -146,7 +146,8 @@ async fn health(Context { client, print }: &Context, which: Targets) -> Result<(
             let endpoint = quoted(check.endpoint.as_bytes());
             let (health, took, error) = (is_healthy(check), &check.took, &check.error);
             format!(
-                "\"Endpoint\" : {endpoint}\n\"Health\" : {health}\n\"Took\" : {took}\n\"Error\" : {error}\n"
+                "\"Endpoint\" : {endpoint}\n\"Health\" : {health}\n\"Took\" : {took}\n\"Error\" : \
+                 {error}\n"
             )
         };
         show(*print, &checks, row, json, fields)?;

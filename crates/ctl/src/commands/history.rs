@@ -22,7 +22,7 @@ const MAX_COMPARED: usize = 64 << 10;
 const MAX_LINES: usize = 40;
 /// Maximum length of a line about a Kubernetes object. One field can hold a whole file.
 const MAX_LINE_CHARS: usize = 1_000;
-const SAME: &str = "  (the same value)";
+const SAME: &str = "  (unchanged)";
 
 /// Show a key's versions and what changed in each, newest first.
 ///
@@ -61,7 +61,7 @@ impl History {
         if all.is_empty() {
             check_complete(&gaps)?;
             return Err(Failure::error(
-                "there is no version of this key: it was never written, or its history is compacted",
+                "no versions found: the key was never written, or its history was compacted",
             ));
         }
         check_secrets(context.print, &response.versions)?;
@@ -239,7 +239,7 @@ pub(super) fn check_secrets<'a>(
     let is_raw = print.format != Format::Simple && !print.view.secrets;
     match is_raw && versions.into_iter().any(is_secret) {
         true => Err(Failure::error(
-            "this output format cannot hide the data of a Secret or of a damaged object: add --show-secrets",
+            "this output format cannot redact Secrets or corrupt objects: add --show-secrets",
         )),
         false => Ok(()),
     }
@@ -349,7 +349,7 @@ mod tests {
         assert_eq!(changes(b"", b"1"), ["  +1"]);
         assert_eq!(changes(b"1", b"2"), ["  -1", "  +2"]);
         assert_eq!(changes(b"a\nb\nc\n", b"a\nB\nc\n"), ["  -b", "  +B"]);
-        assert_eq!(changes(b"1", b"1"), ["  (the same value)"]);
+        assert_eq!(changes(b"1", b"1"), ["  (unchanged)"]);
         assert_eq!(changes(b"", b"\x1b[2J"), [r"  +\x1b[2J"]);
         assert_eq!(changes(b"1", b"\xff"), ["  (not text, 1 B)"]);
         let long = "line\n".repeat(41);

@@ -212,7 +212,7 @@ fn describe(job: &inspect::Job) -> String {
         text += &format!(" ({progress})");
     }
     if let Some(step) = next_step(job) {
-        text += &format!(". Unless its command still runs, {step}");
+        text += &format!(". If its command is no longer running, {step}");
     }
     text
 }
@@ -225,20 +225,20 @@ pub(super) fn next_step(job: &inspect::Job) -> Option<String> {
             "continue with `{command}`, or delete the copy with `quoratectl job cancel {id}`"
         )),
         Step::Prepared => Some(format!(
-            "fetch the old cluster's verdict with `{command}`. If that cluster is lost for good, \
-             serve the copy with `quoratectl job finish {id} --force`, or delete it with \
-             `quoratectl job cancel {id} --force`"
+            "fetch the outcome from the old cluster with `{command}`. If that cluster is \
+             permanently lost, serve the copy with `quoratectl job finish {id} --force`, or delete \
+             it with `quoratectl job cancel {id} --force`"
         )),
         Step::Delivering if job.outcome() == Outcome::Done => Some(format!(
-            "deliver the verdict with `{command}`: until then, the tenant may not be served. If \
-             the new cluster is lost for good, nobody serves it: rescue its data with `quoratectl \
-             tenant clone {} NEW`, and then run `quoratectl job finish {id} --force`",
+            "deliver the outcome with `{command}`: until then, the tenant may be unavailable. If \
+             the new cluster is permanently lost, the tenant is offline: rescue its data with \
+             `quoratectl tenant clone {} NEW`, and then run `quoratectl job finish {id} --force`",
             job.tenant
         )),
         Step::Delivering => Some(format!(
-            "deliver the verdict with `{command}`, which also tries again, or with --abort instead \
-             of --cut-over. If the new cluster is lost for good, run `quoratectl job finish {id} \
-             --force`"
+            "deliver the outcome with `{command}`, which also retries the move, or with --abort \
+             instead of --cut-over. If the new cluster is permanently lost, run `quoratectl job \
+             finish {id} --force`"
         )),
         Step::Copying | Step::Aborted | Step::Holding | Step::Finished => None,
     }

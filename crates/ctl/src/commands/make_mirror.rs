@@ -113,7 +113,7 @@ impl MakeMirror {
             if response.canceled {
                 return Err(Failure::error(match response.compact_revision {
                     0 => response.cancel_reason,
-                    _ => format!("{COMPACTED}; start the mirror again, without --rev"),
+                    _ => format!("{COMPACTED}; restart make-mirror without --rev"),
                 }));
             }
             let mut revision = 0;
@@ -136,7 +136,8 @@ impl MakeMirror {
         let dest_prefix = self.dest_prefix.filter(|text| !text.is_empty());
         let new_prefix = match (dest_prefix, self.no_dest_prefix) {
             (Some(_), true) => {
-                let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
+                let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, \
+                            choose one";
                 return Err(Failure::arguments(text));
             }
             (Some(prefix), false) => bytes(&prefix),

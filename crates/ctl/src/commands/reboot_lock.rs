@@ -106,8 +106,8 @@ async fn status(Context { print, .. }: &Context, group: &Group<'_>) -> Result<()
     Ok(())
 }
 
-/// Runs a command with a place, and releases the place only if the machine certainly stays up. A
-/// place that the machine already had is kept, because its first user may be rebooting the machine.
+/// Runs a command with a slot, and releases the slot only if the machine certainly stays up. A
+/// slot that the machine already had is kept, because its first user may be rebooting the machine.
 async fn run(
     group: &Group<'_>,
     machine: &str,
@@ -124,20 +124,21 @@ async fn run(
         let released = group.unlock(machine).await;
         return done.and(released);
     }
-    note!("{machine} keeps its place: run `quoratectl reboot-lock unlock` after the reboot");
+    note!("{machine} still holds its slot: run `quoratectl reboot-lock unlock` after the reboot");
     done
 }
 
 /// Takes a lock on this machine, so that `reboot-lock unlock` fails while a command runs with the
-/// place. The command holds it too, because it may outlive this process.
+/// slot. The command holds it too, because it may outlive this process.
 fn lock_locally(machine: &str) -> Result<OwnedFd, Failure> {
     quorate_os::try_machine_lock(&format!("quorate-reboot-lock/{machine}"))?.ok_or_else(|| {
-        let text = format!("a command still runs with the place of {machine}: wait, or stop it");
+        let text =
+            format!("a running command holds the slot for {machine}: wait for it, or stop it");
         Failure::error(text)
     })
 }
 
-/// The places of a group: one document in the cluster, which all machines share.
+/// The slots of a group: one document in the cluster, which all machines share.
 struct Group<'a> {
     client: &'a Client,
     key: Bytes,
@@ -152,13 +153,13 @@ impl Group<'_> {
         self.client.idempotent_txn(&Semaphore::get(&self.key)).await
     }
 
-    /// Takes a place, or waits for it. False if the machine had one.
+    /// Takes a slot, or waits for it. False if the machine had one.
     async fn lock(&self, machine: &str, waits: bool) -> Result<bool, Failure> {
         let now_s = || unix_ms(SystemTime::now()) / 1_000;
         let lock = |semaphore: &mut Semaphore| semaphore.lock(machine, now_s());
         let is_new = self.change(lock, waits).await?;
         if !is_new {
-            note!("{machine} already has a place");
+            note!("{machine} already holds a slot");
         }
         Ok(is_new)
     }
@@ -166,7 +167,7 @@ impl Group<'_> {
     async fn unlock(&self, machine: &str) -> Result<(), Failure> {
         let unlock = |semaphore: &mut Semaphore| semaphore.unlock(machine);
         if !self.change(unlock, false).await? {
-            note!("{machine} has no place");
+            note!("{machine} does not hold a slot");
         }
         Ok(())
     }

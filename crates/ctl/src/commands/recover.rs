@@ -25,9 +25,10 @@ use crate::print::{Format, Printer, key, note};
 /// A member searches its whole history in one request.
 const MIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 const MANIFEST_WARNING: &str = "passing these manifests to `kubectl apply` records all their \
-    fields as last-applied, and makes kubectl their field manager. The owner's next \
-    `kubectl apply` can then reset fields such as replicas, and `helm upgrade` can fail with a \
-    conflict. To avoid that, use --apply";
+                                fields as last-applied and makes kubectl their field manager. The \
+                                owner's next `kubectl apply` can then reset fields such as \
+                                replicas, and `helm upgrade` can fail with a conflict. To avoid \
+                                that, use --apply";
 const REPEAT: &str = "run the same command again to continue";
 
 /// Recover deleted Kubernetes objects.
@@ -114,9 +115,7 @@ impl Recover {
     pub(super) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let print = context.print;
         if self.apply && print.format != Format::Simple {
-            return Err(Failure::arguments(
-                "--apply is only for `--write-out=simple`",
-            ));
+            return Err(Failure::arguments("--apply requires `--write-out=simple`"));
         }
         // Mistakes are reported before a search that can take minutes.
         let search = self.search(print)?;
@@ -144,7 +143,8 @@ impl Recover {
         });
         let words: Option<Vec<_>> = words.iter().map(|word| str::from_utf8(word).ok()).collect();
         let objects = words.and_then(|words| ObjectPattern::parse_all(&words));
-        let usage = "name objects as RESOURCE/NAME, such as `deployment/web service/web -n shop`";
+        let usage =
+            "specify objects as RESOURCE/NAME, such as `deployment/web service/web -n shop`";
         let keyring = self
             .encryption_provider_config
             .as_deref()
@@ -199,7 +199,7 @@ impl Recover {
         let (objects, generated) = (response.objects, response.generated);
         if objects + generated > 0 {
             note(format_args!(
-                "objects found: {objects}; left out because Kubernetes creates them: {generated}"
+                "objects found: {objects}; skipped because Kubernetes recreates them: {generated}"
             ));
         }
         if !self.apply && objects > 0 {
@@ -224,9 +224,9 @@ impl Recover {
                 "objects that cannot be recovered: {errors}"
             ))),
             (0, _) if response.notes.is_empty() => {
-                Err(failed(format!("no object was found: {advice}")))
+                Err(failed(format!("no objects found: {advice}")))
             }
-            (0, _) => Err(failed("all objects are left out: see the notes")),
+            (0, _) => Err(failed("all objects were skipped: see the notes above")),
             _ => check_complete(&response.gaps),
         }
     }
@@ -237,8 +237,8 @@ impl Recover {
         match is_other.transpose().map_err(failed)?.flatten() {
             Some(true) if !self.allow_other_cluster => {
                 return Err(failed(format!(
-                    "the objects come from another cluster than context {cluster}, so nothing was \
-                     written: choose the right --context, or use --allow-other-cluster"
+                    "the objects come from a different cluster than context {cluster}, so nothing \
+                     was written: choose the right --context, or use --allow-other-cluster"
                 )));
             }
             Some(_) => {}
@@ -266,7 +266,7 @@ impl Recover {
         ))?;
         let completeness = completeness.and(match plan.blocked() {
             0 => Ok(()),
-            count => Err(failed(format!("objects that are blocked: {count}"))),
+            count => Err(failed(format!("blocked objects: {count}"))),
         });
         if self.dry_run || pending == 0 {
             return completeness;
@@ -288,7 +288,7 @@ impl Recover {
         match plan.pending() + plan.blocked() {
             0 => completeness,
             count => Err(failed(format!(
-                "objects not recovered: {count}. Fix the cause, and {REPEAT}"
+                "objects not recovered: {count}. Fix the cause and {REPEAT}"
             ))),
         }
     }

@@ -62,7 +62,8 @@ impl Role {
             }
             Self::GrantPermission { role, kind, keys } => {
                 let arguments = role.zip(kind).filter(|_| !keys.keys.is_empty());
-                let error = "role grant command requires role name, permission type, and key [endkey] as its argument";
+                let error = "role grant command requires role name, permission type, and key \
+                             [endkey] as its argument";
                 let (name, kind) = required(arguments, error)?;
                 let text = format!("Role {name} updated");
                 let perm = Some(permission(&kind, &keys)?);
@@ -71,7 +72,8 @@ impl Role {
             }
             Self::RevokePermission { role, keys } => {
                 let role = role.filter(|_| !keys.keys.is_empty());
-                let error = "role revoke-permission command requires role name and key [endkey] as its argument";
+                let error = "role revoke-permission command requires role name and key [endkey] as \
+                             its argument";
                 let role = required(role, error)?;
                 let (key, range_end) = range(&keys)?;
                 let what = if range_end.is_empty() { "key" } else { "range" };

@@ -143,7 +143,7 @@ async fn save(context: &Context, default_store: bool, mut out: File) -> Result<S
     }
     drop(progress);
     if tail.len() < CHECKSUM_BYTES || hasher.finalize()[..] != tail[..] {
-        let text = "the snapshot was corrupted in transit: its checksum is wrong. Save it again";
+        let text = "the snapshot was corrupted in transit (checksum mismatch): try again";
         return Err(Failure::error(text));
     }
     out.sync_all()?;

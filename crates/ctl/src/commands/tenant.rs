@@ -113,7 +113,7 @@ impl Tenant {
                     ));
                 }
                 context
-                    .write(request, &format!("Tenant {name} changed"))
+                    .write(request, &format!("Tenant {name} updated"))
                     .await
             }
             Self::Delete { name, force } => delete(context, name, force).await,
@@ -130,7 +130,7 @@ impl Tenant {
 /// A request without a name would list all tenants.
 fn named(name: String) -> Result<TenantsRequest, Failure> {
     match name.is_empty() {
-        true => Err(Failure::arguments("the name of the tenant is empty")),
+        true => Err(Failure::arguments("the tenant name is empty")),
         false => Ok(TenantsRequest { name }),
     }
 }
@@ -148,11 +148,11 @@ async fn create(context: &Context, name: &str, settings: &Settings) -> Result<()
         .client
         .write(settings.request(Action::Create, name))
         .await?;
-    let text = format!("Tenant {name} created, with the id {:x}", response.id);
+    let text = format!("Tenant {name} created with ID {:x}", response.id);
     context.print.response(&response, |out| out.line(text))?;
     if settings.open != Some(true) {
         note!(
-            "Its clients need a certificate (`quoratectl tenant certificate {name}`), or a user \
+            "Clients need a certificate (`quoratectl tenant certificate {name}`) or a user \
              (`quoratectl --tenant {name} user add root`, then `auth enable`)."
         );
     }
@@ -178,7 +178,7 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
             }
             Some(_) => {
                 request.set_action(Action::Set);
-                "changed"
+                "updated"
             }
         };
         let response = match write_with_retries(context, request).await {
@@ -229,7 +229,7 @@ async fn delete(context: &Context, name: String, force: bool) -> Result<(), Fail
     ) = find(context, name).await?;
     if keys > 0 && !force && status != Status::Moved as i32 {
         return Err(Failure::error(format!(
-            "tenant {name} has {keys} keys: to delete it with all of them, add --force"
+            "tenant {name} has {keys} keys: add --force to delete it anyway"
         )));
     }
     if !force && status == Status::Moved as i32 {
@@ -317,8 +317,8 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
         ]
     };
     format!(
-        "{text}\n{}\nThis member uses {} for the tenant's connections.\n\
-         Since its start, it has logged {} and used {:.1} s of thread time for the tenant.\n",
+        "{text}\n{}\nThis member is using {} for the tenant's connections.\nSince it started, it \
+         has logged {} and used {:.1} s of thread time for the tenant.\n",
         crate::print::columns(&tenant.limits, row),
         size(load.buffer_memory_bytes),
         size(load.logged_bytes),

@@ -199,7 +199,7 @@ impl Rates {
         let before = before.filter(|past| past.error.is_empty() && past.uptime_ms <= now.uptime_ms);
         let Some(before) = before.filter(|_| now.error.is_empty()) else {
             let reason = match &now.error[..] {
-                "" => "has only just begun to answer",
+                "" => "just came online",
                 error => error,
             };
             self.missing.push((now.name.clone(), reason.to_owned()));

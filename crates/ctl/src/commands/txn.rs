@@ -58,7 +58,7 @@ impl Txn {
         loop {
             let mut line = Vec::new();
             if stdin().lock().read_until(b'\n', &mut line)? == 0 {
-                let text = "EOF: compares, successes and failures each end with an empty line";
+                let text = "EOF: compares, successes and failures must each end with an empty line";
                 return Err(Failure::input(text));
             }
             match line.trim_ascii() {
@@ -159,8 +159,7 @@ mod tests {
         assert_eq!(condition.target_union, Some(value));
         // The value has a no-break space.
         let request = operation(b"p \xff a\xc2\xa0b").unwrap().request;
-        assert!(
-            matches!(request, Some(Request::RequestPut(put)) if put.key == b"\xff"[..] && put.value == "a\u{a0}b")
-        );
+        assert!(matches!(request, Some(Request::RequestPut(put))
+                if put.key == b"\xff"[..] && put.value == "a\u{a0}b"));
     }
 }

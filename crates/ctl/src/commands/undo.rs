@@ -12,10 +12,10 @@ use crate::print::{Format, Text, key};
 const RISKS: &str = "\
 Writing them here bypasses the API server:
   - An object that was terminating is deleted again, and a namespace takes its contents with it.
-  - A Service can get an address or a node port that another one has by now.
+  - A Service can get an IP address or node port that is now used by another Service.
   - The garbage collector deletes an object whose owner is missing.
   - An encrypted value whose key was retired makes every list of its kind fail.
-  - A deletion skips finalizers, so volumes and load balancers stay behind.";
+  - A deletion skips finalizers, so volumes and load balancers are left behind.";
 
 /// Undo accidental writes or deletes (for Kubernetes objects, use `recover`).
 ///
@@ -64,7 +64,7 @@ impl Undo {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (is_text, print) = (context.print.format == Format::Simple, context.print);
         if !is_text && !self.dry_run && !self.yes {
-            let text = "this output format needs --yes, or --dry-run to only print the difference";
+            let text = "this output format requires --yes or --dry-run";
             return Err(Failure::arguments(text));
         }
         let mut request = self.request()?;
@@ -87,7 +87,7 @@ impl Undo {
             let left_out = done.keys.iter().filter_map(left_out_line);
             let reasons = Vec::from_iter(left_out).join("\n");
             return Err(Failure::error(format!(
-                "nothing was written, because the keys can no longer be restored:\n{reasons}"
+                "nothing was written because the keys can no longer be restored:\n{reasons}"
             )));
         }
         print.response(&done, |out| {
@@ -108,15 +108,14 @@ impl Undo {
     fn check_overrides(&self, found: &UndoResponse) -> Result<(), Failure> {
         if found.kubernetes_objects > 0 && !self.bypass_kubernetes {
             return Err(Failure::error(format!(
-                "nothing was written, because {} to Kubernetes: use \
-                 `quoratectl recover`, or accept the risks with \
-                 --bypass-kubernetes",
+                "nothing was written because {} to Kubernetes: use `quoratectl recover`, or accept \
+                 the risks with --bypass-kubernetes",
                 count(found.kubernetes_objects, "key belongs", "keys belong"),
             )));
         }
         if found.changed_again > 0 && !self.overwrite {
             return Err(Failure::error(format!(
-                "{} changed again after revision {}: use --overwrite to undo these changes, too",
+                "{} changed again after revision {}: use --overwrite to also undo those changes",
                 count(found.changed_again, "key was", "keys were"),
                 self.revision.unwrap_or(0)
             )));
@@ -157,8 +156,8 @@ impl Undo {
         if found.kubernetes_objects > 0 {
             let keys = count(found.kubernetes_objects, "key belongs", "keys belong");
             out.line(format_args!(
-                "{keys} to Kubernetes, whose objects `quoratectl recover` brings back safely.\n\
-                 {RISKS}"
+                "{keys} to Kubernetes: use `quoratectl recover` to bring objects back \
+                 safely.\n{RISKS}"
             ));
         }
     }
@@ -174,7 +173,7 @@ fn summary(found: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
     };
     add(found.restored, restore);
     add(found.deleted, delete);
-    add(found.left_out, "left out");
+    add(found.left_out, "skipped");
     if found.restored + found.deleted == 0 {
         parts.push("nothing to undo".to_owned());
     }
@@ -183,17 +182,16 @@ fn summary(found: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
 
 fn left_out_line(difference: &KeyDifference) -> Option<String> {
     let (name, reason) = (key(&difference.key), &difference.left_out);
-    (!reason.is_empty()).then(|| format!("{name}: left out, {reason}"))
+    (!reason.is_empty()).then(|| format!("{name}: skipped, {reason}"))
 }
 
 /// Asks on the terminal.
 pub(super) fn confirm(verb: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() {
-        let text =
-            format!("nothing was written: use --yes to {verb} without a question on a terminal");
+        let text = format!("nothing was written: use --yes to {verb} non-interactively");
         return Err(Failure::error(text));
     }
-    write!(stderr(), "Write this? [y/N] ")?;
+    write!(stderr(), "Apply these changes? [y/N] ")?;
     let mut input = String::new();
     stdin().lock().read_line(&mut input)?;
     match input.trim() {

@@ -56,7 +56,7 @@ pub(crate) enum Upgrade {
 fn release(version: &str) -> Result<Release, String> {
     find(RELEASES, version.trim_start_matches('v')).ok_or_else(|| {
         let known = Vec::from_iter(RELEASES.iter().map(|release| release.version)).join(", ");
-        format!("this program knows the versions {known}; for a later one, use its quoratectl")
+        format!("known versions are {known}; for a newer version, use that version's quoratectl")
     })
 }
 
@@ -85,14 +85,14 @@ impl Upgrade {
                     .to_string()
             }
             Format::Simple if !obstacles.is_empty() => format!(
-                "do not change to {version} now:\n  {}",
+                "not safe to switch to {version} now:\n  {}",
                 [obstacles.as_slice(), warning.as_slice()]
                     .concat()
                     .join("\n  ")
             ),
             Format::Simple if order.is_empty() => format!("all members run {version}"),
             Format::Simple => format!(
-                "change to {version} in this order: {}\n  {}",
+                "switch to {version} in this order: {}\n  {}",
                 order.join(", "),
                 notes.join("\n  ")
             ),
@@ -122,12 +122,17 @@ fn obstacles(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<St
         let name = member.name();
         let Some(running) = running(releases, member) else {
             return Some(format!(
-                "{name} runs an unknown version: use its quoratectl, or `quorate migrate` if it is an etcd"
+                "{name} is running an unknown version: use that version's quoratectl, or `quorate \
+                 migrate` if it is etcd"
             ));
         };
-        let format = member.metrics.total("quorate_data_format").map_or(running.format, |format| format as u32);
+        let format = member
+            .metrics
+            .total("quorate_data_format")
+            .map_or(running.format, |format| format as u32);
         (format > target.format).then(|| format!(
-            "{} cannot read the data of {name}: the cluster was created by a later version, or has used its features",
+            "{} cannot read the data on {name}: the cluster was created by a newer version or has \
+             used newer features",
             target.version
         ))
     });
@@ -157,16 +162,17 @@ fn notes(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String
         .iter()
         .filter(|release| (oldest + 1..=target.format).contains(&release.format));
     let back = match Vec::from_iter(newer.map(|release| release.features)).join(", ") {
-        features if features.is_empty() => "you can go back at any time".to_owned(),
+        features if features.is_empty() => "you can roll back at any time".to_owned(),
         features => format!(
-            "you can go back until all members are upgraded and the cluster uses {features}"
+            "you can roll back until all members are upgraded and the cluster uses {features}"
         ),
     };
     let availability = match cluster.voters() {
         ..3 => {
-            "the cluster is unavailable during each restart, because it has fewer than 3 voting members"
+            "the cluster will be unavailable during each restart because it has fewer than 3 \
+             voting members"
         }
-        _ => "the cluster stays available",
+        _ => "the cluster will stay available",
     };
     vec![availability.to_owned(), back]
 }
@@ -311,9 +317,9 @@ mod tests {
         cluster.members[0].status.as_mut().unwrap().raft_index = 1_000_000;
         let found = obstacles(TWO, &cluster, TWO[0]).join("\n");
         for text in [
-            "data of m1",
-            "m2 runs an unknown",
-            "m3 does not respond",
+            "data on m1",
+            "m2 is running an unknown",
+            "m3 is not responding",
             "m4 is catching up",
         ] {
             assert!(found.contains(text), "{found}");

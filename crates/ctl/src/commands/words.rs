@@ -25,7 +25,7 @@ pub(super) fn command<T: Subcommand>(line: &[u8]) -> Result<T, Failure> {
 }
 
 fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
-    let unterminated = || Failure::input("a quote is not closed, or an escape is invalid");
+    let unterminated = || Failure::input("unterminated quote or invalid escape sequence");
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.first() {

@@ -21,7 +21,7 @@ use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use crate::context::Context;
 
-const LOST: &str = "the lock is lost: its key was deleted or its lease expired";
+const LOST: &str = "lost the lock: its key was deleted or its lease expired";
 
 /// Waits for a lock or leadership, then holds it until a signal arrives, or while the command runs.
 ///

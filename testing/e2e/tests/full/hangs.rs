@@ -80,7 +80,7 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     let is_ready = || http::get(port, "/readyz").is_ok_and(|response| response.status == 200);
     wait_until("an unready member", || !is_ready());
     hung.process().wait_for_log("disk sync stalled");
-    let finding = format!("writing the log of {}", hung.name);
+    let finding = format!("writing the log on {}", hung.name);
     wait_until("a finding", || {
         leader.ctl(&["doctor"]).text.contains(&finding)
     });

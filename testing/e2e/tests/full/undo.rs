@@ -25,7 +25,7 @@ fn undo_while_the_lease_ends(member: &Member) -> Output {
     undo.wait_for_log("[y/N]");
     member.call("lease/revoke", json!({"ID": 7}));
     undo.write("y\n");
-    undo.wait_for_log("left out");
+    undo.wait_for_log("skipped");
     undo.wait()
 }
 
@@ -45,6 +45,6 @@ fn undo_lists_the_keys_whose_lease_ends_during_the_prompt() {
     let [member] = cluster(&[]);
     member.put("k/permanent", "1");
     let text = undo_while_the_lease_ends(&member).success();
-    assert!(text.contains("1 key restored, 1 key left out"), "{text}");
+    assert!(text.contains("1 key restored, 1 key skipped"), "{text}");
     assert_eq!(member.get("k/permanent").as_deref(), Some("1"));
 }

@@ -88,7 +88,7 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
     });
 
     let close = |flags: &[&str]| first.ctl(&[&["clients", "close", &row[1]], flags].concat());
-    assert!(close(&[]).failure().contains("with --member"));
+    assert!(close(&[]).failure().contains("use --member"));
     assert!(close(&["--member=m2"]).failure().contains("did not answer"));
     close(&["--member=m1"]).success();
     assert!(close(&["--member=m1"]).failure().contains("has no client"));

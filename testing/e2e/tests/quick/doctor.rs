@@ -11,7 +11,7 @@ fn an_unreachable_advertised_url_is_not_a_missing_leader() {
         let [member] = cluster(&[&format!("--advertise-client-urls={url}")]);
         member.put("a", "b");
         let text = member.ctl(&["doctor"]).failure();
-        assert!(text.contains("m0 runs, but cannot be reached"), "{text}");
+        assert!(text.contains("m0 is running but unreachable"), "{text}");
         assert!(!text.contains("no leader") && !text.contains("force-new"));
         member.ctl(&["upgrade", "check", "0.1.0"]).success();
     }
@@ -74,7 +74,7 @@ fn guests_of_the_v2_api_leave_a_cluster_open() {
     member.v2("PUT", "auth/enable", "").text();
     let doctor = |user| member.ctl(&[user, "doctor", "--dial-timeout=60s"]).text;
     let text = doctor("--user=root:r");
-    assert!(text.contains("has the role guest"), "{text}");
+    assert!(text.contains("gets the guest role"), "{text}");
     let text = doctor("--user=ann:a");
     assert!(
         text.contains("open peer ports (etcdserver: permission denied)"),
@@ -268,11 +268,11 @@ fn doctor_works_without_a_quorum() {
         let output = first.ctl(&["doctor"]);
         assert_eq!(output.code, Some(1), "{output:?}");
         assert_eq!(
-            output.text.matches(" does not respond: ").count(),
+            output.text.matches(" is not responding: ").count(),
             2,
             "{output:?}"
         );
-        output.text.contains("there is no leader") && output.text.contains("were not checked")
+        output.text.contains("there is no leader") && output.text.contains("cannot check tenants")
     });
 }
 

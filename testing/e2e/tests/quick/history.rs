@@ -232,7 +232,7 @@ fn damage_after_the_last_full_copy_fails_each_read_that_reaches_it() -> anyhow::
         (&["recover", KEY], "replicas: 1"),
     ] {
         let text = read_backup(&backup, arguments).failure();
-        let is_noted = text.contains("the revisions 4 to 9 are not in the backup");
+        let is_noted = text.contains("revisions 4 to 9 are not in the backup");
         assert!(is_noted && text.contains(found), "{text}");
     }
     let text = read_backup(&backup, &["get", KEY]).failure();
@@ -283,7 +283,7 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
         let revisions = lines.filter_map(|line| line.strip_prefix("revision ")?.get(..1));
         let has_gap = output
             .text
-            .contains("the revisions 5 to 6 are not in the backup");
+            .contains("revisions 5 to 6 are not in the backup");
         assert_eq!(output.code, Some(has_gap.into()), "{}", output.text);
         (String::from_iter(revisions), has_gap)
     };
@@ -315,7 +315,7 @@ fn damage_before_the_first_write_of_a_period_is_not_taken_for_a_young_backup() -
     }
     for arguments in [&["changes"][..], &["recover", "--namespace=shop"]] {
         let text = read_backup(&backup, arguments).failure();
-        let is_noted = text.contains("the revisions 2 to 3 are not in the backup");
+        let is_noted = text.contains("revisions 2 to 3 are not in the backup");
         assert!(is_noted && text.contains(other), "{text}");
     }
     for (file, _, revision) in objects(&backup, "full")? {

@@ -39,7 +39,7 @@ fn tenants_are_created_changed_and_deleted() {
     }
     assert_eq!(member.get("key"), None);
     let doctor = || ctl(&member, "doctor").failure();
-    assert!(doctor().contains("a uses 100 % of its --max-keys"));
+    assert!(doctor().contains("a is using 100% of its --max-keys"));
 
     ctl(&member, "tenant set a --suspended --max-keys=0").success();
     assert!(ctl(&member, "tenant list").success().contains("suspended"));
@@ -76,10 +76,10 @@ fn a_file_of_tenants_is_applied_as_often_as_needed() {
     let first = format!("# Shops\n\na --open --max-keys=5 # small\n{many}");
     assert_eq!(apply(&first).success().matches("created").count(), 301);
     assert_eq!(apply(&first).success(), "");
-    assert_eq!(apply("a\n").success(), "Tenant a changed\n");
+    assert_eq!(apply("a\n").success(), "Tenant a updated\n");
     for (text, error) in [
         ("b\nc --max-kyes=1", "line 2: unexpected"),
-        ("b\nb", "line 2: b is there twice"),
+        ("b\nb", "line 2: b is listed twice"),
     ] {
         assert!(apply(text).failure().contains(error), "{text}");
     }
@@ -110,7 +110,7 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
     );
     assert_eq!(ctl(&member, "alarm list").success(), "");
     let findings = ctl(&member, "doctor").failure();
-    assert!(findings.contains("a has the alarm NOSPACE"), "{findings}");
+    assert!(findings.contains("a has a NOSPACE alarm"), "{findings}");
     put("b").success();
     member.put("key", "1");
 
@@ -126,7 +126,7 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
     let (port, headers) = (member.client.number, [("quorate-tenant", "a")]);
     request(port, "POST", "/v3/maintenance/alarm", &headers, alarm).unwrap();
     let findings = ctl(&member, "doctor").failure();
-    assert!(findings.contains("a has the alarm CORRUPT"), "{findings}");
+    assert!(findings.contains("a has a CORRUPT alarm"), "{findings}");
     ctl(&member, "--tenant=a alarm disarm").success();
     ctl(&member, "--tenant=a del key").success();
 }
@@ -139,7 +139,7 @@ fn doctor_reports_refusals_on_another_member_and_notes_overcommitment() {
     let host = [("Host", "a.etcd.test")];
     let grant = || members[1].http("POST", "/v3/lease/grant", &host, r#"{"TTL": 600}"#);
     assert_eq!([grant().status, grant().status], [200, 429]);
-    let problem = "limits: a has reached its --max-leases of 1. Refusals: 1 on m1";
+    let problem = "limits: a has reached its --max-leases of 1. Rejections: 1 on m1";
     wait_until(problem, || {
         ctl(&members[0], "doctor").text.contains(problem)
     });
@@ -258,7 +258,7 @@ fn a_certificate_is_written_only_if_it_reaches_its_tenant() {
     member.wait_ready();
     let text = run_in("quoratectl", &issue).success();
     assert!(
-        text.contains("--etcd-keyfile") && !text.contains("not tested"),
+        text.contains("--etcd-keyfile") && !text.contains("could not test"),
         "{text}"
     );
     let text = run_in(
@@ -266,5 +266,8 @@ fn a_certificate_is_written_only_if_it_reaches_its_tenant() {
         "--cert=a.crt --key=a.key get k --from-backup=b",
     )
     .failure();
-    assert!(text.contains("only --tenant selects one"), "{text}");
+    assert!(
+        text.contains("cannot select a tenant in a backup"),
+        "{text}"
+    );
 }

@@ -61,7 +61,7 @@ struct Test {
 impl Test {
     /// First with wrong credentials.
     fn enable_backups(&mut self) -> Result<()> {
-        self.await_output("backup status", "writes no backups")?;
+        self.await_output("backup status", "continuous backup is off")?;
         // A full copy has several parts.
         self.runtime.block_on(async {
             let mut client = grpc::kv(self.members[0].client.number)?;

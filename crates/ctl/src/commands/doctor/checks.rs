@@ -118,8 +118,8 @@ impl Cluster {
         let is_behind = committed.saturating_sub(status.raft_applied_index) > MAX_ENTRIES_BEHIND;
         let is_quarantined = member.metrics.total("quorate_quarantined") == Some(1.0);
         (is_behind || is_quarantined || status.leader == 0).then(|| {
-            let problem = format!("{} is catching up, or knows no leader", member.name());
-            finding("members", problem, "wait, or read its log")
+            let problem = format!("{} is catching up or has no leader", member.name());
+            finding("members", problem, "wait, or check its log")
         })
     }
 
@@ -130,8 +130,9 @@ impl Cluster {
 
     fn different_clusters(&self) -> Option<Finding> {
         let endpoints = self.endpoints.iter().map(|(endpoint, id)| (endpoint, *id));
-        let action = "if they should be one cluster, some servers ran before they were configured, or with other settings: \
-                      correct --initial-cluster on these, delete their data directories, and start them again";
+        let action = "if this should be one cluster, some servers first started with missing or \
+                      different settings: fix --initial-cluster on those servers, delete their \
+                      data directories, and restart them";
         let problem = different_clusters(endpoints)?;
         Some(finding("members", problem, action))
     }
@@ -155,8 +156,9 @@ impl Cluster {
             return unreachable_url(member, error).filter(|_| !self.is_local_only(member));
         }
         (!member.member.name.is_empty()).then(|| {
-            let problem = format!("{} does not respond: {error}", member.name());
-            let action = "check that its process runs, and that its --advertise-client-urls can be reached from here";
+            let problem = format!("{} is not responding: {error}", member.name());
+            let action = "check that it is running and that its --advertise-client-urls are \
+                          reachable from here";
             finding("members", problem, action)
         })
     }
@@ -171,20 +173,23 @@ impl Cluster {
         let name = member.name();
         let (problem, action) = match self.has_leader() {
             true => (
-                format!("{name} was added, but has never started; if it votes, it counts like a failed member"),
+                format!("{name} was added but never started; unless it is a learner, it counts as \
+                         a failed voter"),
                 format!("start it, or run `member remove {id:x}`"),
             ),
             false => (
-                format!("{name} has not started, or cannot be reached"),
-                "start it; if it runs, check its log, and that --initial-cluster is the same on all members".to_owned(),
+                format!("{name} has not started or is unreachable"),
+                "start it; if it is already running, check its log and make sure --initial-cluster \
+                 is the same on all members".to_owned(),
             ),
         };
         Some(finding("members", problem, action))
     }
 
     fn no_leader(&self) -> Option<Finding> {
-        let action = "start the members that do not respond: writes need a majority of the voters. If the majority is \
-                      lost for good, see --force-new-cluster";
+        let action = "start the members that are down: writes need a majority of the voters. If \
+                      the majority is permanently lost, see `quorate util force-new-cluster \
+                      --help`";
         let action = Some(&self.inspected.advice[..])
             .filter(|advice| !advice.is_empty())
             .unwrap_or(action);
@@ -203,8 +208,10 @@ impl Cluster {
     fn wrong_size(&self) -> Option<Finding> {
         let (count, size) = (self.voters(), self.inspected.size as usize);
         (size > 0 && count != size).then(|| {
-            let problem = format!("the cluster has {count} voting members, but its size is {size}");
-            finding("members", problem, "`quoratectl status` says what to do")
+            let problem = format!(
+                "the cluster has {count} voting members, but its configured size is {size}"
+            );
+            finding("members", problem, "run `quoratectl status` for next steps")
         })
     }
 
@@ -213,9 +220,9 @@ impl Cluster {
         (count > 0 && count.is_multiple_of(2)).then(|| {
             let (tolerated, less) = ((count - 1) / 2, count - 1);
             let problem = format!(
-                "{count} voting members tolerate {tolerated} failed ones, as many as {less} would"
+                "{count} voting members tolerate no more failures than {less} would ({tolerated})"
             );
-            let action = "add or remove a voting member, so that their number is odd";
+            let action = "add or remove a voting member to get an odd number";
             finding("members", problem, action)
         })
     }
@@ -232,7 +239,7 @@ impl Cluster {
     fn alarms(&self) -> Vec<Finding> {
         let of = |id| match id {
             0 => String::new(),
-            id => format!(" of {}", self.name(id)),
+            id => format!(" on {}", self.name(id)),
         };
         if !self.inspected.members.is_empty() {
             let alarms = self.inspected.alarms.iter().map(|alarm| {
@@ -245,16 +252,16 @@ impl Cluster {
             Ok(alarms) => {
                 let alarms = alarms.iter().map(|alarm| {
                     let name = alarm.alarm().as_str_name();
-                    let problem = format!("{name}{} is raised", of(alarm.member_id));
-                    let action = "remove its cause (NOSPACE: compact, then defragment; CORRUPT: replace the member), then run \
-                                  `alarm disarm`";
+                    let problem = format!("{name}{} is active", of(alarm.member_id));
+                    let action = "fix the cause (NOSPACE: compact, then defragment; CORRUPT: \
+                        replace the member), then run `alarm disarm`";
                     finding("alarms", problem, action)
                 });
                 alarms.collect()
             }
             Err(failure) => {
-                let problem = format!("the alarms cannot be read: {}", failure.text);
-                vec![finding("alarms", problem, "see the other problems")]
+                let problem = format!("cannot read alarms: {}", failure.text);
+                vec![finding("alarms", problem, "fix the other problems first")]
             }
         }
     }
@@ -300,11 +307,11 @@ pub(crate) fn backups(cluster: &MembersResponse) -> Vec<Finding> {
     let failing = statuses.iter().filter_map(|(name, status)| {
         let BackupStatus { url, error, .. } = status.backup.as_ref()?;
         let problem = format!("{name} cannot write the backup to {url}: {error}");
-        let action = "remove the cause; the backup then continues by itself";
+        let action = "fix the cause; the backup will resume automatically";
         (!error.is_empty()).then(|| finding("backups", problem, action))
     });
     let target = |status: &&MemberStatus| match &status.backup {
-        Some(backup) if backup.is_encrypted => format!("{} with a key", backup.url),
+        Some(backup) if backup.is_encrypted => format!("{} (encrypted)", backup.url),
         Some(backup) => backup.url.clone(),
         None => "not set".to_owned(),
     };
@@ -326,11 +333,9 @@ fn difference<S>(
             .iter()
             .map(|(name, value)| format!("{name}: {value}"));
         let values = Vec::from_iter(values).join(", ");
-        let problem = format!("the members differ in {what} ({values})");
+        let problem = format!("{what} differs between members ({values})");
         let action = match check {
-            "versions" => {
-                "finish the upgrade: restart the members with the older version, one at a time"
-            }
+            "versions" => "upgrade the remaining members, one at a time",
             _ => "restart the members one at a time, all with the same value",
         };
         finding(check, problem, action)
@@ -341,9 +346,9 @@ fn difference<S>(
 fn unreachable_url(member: &Member, error: &str) -> Option<Finding> {
     (!member.member.name.is_empty()).then(|| {
         let (name, urls) = (member.name(), member.member.client_ur_ls.join(", "));
-        let problem = format!("{name} runs, but cannot be reached from here at {urls}: {error}");
-        let action = "unless you use a forwarded port or a proxy, set its --advertise-client-urls \
-                      to an address that clients can reach";
+        let problem = format!("{name} is running but unreachable from here at {urls}: {error}");
+        let action = "unless you are using port forwarding or a proxy, set its \
+                      --advertise-client-urls to an address that clients can reach";
         finding("configuration", problem, action)
     })
 }
@@ -358,15 +363,14 @@ fn slow_disk(member: &Member) -> Option<Finding> {
     let slow = count - fast.map_or(0.0, |(_, count)| *count);
     let (percent, bound_ms) = (100.0 * slow / count, MAX_SYNC_S * 1e3);
     let problem = format!(
-        "{percent:.0} % of the disk writes of {} took longer than {bound_ms} ms (p99: {})",
+        "{percent:.0}% of disk writes on {} took longer than {bound_ms} ms (p99: {})",
         member.name(),
         match p99_s.is_finite() {
             true => format!("up to {} ms", p99_s * 1e3),
             false => "several seconds".to_owned(),
         }
     );
-    let action =
-        "each write waits for the disk: use an SSD, and keep other programs from writing to it";
+    let action = "every write waits for the disk: use an SSD that no other process writes to";
     Some(finding("disk latency", problem, action))
 }
 
@@ -379,9 +383,13 @@ fn full_quota(member: &Member) -> Option<Finding> {
     let used = status.db_size as f64;
     (used > (1.0 - MIN_FREE_QUOTA) * quota).then(|| {
         let (name, percent) = (member.name(), 100.0 * used / quota);
-        let problem = format!("{name} uses {percent:.0} % of its quota of {}", size(quota as u64));
-        let action = "delete keys, compact, and in etcd defragment; or restart the members with a larger \
-                      --quota-backend-bytes. `quoratectl du` shows what takes the space";
+        let problem = format!(
+            "{name} is using {percent:.0}% of its {} quota",
+            size(quota as u64)
+        );
+        let action = "delete keys and compact (on etcd, also defragment), or restart the members \
+                      with a larger --quota-backend-bytes. `quoratectl du` shows what is using the \
+                      space";
         finding("quota", problem, action)
     })
 }
@@ -393,9 +401,12 @@ fn full_memory(member: &Member) -> Option<Finding> {
     let limit = size(member.metrics.total("quorate_memory_limit_bytes")? as u64);
     (used > (1.0 - MIN_FREE_QUOTA) * max).then(|| {
         let (name, percent) = (member.name(), 100.0 * used / max);
-        let problem = format!("the keys take {percent:.0} % of the memory that {name} has for them, with its limit of {limit}");
-        let action = "delete keys, or give it more memory (see --memory-limit-bytes). At 100 %, a voter refuses \
-                      writes, and a replica may be killed";
+        let problem = format!(
+            "{name} is using {percent:.0}% of the memory available for keys \
+                               (memory limit: {limit})"
+        );
+        let action = "delete keys or add memory (see --memory-limit-bytes). At 100%, a voter \
+                      rejects writes and a replica may be killed";
         finding("memory", problem, action)
     })
 }
@@ -410,9 +421,13 @@ fn bad_urls(member: &Member, is_local_only: bool) -> Vec<Finding> {
     let urls = advertised.client_ur_ls.iter().chain(&advertised.peer_ur_ls);
     let unspecified = urls.filter(|url| url.contains("://0.0.0.0") || url.contains("://[::]"));
     let found = unspecified.chain(local).map(|url| {
-        let problem = format!("{} advertises {url}, which other machines cannot use", member.name());
-        let action = "set --advertise-client-urls or --initial-advertise-peer-urls to an address of this machine; change \
-                      the peer URLs of a member that exists with `member update`";
+        let problem = format!(
+            "{} advertises {url}, which other machines cannot \
+                               reach",
+            member.name()
+        );
+        let action = "set --advertise-client-urls or --initial-advertise-peer-urls to a routable \
+                      address; to change an existing member's peer URLs, use `member update`";
         finding("configuration", problem, action)
     });
     found.collect()
@@ -423,8 +438,8 @@ fn clock(name: &str, ahead_ms: i64) -> Option<Finding> {
         let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let seconds = ahead_ms.unsigned_abs() as f64 / 1e3;
         let problem =
-            format!("the clock of {name} is {seconds:.1} s {direction} that of the member asked");
-        let action = "synchronize the clocks of all machines, for example with chrony";
+            format!("the clock on {name} is {seconds:.1} s {direction} the queried member's clock");
+        let action = "synchronize the clocks on all machines, for example with chrony";
         finding("clocks", problem, action)
     })
 }
@@ -433,16 +448,18 @@ fn clock(name: &str, ahead_ms: i64) -> Option<Finding> {
 fn of_status(name: &str, status: &MemberStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !status.quarantine.is_empty() {
-        let problem = format!("{name} serves no clients: {}", status.quarantine);
-        let action = "it recovers from the other members by itself; if this happens again, check its memory and disk";
+        let problem = format!("{name} is not serving clients: {}", status.quarantine);
+        let action = "it will resync from the other members automatically; if this happens again, \
+                      check its memory and disk";
         findings.push(finding("quarantine", problem, action));
     }
     // A small volume is large enough while the data directory can double.
     if status.is_disk_short || status.disk_free < MIN_FREE_BYTES.min(status.db_size) {
         let free = size(status.disk_free);
-        let problem = format!("the disk of {name} has only {free} left");
-        let action = "delete keys and compact, free other space on the disk of its data directory, or enlarge it. On a \
-                      full disk, the history is compacted early; if that is not enough, writes are refused";
+        let problem = format!("the disk on {name} has only {free} left");
+        let action = "delete keys and compact, free up space on the data volume, or expand the \
+                      volume. When the disk is full, history is compacted early; if that is not \
+                      enough, writes are rejected";
         findings.push(finding("free disk space", problem, action));
     }
     let certificates = status.certificates.iter();
@@ -458,13 +475,13 @@ pub(crate) fn expiry(owner: &str, certificate: &Certificate) -> Option<Finding> 
         days @ 0..MIN_CERTIFICATE_DAYS => format!("expires in {days} days"),
         _ => return None,
     };
-    let problem = format!("the certificate {file} of {owner} (--{flag}) {when}");
+    let problem = format!("certificate {file} on {owner} (--{flag}) {when}");
     let action = match flag.ends_with("trusted-ca-file") || flag == "cacert" {
         true => {
-            "all certificates of an expired authority are refused: renew it on all members and \
-                 clients, or remove it from the file if it is no longer used"
+            "certificates signed by an expired CA are rejected: renew the CA on all members and \
+             clients, or remove it from the file if it is no longer used"
         }
-        false => "replace the file: the next connection uses it, without a restart",
+        false => "replace the file: new connections will use it without a restart",
     };
     Some(finding("certificates", problem, action))
 }

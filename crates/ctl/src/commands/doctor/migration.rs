@@ -21,21 +21,22 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
 fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
     let finding = |problem: String, action: &str| finding("migration", problem, action);
     if status.is_frozen {
-        let problem = "this cluster refuses writes, because its clients are returning to etcd";
-        let action = "finish the return with `quorate migrate --back --cut-over`; after --abort, \
-                      stop this cluster";
+        let problem = "this cluster is rejecting writes because it is being migrated back to etcd";
+        let action = "finish the migration with `quorate migrate --back --cut-over`; after \
+                      --abort, stop this cluster";
         return vec![finding(problem.to_owned(), action)];
     }
     if status.is_mirror {
         let copied = status.header.unwrap_or_default().revision;
         let needed = status.complete_at;
-        let problem = format!("this copy of etcd is incomplete: revision {copied} of {needed}");
-        let action = "run `quorate migrate` until it is complete; clients must use etcd meanwhile";
+        let problem = format!("this migration target is incomplete: revision {copied} of {needed}");
+        let action =
+            "run `quorate migrate` until it is complete; clients must keep using etcd until then";
         return Vec::from_iter((copied < needed).then(|| finding(problem, action)));
     }
     let to_tenant = tenant.map_or(String::new(), |name| format!(" --to-tenant {name}"));
     let action = &format!(
-        "their holders may still renew them in etcd: when no client uses etcd any more, run \
+        "their holders may still be renewing them in etcd: once all clients have switched, run \
          `quorate migrate --to URLS{to_tenant} --confirm-switch`"
     );
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
@@ -47,8 +48,9 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
     let more = (leases > MAX_IDS).then(|| format!("and {} more", leases - MAX_IDS));
     let ids = Vec::from_iter(ids.chain(more)).join(", ");
     let problems = [
-        (leases > 0).then(|| format!("{leases} leases from etcd do not expire: {ids}")),
-        (ttls > 0).then(|| format!("{ttls} v2 TTLs from etcd do not expire")),
+        (leases > 0)
+            .then(|| format!("{leases} leases from etcd are paused and will not expire: {ids}")),
+        (ttls > 0).then(|| format!("{ttls} v2 TTLs from etcd are paused and will not expire")),
     ];
     problems
         .into_iter()

@@ -23,8 +23,8 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
     let (tenants, jobs) = match read.await {
         Ok(state) => state,
         Err(error) if error.is_temporary() || error.reason() == Some(Reason::InvalidToken) => {
-            let problem = format!("they were not checked: {}", Failure::from(error).text);
-            let action = "solve the other problems, or raise --command-timeout, and run this again";
+            let problem = format!("cannot check tenants: {}", Failure::from(error).text);
+            let action = "fix the other problems or raise --command-timeout, then try again";
             return vec![finding("tenants", problem, action)];
         }
         Err(_) => return Vec::new(),
@@ -41,30 +41,30 @@ fn problem(tenant: &Tenant, jobs: &[Job]) -> Option<(String, String)> {
     let name = &tenant.name;
     let (problem, action) = match tenant.status() {
         Status::Moved => (
-            "has moved to another cluster, and still takes space here",
+            "has moved to another cluster but is still using space here",
             format!(
-                "once it is served there, run `quoratectl tenant delete {name}`. If that cluster \
-                 is lost, nobody serves it: rescue its data with `quoratectl tenant clone {name} \
+                "once it is live there, run `quoratectl tenant delete {name}`. If that cluster is \
+                 lost, the tenant is offline: rescue its data with `quoratectl tenant clone {name} \
                  NEW`"
             ),
         ),
         _ if tenant.is_mirror => (
-            "is an unfinished copy of etcd, or has returned there",
+            "is an unfinished migration target, or was migrated back to etcd",
             format!("finish `quorate migrate`, or run `quoratectl tenant delete {name}`"),
         ),
         _ if tenant.is_suspended => (
-            "is suspended, so its clients are refused",
+            "is suspended, so its clients are rejected",
             resume(tenant, jobs),
         ),
         _ if tenant.is_corrupt => (
-            "has the alarm CORRUPT from one of its clients, so writes are refused",
+            "has a CORRUPT alarm raised by one of its clients, so writes are rejected",
             format!(
                 "unless `quorate migrate` has copied it elsewhere, run `quoratectl --tenant {name} \
                  alarm disarm`"
             ),
         ),
         _ if tenant.is_full => (
-            "has the alarm NOSPACE, so writes that need space are refused",
+            "has a NOSPACE alarm, so writes that need space are rejected",
             raise(name, Limit::QuotaBytes),
         ),
         Status::Active | Status::Suspended | Status::Unchanged => return nearly_full(tenant),
@@ -80,9 +80,9 @@ fn resume(tenant: &Tenant, jobs: &[Job]) -> String {
     let last_move = jobs.iter().rfind(is_move);
     match last_move.filter(|job| job.outcome() != Outcome::Done) {
         Some(job) => format!(
-            "first check the other cluster of job {}, since a restore or recovery may have lost \
-             the commit of that move. If the tenant has arrived there, delete it here, and never \
-             resume it. Only otherwise, {resume}",
+            "first check the other cluster in job {}: a restore or force-new-cluster may have lost \
+             the move's commit. If the tenant is there, delete it here and never resume it. If \
+             not, {resume}",
             JobId(job.id)
         ),
         None => resume,
@@ -105,7 +105,7 @@ fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {
             .iter()
             .find(|setting| setting.name == limit.name())?;
         let part = used as f64 / max.value as f64;
-        let problem = format!("uses {:.0} % of its --{}", 100.0 * part, limit.name());
+        let problem = format!("is using {:.0}% of its --{}", 100.0 * part, limit.name());
         (max.value > 0 && part > 1.0 - MIN_FREE_QUOTA)
             .then(|| (problem, raise(&tenant.name, limit)))
     })

@@ -60,15 +60,15 @@ impl Keyring {
                 for key in settings.flat_map(|settings| list(settings, "keys")) {
                     let key = EncryptionKey::new(provider, decrypt, key);
                     keys.push(key.ok_or(Failure::arguments(format!(
-                        "each {provider} key needs a name, and a secret of 16, 24 or 32 bytes in \
-                         base64"
+                        "each {provider} key needs a name and a base64-encoded secret of 16, 24 or \
+                         32 bytes"
                     )))?);
                 }
             }
         }
         if keys.is_empty() {
             return Err(Failure::arguments(
-                "it has no aescbc, aesgcm or secretbox key. For KMS, see docs/recover.md",
+                "the file has no aescbc, aesgcm or secretbox key. For KMS, see docs/recover.md",
             ));
         }
         Ok(Self(keys))

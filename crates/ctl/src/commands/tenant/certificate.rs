@@ -37,7 +37,8 @@ impl Certificate {
     pub(super) async fn run(self, context: &Context, tenant: &Tenant) -> Result<(), Failure> {
         let server_ca = context.client.settings().cacert.as_ref();
         let Some(ca_cert) = self.ca_cert.as_ref().or(server_ca) else {
-            let text = "a certificate needs TLS: connect with --cacert, or name the authority with --ca-cert";
+            let text = "client certificates require TLS: connect with --cacert, or specify the CA \
+                        with --ca-cert";
             return Err(Failure::arguments(text));
         };
         let members = context.client.read(MemberListRequest::default()).await?;
@@ -45,7 +46,8 @@ impl Certificate {
         let urls = voters.flat_map(|member| &member.client_ur_ls);
         let urls = Vec::from_iter(urls.filter(|url| url.starts_with("https://")).cloned());
         if urls.is_empty() {
-            let text = "no member advertises an https URL, so none can read a certificate: see the guide on TLS";
+            let text = "no member advertises an https URL, so client certificates cannot be used: \
+                        see the TLS guide";
             return Err(Failure::error(text));
         }
         let failed = |error: Box<dyn std::error::Error>| Failure::error(error.to_string());
@@ -73,7 +75,7 @@ impl Certificate {
             return Err(failure);
         }
         note!(
-            "Wrote {} and {}. The flags of kube-apiserver:",
+            "Wrote {} and {}. Flags for kube-apiserver:",
             cert.display(),
             key.display()
         );
@@ -103,12 +105,12 @@ async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Fa
                 .is_some_and(|header| header.cluster_id == tenant.id) => {}
         Ok(_) => {
             return Err(Failure::error(format!(
-                "{url} ignores the certificate, and would serve the default store: start the \
+                "{url} ignores the certificate and would serve the default store: start the \
                  members with --trusted-ca-file and --client-cert-auth. No files were written"
             )));
         }
         Err(error) => note!(
-            "the certificate was not tested at {url}: {}",
+            "could not test the certificate against {url}: {}",
             Failure::from(error).text
         ),
     }

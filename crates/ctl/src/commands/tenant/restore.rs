@@ -92,15 +92,15 @@ impl Restore {
         let (tenant, bump_revision) = match (current.clone(), recorded) {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 return Err(failed(format!(
-                    "at that moment, the name {name} belonged to another tenant, with the id \
-                     {:x}: choose another moment, or use `quoratectl tenant clone`. To get that \
-                     tenant back with its id, first delete the current one",
+                    "at that time, the name {name} belonged to another tenant (ID {:x}): choose a \
+                     different time, or use `quoratectl tenant clone`. To get that tenant back \
+                     with its original ID, first delete the current one",
                     recorded.id
                 )));
             }
             (Some(current), _) => {
                 self.check_owner(&data, &current)?;
-                let lost = format!("the restore may drop the last writes of tenant {name}");
+                let lost = format!("the restore may lose the latest writes to tenant {name}");
                 self.require_force(problem.map(|reason| format!("{lost}: {reason}")))?;
                 (current, 0)
             }
@@ -117,13 +117,13 @@ impl Restore {
             command: format!("quoratectl tenant restore {name}"),
         };
         let revision = copy(context, data, &destination).await?;
-        let mut text = format!("Tenant {name} restored to the state of revision {revision}");
+        let mut text = format!("Tenant {name} restored from revision {revision}");
         // The restore has succeeded, whatever happens to this request.
         if let Ok(Some(after)) = find(context, name).await {
-            text += &format!(", as revision {}. Keys: {}", after.revision, after.keys);
+            text += &format!(", now at revision {}. Keys: {}", after.revision, after.keys);
             note_missing_auth(current.as_ref(), &after);
             if after.is_suspended {
-                note("the tenant stays suspended");
+                note("the tenant is still suspended");
             }
         }
         context.print.line(text)
@@ -138,14 +138,14 @@ impl Restore {
         let (name, state) = (&self.name, self.origin.last_state(recorded).await?);
         let problem = match state.tenant.phase {
             Phase::Moved(_) => return Err(has_moved(name)),
-            _ if state.is_frozen => Some("its clients have returned to etcd"),
+            _ if state.is_frozen => Some("it was migrated back to etcd"),
             _ if state.may_be_outdated => {
-                Some("the backup is corrupt, or has a gap, which may close in a moment")
+                Some("the backup is corrupt or has a gap (which may be temporary)")
             }
             Phase::Filling(_) | Phase::Prepared(_) | Phase::Serving | Phase::Held(_) => problem,
         };
         self.require_force(problem.map(|reason| {
-            format!("tenant {name} may have later writes, or be served elsewhere: {reason}")
+            format!("tenant {name} may have newer writes or be live elsewhere: {reason}")
         }))?;
         // As for one that exists, the settings do not go back in time.
         let mut last = describe(&state.tenant, state.revision);
@@ -165,7 +165,7 @@ impl Restore {
         let owner = history.owner().filter(|owner| owner.id != tenant.id);
         self.require_force(owner.map(|owner| {
             format!(
-                "the snapshot is of tenant {:?} (id {:x}), not of tenant {} (id {:x})",
+                "the snapshot belongs to tenant {:?} (ID {:x}), not tenant {} (ID {:x})",
                 owner.name, owner.id, tenant.name, tenant.id
             )
         }))
@@ -196,8 +196,8 @@ fn has_moved(name: &str) -> Failure {
 fn absence(recorded: Option<&Tenant>) -> Option<String> {
     let tenant = recorded.filter(|tenant| tenant.status() == Status::Moved)?;
     Some(format!(
-        "at that moment, tenant {} was served by another cluster, whose backup has its writes. \
-         This one has only the state in which it left",
+        "at that time, tenant {} was served by another cluster, whose backup has its writes. This \
+         backup only has its state at the time of the move",
         tenant.name
     ))
 }
@@ -206,12 +206,12 @@ impl CloneTenant {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { name, new, origin } = self;
         if find(context, &new).await?.is_some() {
-            let problem = format!("tenant {new} exists already: choose another name");
+            let problem = format!("tenant {new} already exists: choose another name");
             return Err(failed(problem));
         }
         let current = find(context, &name).await?;
         if let Some(reason) = origin.catch_up(context, current.as_ref()).await? {
-            note(format_args!("the last writes may be missing: {reason}"));
+            note(format_args!("the latest writes may be missing: {reason}"));
         }
         let (data, recorded) = match (&current, origin.is_live()) {
             (None, true) => (
@@ -226,7 +226,7 @@ impl CloneTenant {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 let id = recorded.id;
                 note(format_args!(
-                    "copying an earlier tenant {name}, with the id {id:x}"
+                    "copying an earlier tenant named {name} (ID {id:x})"
                 ));
                 close(recorded)
             }
@@ -256,7 +256,7 @@ impl CloneTenant {
             note_missing_auth(current.as_ref(), &clone);
         }
         context.print.line(format_args!(
-            "Tenant {new} created, with the id {id:x} and the state of revision {revision}"
+            "Tenant {new} created with ID {id:x} from revision {revision}"
         ))
     }
 }
@@ -269,8 +269,8 @@ async fn unfinished_copy(context: &Context, name: &str) -> Result<Data, Failure>
     let job = jobs.iter().find(|job| job.tenant == name);
     let job = job.ok_or_else(|| not_found(name))?;
     note(
-        "copying an unfinished move: the clone may lack the last writes and users, is not open, \
-         and has the default limits",
+        "copying an unfinished move: the clone may be missing the latest writes and users, is not \
+         open, and has the default limits",
     );
     Ok(Data::Job(job.id))
 }
@@ -298,7 +298,7 @@ impl Origin {
         // Most likely a wrong zone, which would restore the state after the accident.
         if let Some(at) = at.filter(|at| at.time > unix_ms(SystemTime::now())) {
             return Err(failed(format!(
-                "--at {} is in the future: check its zone, or omit it for the last state",
+                "--at {} is in the future: check the time zone, or omit --at for the latest state",
                 rfc3339(at.time)
             )));
         }
@@ -346,10 +346,10 @@ impl Origin {
         let deadline = Instant::now() + BACKUP_TIMEOUT;
         loop {
             match location.last_index(cluster_id).await? {
-                None => return Ok(Some("the backup is of another cluster or generation")),
+                None => return Ok(Some("the backup belongs to another cluster or generation")),
                 Some(last) if committed.is_some_and(|index| last >= index) => return Ok(None),
                 Some(_) if Instant::now() > deadline => {
-                    let reason = "the backup is behind, see `quoratectl backup status`";
+                    let reason = "the backup is behind (see `quoratectl backup status`)";
                     return Ok((!is_covered().await?).then_some(reason));
                 }
                 Some(_) => tokio::time::sleep(BACKUP_POLL_INTERVAL).await,
@@ -361,7 +361,7 @@ impl Origin {
 /// The users come from the copied state, but `--open` from the last settings.
 fn note_missing_auth(before: Option<&Tenant>, after: &Tenant) {
     if before.map_or(after.is_open, |tenant| tenant.is_auth_enabled) && !after.is_auth_enabled {
-        note("in that state, the tenant's authentication is disabled");
+        note("authentication is disabled in the restored data");
     }
 }
 
@@ -369,7 +369,7 @@ fn note_missing_auth(before: Option<&Tenant>, after: &Tenant) {
 fn close(mut tenant: Tenant) -> Tenant {
     if std::mem::take(&mut tenant.is_open) {
         note(
-            "the tenant will not be open, because its last settings are unknown: to open it, use \
+            "the tenant will not be open because its latest settings are unknown: to open it, use \
              `quoratectl tenant set NAME --open`",
         );
     }
@@ -441,9 +441,9 @@ async fn copy(context: &Context, data: Data, destination: &Destination) -> Resul
     let copied = quorate_migrate::run_restore(&context.client, data, destination, shutdown);
     copied.await.map_err(|error| match error {
         RestoreError::NoKeys => failed(format!(
-            "{error}. If the tenant was deleted and then created again, as `tenant apply` does, \
-             delete the new one, and use --from-backup with --at a time before the first deletion. \
-             To restore no keys, add --force"
+            "{error}. If the tenant was deleted and then recreated (for example by `tenant \
+             apply`), delete the new tenant, then use --from-backup with --at set to a time before \
+             the original deletion. To restore an empty state, add --force"
         )),
         RestoreError::RolledBack(_) | RestoreError::Unknown { .. } => failed(error),
     })

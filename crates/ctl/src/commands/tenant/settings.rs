@@ -80,7 +80,7 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
             format!("line {number}: {}", reason.trim_start_matches("error: "))
         })?;
         if !names.insert(name.clone()) {
-            return Err(format!("line {number}: {name} is there twice"));
+            return Err(format!("line {number}: {name} is listed twice"));
         }
         let mut limits = Limits::default();
         limits.set(Limit::ALL.into_iter().filter_map(|limit| {

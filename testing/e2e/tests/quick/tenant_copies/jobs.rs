@@ -319,11 +319,11 @@ fn a_prepared_copy_ends_only_on_the_verdict_of_its_source() {
     assert!(
         ctl(&old, "job list")
             .success()
-            .contains("may not be served")
+            .contains("may be unavailable")
     );
     let wrong_target = run(&mut migrate([&old, &other], "--from-tenant=a --cut-over"));
     assert_fails(wrong_target, "has already moved");
-    assert_fails(ctl(&old, "doctor"), "nobody serves it");
+    assert_fails(ctl(&old, "doctor"), "the tenant is offline");
     assert_fails(ctl(&old, "tenant delete a"), "may be its only copy");
     let mut waiter = spawn_ctl(&old.url(), &format!("job wait {}", unfinished_id(&old)));
     waiter.wait_for_log("done, undelivered");
@@ -359,7 +359,7 @@ fn a_source_that_has_lost_its_commit_keeps_the_verdict_until_its_tenant_is_delet
     ctl(&new, &format!("job finish {id} --force")).success();
     // As after a restore to the hold, and its expiry.
     ctl(&old, "tenant set a --suspended").success();
-    let advice = format!("first check the other cluster of job {id}");
+    let advice = format!("first check the other cluster in job {id}");
     assert_fails(ctl(&old, "doctor"), &advice);
     let repeat = |flag| run(migrate([&old, &new], "--from-tenant=a").arg(flag));
     for flag in ["--cut-over", "--abort"] {

@@ -237,7 +237,7 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     ctl(&new, "tenant set a --max-keys=1").success();
     let limited = run(&mut migrate([&old, &new], flags));
     assert_fails(limited, "set a --max-keys` with a value above 1");
-    assert_fails(ctl(&new, "doctor"), "a is an unfinished copy");
+    assert_fails(ctl(&new, "doctor"), "a is an unfinished migration target");
     ctl(&new, "tenant set a --max-keys=100").success();
     let follower = Process::spawn(&mut migrate([&old, &new], flags));
     follower.wait_for_log("the copy is complete");
@@ -289,7 +289,7 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     assert_fails(ctl(&old, &forced), "has moved");
     wait_for_backup(&new);
     let restore = format!("tenant restore a --from-backup {}", path(&new, "backup"));
-    assert_fails(ctl(&old, &restore), "the backup is of another cluster");
+    assert_fails(ctl(&old, &restore), "the backup belongs to another cluster");
     ctl(&old, &format!("{restore} --force")).success();
 }
 

@@ -67,7 +67,7 @@ fn a_clone_has_a_new_id_and_its_leases_and_v2_ttls_run() {
     let plain = Client(&member, "plain");
     assert_eq!((plain.keys(), plain.revision()), (a.keys(), a.revision()));
     assert!(plain.id() != a.id() && !plain.is_compacted(first));
-    assert_fails(ctl(&member, "tenant clone a plain"), "exists already");
+    assert_fails(ctl(&member, "tenant clone a plain"), "already exists");
 
     let dir = a.v2("PUT", "/empty", "dir=true&ttl=600");
     a.v2("PUT", "/dir/kept", "value=kept");
@@ -213,7 +213,7 @@ fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
     wait_for_backup(&lost);
     let backup = path(&lost, "backup");
     let restore = format!("tenant restore a --from-backup {backup} --at={open}");
-    assert_fails(ctl(&new, &restore), "of another cluster");
+    assert_fails(ctl(&new, &restore), "belongs to another cluster");
     ctl(&new, &format!("{restore} --force")).success();
     let text = ctl(&new, "tenant show a").success();
     assert!(text.split_whitespace().any(|word| word == "77"), "{text}");
@@ -235,7 +235,7 @@ fn a_failed_restore_changes_nothing() {
     ctl(&member, &format!("--tenant big snapshot save {file}")).success();
     let revision = a.put("k", "kept");
     let unforced = format!("tenant restore a --from-snapshot {file}");
-    assert_fails(ctl(&member, &unforced), "is of tenant \"big\"");
+    assert_fails(ctl(&member, &unforced), "belongs to tenant \"big\"");
     let restore = || ctl(&member, &format!("{unforced} --force"));
     for (limits, error) in [
         ("--quota-bytes=300000", "the tenant's --quota-bytes"),
@@ -346,7 +346,11 @@ fn a_suspended_tenant_is_restored_and_stays_suspended() {
     a.put("k", "damaged");
     ctl(&member, "tenant set a --suspended").success();
     let restore = format!("tenant restore a --from-snapshot {file}");
-    assert!(ctl(&member, &restore).success().contains("stays suspended"));
+    assert!(
+        ctl(&member, &restore)
+            .success()
+            .contains("is still suspended")
+    );
     ctl(&member, "--tenant a put other repaired").success();
     assert!(a.try_put("k", "v").is_err());
     ctl(&member, "tenant set a --suspended=false").success();
@@ -366,7 +370,7 @@ fn a_tenant_that_was_created_again_is_not_restored_to_no_keys() {
     ctl(&member, &format!("tenant apply {list}")).success();
     for then in [format!("{restore} --force"), "tenant delete a".to_owned()] {
         wait_for_backup(&member);
-        assert_fails(ctl(&member, &restore), "delete the new one");
+        assert_fails(ctl(&member, &restore), "delete the new tenant");
         ctl(&member, &then).success();
     }
     wait_for_backup(&member);

@@ -20,7 +20,7 @@ fn open_listeners(cluster: &Cluster, is_for_peers: bool) -> Vec<String> {
         let listeners = member.status.iter().flat_map(|one| &one.network_listeners);
         let open = listeners.filter(|one| one.is_for_peers == is_for_peers);
         let open = open.filter(|one| !one.requires_certificate);
-        open.map(|one| format!("{} of {}", one.url, cluster.name(member.id)))
+        open.map(|one| format!("{} on {}", one.url, cluster.name(member.id)))
     });
     listeners.collect()
 }
@@ -33,8 +33,8 @@ fn open_to_clients(cluster: &Cluster) -> Option<Finding> {
     }
     (cluster.has_users == Some(false) && !open.is_empty()).then(|| {
         let problem = format!(
-            "the cluster is open to the network: authentication is disabled, so anyone who reaches \
-             {} can read and write all keys",
+            "the cluster is open to the network: authentication is disabled, so anyone who can \
+             reach {} can read and write all keys",
             open.join(", ")
         );
         let action = "create users and run `auth enable`, require client certificates \
@@ -47,8 +47,8 @@ fn open_to_guests(cluster: &Cluster) -> Option<Finding> {
     let open = open_listeners(cluster, false);
     (cluster.has_guests && !open.is_empty()).then(|| {
         let problem = format!(
-            "the cluster is open to the network: anyone who reaches {} has the role guest in the \
-             v2 API, which has access to all keys below /",
+            "the cluster is open to the network: anyone who can reach {} gets the guest role in \
+             the v2 API, which has access to all keys under /",
             open.join(", ")
         );
         let action = "run `role revoke-permission guest / --prefix`, or set --enable-v2=false";
@@ -60,7 +60,7 @@ fn open_to_peers(cluster: &Cluster) -> Option<Finding> {
     let open = open_listeners(cluster, true);
     (!open.is_empty()).then(|| {
         let problem = format!(
-            "the peer port is open to the network: anyone who reaches {} can act as a member",
+            "the peer port is open to the network: anyone who can reach {} can act as a member",
             open.join(", ")
         );
         let action = "use https peer URLs with --peer-cert-file, --peer-key-file and \
@@ -74,7 +74,7 @@ fn no_backup(cluster: &Cluster) -> Option<Finding> {
     let is_on_network = statuses().any(|status| !status.network_listeners.is_empty());
     (is_on_network && statuses().all(|status| status.backup.is_none())).then(|| {
         let problem = "there is no backup: no member has --backup-to".to_owned();
-        let action = "start all members with --backup-to; if you save snapshots in another way, \
+        let action = "start all members with --backup-to; if you take snapshots some other way, \
                       run `doctor --skip backups`";
         finding("backups", problem, action)
     })

@@ -34,14 +34,14 @@ const RESOURCES: [Resource; 3] = [
         flag: "--quota-bytes",
         name: "disk space",
         format: size,
-        remedy: "enlarge the disk",
+        remedy: "expand the disk",
     },
     Resource {
         capacity: |status| status.connections,
         flag: "--max-connections",
         name: "connections",
         format: |count| count.to_string(),
-        remedy: "raise the member's limits on open files and on memory",
+        remedy: "raise the member's open file and memory limits",
     },
 ];
 
@@ -49,8 +49,8 @@ pub(super) fn check(cluster: &Cluster) -> impl Iterator<Item = Finding> {
     let crowded = overcommitted(cluster).filter(|(_, is_crowded, _)| *is_crowded);
     let crowded = crowded.map(|(resource, _, text)| {
         let action = format!(
-            "the tenants can use it up within their limits, which would stop all of them: {}, move \
-             tenants to another cluster, or lower {}",
+            "tenants can exhaust this resource without exceeding their limits, which would stop \
+             all of them: {}, move tenants to another cluster, or lower {}",
             resource.remedy, resource.flag
         );
         finding("capacity", text, action)
@@ -85,13 +85,13 @@ fn refusals(cluster: &Cluster) -> Vec<Finding> {
         .into_iter()
         .map(|((tenant, limit, value), reports)| {
             let (limit, action) = if value == 0 {
-                let action = "its clients must use less (fewer or smaller requests, or less data \
-                              and history), or the members need more memory or disk space";
+                let action = "reduce the tenant's load (fewer or smaller requests, less data or \
+                              history), or add memory or disk space to the members";
                 (format!("the built-in limit on {limit}"), action.to_owned())
             } else {
                 let action = format!(
-                    "unless its clients misbehave, raise the limit with `quoratectl tenant set \
-                 {tenant} --{limit}`"
+                    "unless its clients are misbehaving, raise the limit with `quoratectl tenant \
+                     set {tenant} --{limit}`"
                 );
                 (format!("its --{limit} of {value}"), action)
             };
@@ -100,7 +100,7 @@ fn refusals(cluster: &Cluster) -> Vec<Finding> {
                 .collect();
             let age_ms = reports.iter().map(|(_, refusals)| refusals.age_ms).min();
             let problem = format!(
-                "{tenant} has reached {limit}. Refusals: {}; the last one {} s ago",
+                "{tenant} has reached {limit}. Rejections: {}; most recently {} s ago",
                 counts.join(", "),
                 age_ms.unwrap_or(0) / 1_000
             );
@@ -124,7 +124,7 @@ fn overcommitted(cluster: &Cluster) -> impl Iterator<Item = (Resource, bool, Str
             sum => (resource.format)(sum),
         };
         let text = format!(
-            "overcommitted {}: {member} has {}, and uses {:.0} %; the tenants' {} allow {sum}",
+            "overcommitted {}: {member} has {} ({:.0}% used); the tenants' combined {} is {sum}",
             resource.name,
             (resource.format)(capacity.total),
             100.0 * fullness(&capacity),
@@ -164,10 +164,10 @@ mod tests {
         }
         let problems: Vec<_> = check(&cluster).map(|finding| finding.problem).collect();
         let expected = [
-            "shop has reached its --max-watches of 9. Refusals: 1 on m1, 4 on m3; the last one 1 s \
-             ago",
-            "shop has reached the built-in limit on requests in flight. Refusals: 7 on m3; the \
-             last one 7 s ago",
+            "shop has reached its --max-watches of 9. Rejections: 1 on m1, 4 on m3; most recently \
+             1 s ago",
+            "shop has reached the built-in limit on requests in flight. Rejections: 7 on m3; most \
+             recently 7 s ago",
         ];
         assert_eq!(problems, expected);
     }

@@ -98,12 +98,13 @@ fn each_problem_is_detected_independently() {
                 c.members[1].metrics = Metrics::parse(text);
             },
             "memory",
-            "81 % of the memory that m2 has for them, with its limit of 300 B",
+            "m2 is using 81% of the memory available for keys (memory limit: 300 B)",
         ),
         (
             |c| c.endpoints[1].1 = 8,
             "members",
-            "2 different clusters, with separate data (7: 10.0.0.1:2379, 10.0.0.3:2379; 8: 10.0.0.2:2379)",
+            "2 different clusters, with separate data (7: 10.0.0.1:2379, 10.0.0.3:2379; 8: \
+             10.0.0.2:2379)",
         ),
         (
             |c| {
@@ -111,7 +112,7 @@ fn each_problem_is_detected_independently() {
                 c.inspected.members[1].is_reachable = false;
             },
             "members",
-            "m2 does not respond: gone",
+            "m2 is not responding: gone",
         ),
         (
             |c| c.members[1].member.is_learner = true,
@@ -124,7 +125,7 @@ fn each_problem_is_detected_independently() {
                 c.inspected.members[1].is_reachable = false;
             },
             "members",
-            "the member at http://10.0.0.2:2380 was added, but has never started",
+            "the member at http://10.0.0.2:2380 was added but never started",
         ),
         (
             |c| {
@@ -161,12 +162,12 @@ fn each_problem_is_detected_independently() {
                 c.members[1].metrics = Metrics::parse(&slow);
             },
             "disk latency",
-            "3 % of the disk writes of m2 took longer than 16 ms (p99: up to 32 ms)",
+            "3% of disk writes on m2 took longer than 16 ms (p99: up to 32 ms)",
         ),
         (
             |c| c.members[1].status.as_mut().expect("ok").db_size = 81,
             "quota",
-            "m2 uses 81 % of its quota of 100 B",
+            "m2 is using 81% of its 100 B quota",
         ),
         (
             |c| c.inspected.members[1].clock_ahead_ms = -1_500,
@@ -181,7 +182,7 @@ fn each_problem_is_detected_independently() {
         (
             |c| status(c).quarantine = "it differs".into(),
             "quarantine",
-            "m2 serves no clients",
+            "m2 is not serving clients",
         ),
         (
             |c| (status(c).db_size, status(c).disk_free) = (2_000_000, 1_000_000),
@@ -196,7 +197,7 @@ fn each_problem_is_detected_independently() {
         (
             |c| status(c).certificates[0].days_left = 29,
             "certificates",
-            "server.crt of m2 (--cert-file) expires in 29 days",
+            "server.crt on m2 (--cert-file) expires in 29 days",
         ),
         (
             |c| status(c).election_timeout_ms = 2_000,
@@ -217,12 +218,16 @@ fn with_join_local_urls_are_fine_and_missing_voters_are_not() {
     for member in &mut cluster.members {
         member.member.client_ur_ls = vec!["http://localhost:2379".to_owned()];
     }
-    cluster.members[1].status = Err("another server responds at its URL".to_owned());
+    cluster.members[1].status = Err("a different server is listening at its URL".to_owned());
     assert_eq!(cluster.check().len(), 4);
     cluster.inspected.size = 3;
     assert_eq!(cluster.check().len(), 0);
     cluster.inspected.size = 5;
-    assert!(cluster.check()[0].problem.contains("its size is 5"));
+    assert!(
+        cluster.check()[0]
+            .problem
+            .contains("its configured size is 5")
+    );
 }
 
 #[test]
@@ -232,7 +237,7 @@ fn unreachable_urls_are_not_reported_as_a_missing_leader() {
         member.status = Err("refused".to_owned());
     }
     cluster.inspected.members[0].is_leader = true;
-    for expected in [" runs, but cannot be reached ", " does not respond"] {
+    for expected in [" is running but unreachable ", " is not responding"] {
         let findings = cluster.check();
         assert_eq!(findings.len(), 3, "{findings:?}");
         assert!(findings.iter().all(|one| one.problem.contains(expected)));
@@ -258,8 +263,8 @@ fn removing_a_running_member_is_not_advised_before_the_first_election() {
     let problems = Vec::from_iter(findings.iter().map(|finding| &finding.problem[..]));
     let expected = [
         "there is no leader",
-        "the member at http://10.0.0.2:2380 has not started, or cannot be reached",
-        "the member at http://10.0.0.3:2380 has not started, or cannot be reached",
+        "the member at http://10.0.0.2:2380 has not started or is unreachable",
+        "the member at http://10.0.0.3:2380 has not started or is unreachable",
     ];
     assert_eq!(problems, expected);
     assert!(
@@ -284,11 +289,11 @@ fn alarms_include_the_cause_that_the_server_reports() {
             action: "enlarge it".to_owned(),
         });
     });
-    assert_eq!(text, "NOSPACE of m2: the disk is full");
+    assert_eq!(text, "NOSPACE on m2: the disk is full");
     let (_, text) = problem(|cluster| {
         cluster.alarms = Ok(vec![raised]);
         cluster.has_users = None;
         cluster.inspected = MembersResponse::default();
     });
-    assert_eq!(text, "NOSPACE of m2 is raised");
+    assert_eq!(text, "NOSPACE on m2 is active");
 }

@@ -9,37 +9,39 @@ use super::facts::{Finding, finding};
 pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding {
     let (subject, action) = match &problem.work[..] {
         "log" => (
-            format!("writing the log of {name}"),
-            "its disk hangs, so the cluster tolerates one failure less: check the volume, and do \
-             not stop another member. If it does not recover, replace the member",
+            format!("writing the log on {name}"),
+            "its disk is stalled, so the cluster tolerates one fewer failure: check the volume, \
+             and do not stop another member. If it does not recover, replace the member",
         ),
         "read-log" => (
-            format!("reading the log of {name}"),
-            "its disk hangs, so it cannot bring other members up to date: check the volume. If it \
-             does not recover, replace the member",
+            format!("reading the log on {name}"),
+            "its disk is stalled, so it cannot bring other members up to date: check the volume. \
+             If it does not recover, replace the member",
         ),
         "purge" => (
             format!("purging compacted history on {name}"),
-            "its memory and disk grow meanwhile: end or speed up the work that it waits for",
+            "memory and disk usage will keep growing: stop or speed up whatever is blocking the \
+             purge",
         ),
         "send-state" => (
             format!("the state transfer from {name} to {peer}"),
-            "check the network between them, including proxies, and the disks of both; the leader \
-             retries by itself",
+            "check the network between them, including proxies, and both disks; the leader retries \
+             automatically",
         ),
         "receive-state" => (
             format!("the state transfer to {name} from {peer}"),
             "check its disk, and the network between them, including proxies; the leader retries \
-             by itself",
+             automatically",
         ),
         "join" => (
-            format!("the join of {peer}"),
+            format!("adding {peer} to the cluster"),
             "start that server, and check its log and its connections to the leader. If it is no \
              longer needed, run `quoratectl member remove`",
         ),
         work => (
-            format!("the {work} of {name}"),
-            "check its disk: the log grows until this succeeds. If the disk hangs, replace the member",
+            format!("the {work} on {name}"),
+            "check its disk: the log grows until this succeeds. If the disk is stalled, replace \
+             the member",
         ),
     };
     let state = match problem.failures {

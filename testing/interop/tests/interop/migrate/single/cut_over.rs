@@ -58,9 +58,12 @@ fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
     let report = pair.new.ctl(&["doctor"]).failure();
     assert_contains(
         &report,
-        "1 leases from etcd do not expire: 0000000000000001",
+        "1 leases from etcd are paused and will not expire: 0000000000000001",
     );
-    assert_contains(&report, "1 v2 TTLs from etcd do not expire");
+    assert_contains(
+        &report,
+        "1 v2 TTLs from etcd are paused and will not expire",
+    );
 
     pair.migrate("--confirm-switch").success();
     wait_until("the end of the idle lease", || {
