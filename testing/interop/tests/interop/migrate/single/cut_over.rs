@@ -225,7 +225,7 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     let ctl = |line: &str| unused.new.ctl(&Vec::from_iter(line.split(' ')));
     ctl("tenant delete a --force").success();
     let restore = format!("tenant restore a --from-backup {backup}");
-    assert_contains(&ctl(&restore).failure(), "have returned to etcd");
+    assert_contains(&ctl(&restore).failure(), "migrated back to etcd");
     ctl(&format!("{restore} --force")).success();
     ctl("--tenant=a put k v").success();
 }
