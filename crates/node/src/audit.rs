@@ -12,7 +12,7 @@
 //! AUDITLOG-4: the files have only complete lines, and exceed their size limit only for a single
 //!     longer line.
 //!
-//! Format: docs/guide/audit-log.md.
+//! Format: docs/logging.md.
 
 mod file;
 mod line;

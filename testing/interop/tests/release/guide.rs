@@ -24,7 +24,7 @@ const PAGES: [(&str, &str); 11] = [
     ("tuning", ""),
     ("upgrade", NEXT),
     ("members", ""),
-    ("recovery", LOST),
+    ("troubleshooting", LOST),
 ];
 
 /// etcd stores a key.
