@@ -23,8 +23,8 @@ pub enum RecoveryRefusal {
     #[error(
         "{0} has data from another cluster, from before or after a force-new-cluster or restore. \
          Keep the one that served clients most recently; Raft indexes do not show which that is. \
-         Stop the other server, move its data directory aside, and rerun the command. The --join \
-         documentation explains how to compare them"
+         Stop the other server, move its data directory aside, and rerun the command. To compare \
+         them, see docs/membership.md"
     )]
     OtherHistory(String),
     #[error(
