@@ -135,9 +135,10 @@ impl Program {
     fn name(&self, at: usize) -> (&str, &str) {
         let text = |at: usize| {
             let (low, high) = (usize::from(self.file[at]), usize::from(self.file[at + 1]));
-            let (start, length) = match low < 128 {
-                true => (at + 1, low),
-                false => (at + 2, low - 128 + (high << 7)),
+            let (start, length) = if low < 128 {
+                (at + 1, low)
+            } else {
+                (at + 2, low - 128 + (high << 7))
             };
             let text = str::from_utf8(&self.file[start..start + length]);
             (text.unwrap_or_default(), start + length)

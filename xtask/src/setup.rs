@@ -26,9 +26,12 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn run(self) -> Result<()> {
-        install(ALL.iter().filter(|need| match self.names.is_empty() {
-            true => OF_TASKS.iter().all(|other| other.name != need.name),
-            false => self.names.iter().any(|name| name == need.name),
+        install(ALL.iter().filter(|need| {
+            if self.names.is_empty() {
+                OF_TASKS.iter().all(|other| other.name != need.name)
+            } else {
+                self.names.iter().any(|name| name == need.name)
+            }
         }))
     }
 }

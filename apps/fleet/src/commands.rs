@@ -137,9 +137,10 @@ fn describe(run: &Run) -> String {
             error.replace(char::is_control, " ")
         ),
     };
-    match run.is_final {
-        true => result,
-        false => format!("{result}; will be restarted (restarts: {restarts})"),
+    if run.is_final {
+        result
+    } else {
+        format!("{result}; will be restarted (restarts: {restarts})")
     }
 }
 

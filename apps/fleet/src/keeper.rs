@@ -158,9 +158,10 @@ pub(crate) fn keep() -> u8 {
         return 255;
     };
     // An agent that was paused may act on a lock that another machine holds by now.
-    let child = match deadline > now() {
-        true => spawn(&launch),
-        false => Err(io::Error::other("the machine's lease may have expired")),
+    let child = if deadline > now() {
+        spawn(&launch)
+    } else {
+        Err(io::Error::other("the machine's lease may have expired"))
     };
     let error = child.as_ref().err().map(ToString::to_string);
     // If the agent has exited, the next read ends the command.

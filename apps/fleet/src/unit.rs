@@ -166,9 +166,10 @@ impl FromStr for Instance {
 /// Checks that a name can be used in a key.
 pub(crate) fn name(text: &str) -> Result<String, InvalidUnit> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-    match !text.is_empty() && text.chars().all(is_valid) && !text.starts_with('.') {
-        true => Ok(text.to_owned()),
-        false => Err(InvalidUnit::Name(text.to_owned())),
+    if !text.is_empty() && text.chars().all(is_valid) && !text.starts_with('.') {
+        Ok(text.to_owned())
+    } else {
+        Err(InvalidUnit::Name(text.to_owned()))
     }
 }
 

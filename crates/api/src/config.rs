@@ -73,9 +73,10 @@ impl AllowList {
     /// Creates the list. The item `*` allows everything.
     #[must_use]
     pub fn new(items: BTreeSet<String>) -> Self {
-        match items.contains("*") {
-            true => Self::All,
-            false => Self::Only(items),
+        if items.contains("*") {
+            Self::All
+        } else {
+            Self::Only(items)
         }
     }
 

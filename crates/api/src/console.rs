@@ -175,9 +175,10 @@ async fn call(
             "the console is read-only: start this member with --console=write to allow changes\n";
         return refuse_call(gateway, path, StatusCode::FORBIDDEN, reason);
     }
-    let source = match is_read {
-        true => Source::ConsoleRead,
-        false => Source::ConsoleChange,
+    let source = if is_read {
+        Source::ConsoleRead
+    } else {
+        Source::ConsoleChange
     };
     gateway.respond(path.as_bytes(), request, source).await
 }

@@ -39,16 +39,18 @@ impl TenantDomain {
             let host = host.to_ascii_lowercase();
             let continues = |rest: &str| rest.starts_with(is_label_char);
             let mut found = host.match_indices(&*self.0);
-            return match found.all(|(at, domain)| continues(&host[at + domain.len()..])) {
-                true => Ok(None),
-                false => Err(Malformed),
+            return if found.all(|(at, domain)| continues(&host[at + domain.len()..])) {
+                Ok(None)
+            } else {
+                Err(Malformed)
             };
         };
         // Without a member label, the tenant label is simply validated twice.
         let (tenant, member) = labels.split_once('.').unwrap_or((labels, labels));
-        match is_label(tenant) && is_label(member) {
-            true => Ok(Some(tenant.to_owned())),
-            false => Err(Malformed),
+        if is_label(tenant) && is_label(member) {
+            Ok(Some(tenant.to_owned()))
+        } else {
+            Err(Malformed)
         }
     }
 

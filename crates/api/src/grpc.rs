@@ -172,9 +172,10 @@ impl StoreApi {
         async move {
             closed.await;
             // The same future resolves for both causes. An active store means the member stopped.
-            status::unavailable(match scope.is_active() {
-                true => Unavailable::Stopped,
-                false => Unavailable::TenantClosed,
+            status::unavailable(if scope.is_active() {
+                Unavailable::Stopped
+            } else {
+                Unavailable::TenantClosed
             })
         }
     }

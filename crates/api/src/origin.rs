@@ -133,9 +133,10 @@ pub(crate) fn is_host_allowed(config: &Config, host: &str) -> bool {
     // A loopback listener knows its possible names. A public one accepts any name unless
     // `--host-whitelist` is set.
     is_configured(config, name)
-        || match is_local.unwrap_or(true) {
-            true => name.is_empty() || is_loopback(name),
-            false => names.is_empty(),
+        || if is_local.unwrap_or(true) {
+            name.is_empty() || is_loopback(name)
+        } else {
+            names.is_empty()
         }
 }
 

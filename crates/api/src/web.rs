@@ -25,9 +25,10 @@ pub(crate) const NOSNIFF: [(HeaderName, &str); 1] = [(header::X_CONTENT_TYPE_OPT
 pub(crate) fn text_response(status: StatusCode, text: impl Into<Body>) -> Response<Body> {
     let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
     let response = (status, kind, text.into()).into_response();
-    match status.is_client_error() {
-        true => (NOSNIFF, response).into_response(),
-        false => response,
+    if status.is_client_error() {
+        (NOSNIFF, response).into_response()
+    } else {
+        response
     }
 }
 

@@ -42,9 +42,10 @@ pub fn is_compressed(bytes: &[u8]) -> bool {
 pub fn decompress(frame: &[u8], max_bytes: u64) -> io::Result<Vec<u8>> {
     let (max_bytes, mut content) = (max_bytes.min(MAX_BYTES), Vec::new());
     let decoder = zstd::Decoder::with_buffer(frame)?;
-    match decoder.take(max_bytes + 1).read_to_end(&mut content)? as u64 <= max_bytes {
-        true => Ok(content),
-        false => Err(io::Error::other("the content is too large")),
+    if decoder.take(max_bytes + 1).read_to_end(&mut content)? as u64 <= max_bytes {
+        Ok(content)
+    } else {
+        Err(io::Error::other("the content is too large"))
     }
 }
 

@@ -110,9 +110,10 @@ impl Location {
     fn parse(&self) -> Result<(Option<Provider>, &str, &str), BackupError> {
         let Some((scheme, rest)) = self.url.split_once("://") else {
             let first = self.url.split('/').next().unwrap_or_default();
-            return match first.contains(':') {
-                true => Err(BackupError::Url),
-                false => Ok((None, "", &self.url)),
+            return if first.contains(':') {
+                Err(BackupError::Url)
+            } else {
+                Ok((None, "", &self.url))
             };
         };
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));

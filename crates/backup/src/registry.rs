@@ -137,9 +137,10 @@ impl Repository {
                 self.put(&name, new_registration.encode())?;
             }
         }
-        match self.registration(generation)? == Some(new_registration) {
-            true => Ok(()),
-            false => Err(BackupError::GenerationTaken(generation.0)),
+        if self.registration(generation)? == Some(new_registration) {
+            Ok(())
+        } else {
+            Err(BackupError::GenerationTaken(generation.0))
         }
     }
 
@@ -161,10 +162,11 @@ impl Repository {
         {
             return Ok(registration.founding.generation);
         }
-        match self.is_last_cluster(&registrations, old_id)? {
+        if self.is_last_cluster(&registrations, old_id)? {
             // It continues the revisions of a cluster that the location already knows.
-            true => self.register_as(next, cluster_id, 0),
-            false => Err(BackupError::OtherCluster),
+            self.register_as(next, cluster_id, 0)
+        } else {
+            Err(BackupError::OtherCluster)
         }
     }
 

@@ -115,14 +115,16 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
     });
     // Distrusted clocks by which the next entry towards the cut is on the other side.
     let doubts = readings.iter().enumerate().map(|(at, reading)| {
-        let neighbour = match at < position {
-            true => (at + 1).min(position - 1),
-            false => at.saturating_sub(1).max(position),
+        let neighbour = if at < position {
+            (at + 1).min(position - 1)
+        } else {
+            at.saturating_sub(1).max(position)
         };
         let is_before = i128::from(readings[neighbour].time.0) + reading.offset() <= target;
-        match is_before == (at < position) {
-            true => 0,
-            false => reading.offset() - offsets[at],
+        if is_before == (at < position) {
+            0
+        } else {
+            reading.offset() - offsets[at]
         }
     });
     let jump = errors.chain(step).chain(doubts);

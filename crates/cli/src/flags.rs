@@ -232,9 +232,10 @@ pub fn with_go_booleans(command: Command) -> Command {
     let switch = |arg: Arg| {
         if !matches!(arg.get_action(), ArgAction::SetTrue) {
             let has_one_value = arg.get_action().takes_values() && arg.get_num_args().is_none();
-            return match has_one_value && !arg.is_positional() {
-                true => arg.allow_hyphen_values(true),
-                false => arg,
+            return if has_one_value && !arg.is_positional() {
+                arg.allow_hyphen_values(true)
+            } else {
+                arg
             };
         }
         let is_on = arg.get_default_values().iter().any(|value| value == "true");

@@ -61,9 +61,10 @@ fn error_text(path: &str) -> Option<String> {
 pub(crate) fn accept(command: Command, parent: &str) -> Command {
     command.mut_subcommands(|command| {
         let path = format!("{parent}{}", command.get_name());
-        match error_text(&path).is_some() || IGNORING.contains(&&path[..]) {
-            true => command.arg(Arg::new(ID).num_args(1..).hide(true)),
-            false => accept(command, &format!("{path} ")),
+        if error_text(&path).is_some() || IGNORING.contains(&&path[..]) {
+            command.arg(Arg::new(ID).num_args(1..).hide(true))
+        } else {
+            accept(command, &format!("{path} "))
         }
     })
 }

@@ -414,9 +414,10 @@ impl Backup {
             "the backup ends with {}",
             self.describe(self.end())
         ));
-        Ok(match ends_with_damage {
-            true => ReplayEnd::CutShort(self.gap_after(revision)),
-            false => ReplayEnd::Complete,
+        Ok(if ends_with_damage {
+            ReplayEnd::CutShort(self.gap_after(revision))
+        } else {
+            ReplayEnd::Complete
         })
     }
 

@@ -115,9 +115,10 @@ fn hex_id(field: &FieldDescriptor, value: &Value) -> Option<String> {
 
 /// A lease id in 16 characters. A negative one has a sign, so that `lease revoke` can parse it.
 pub(crate) fn lease_hex(id: i64) -> String {
-    match id < 0 {
-        true => format!("-{:015x}", id.unsigned_abs()),
-        false => format!("{id:016x}"),
+    if id < 0 {
+        format!("-{:015x}", id.unsigned_abs())
+    } else {
+        format!("{id:016x}")
     }
 }
 

@@ -164,12 +164,11 @@ impl Text {
 
     /// A key or a value on its own line, verbatim or in hex.
     pub(crate) fn raw(&mut self, raw: &[u8]) {
-        match self.printer.hex {
-            true => {
-                let digits = raw.iter().map(|byte| format!("\\x{byte:02x}"));
-                self.bytes.extend(digits.collect::<String>().bytes());
-            }
-            false => self.bytes.extend(raw),
+        if self.printer.hex {
+            let digits = raw.iter().map(|byte| format!("\\x{byte:02x}"));
+            self.bytes.extend(digits.collect::<String>().bytes());
+        } else {
+            self.bytes.extend(raw);
         }
         self.bytes.push(b'\n');
     }

@@ -258,9 +258,10 @@ fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
         return Err(invalid("authUsers", problem));
     }
     let auth = Auth::imported(is_enabled, revision, roles, users);
-    Ok(match guests_revision == Some(revision) {
-        true => auth.with_guests(),
-        false => auth,
+    Ok(if guests_revision == Some(revision) {
+        auth.with_guests()
+    } else {
+        auth
     })
 }
 

@@ -292,9 +292,10 @@ impl Action {
             Self::AuthDisable(_) => Change::Disable,
             Self::UserAdd(request) => {
                 let has_no_password = request.options.is_some_and(|options| options.no_password);
-                let password = match has_no_password {
-                    true => None,
-                    false => Some(hash(&request.password, &request.hashed_password, salt)?),
+                let password = if has_no_password {
+                    None
+                } else {
+                    Some(hash(&request.password, &request.hashed_password, salt)?)
                 };
                 let name = request.name;
                 Change::AddUser { name, password }

@@ -321,9 +321,10 @@ impl Reading<'_> {
         }
         entries.truncate(offset as usize);
         // A copy, or it would keep the whole file in memory.
-        entry.data = match is_needed {
-            true => Bytes::copy_from_slice(&entry.data),
-            false => Bytes::new(),
+        entry.data = if is_needed {
+            Bytes::copy_from_slice(&entry.data)
+        } else {
+            Bytes::new()
         };
         entries.push(entry);
         Ok(())

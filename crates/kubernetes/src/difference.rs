@@ -91,9 +91,10 @@ fn entries(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
     let maps = pair.map(|value| value?.as_object());
     let names = BTreeSet::from_iter(maps.iter().flatten().flat_map(|map| map.keys()));
     let entry = |name: &String| {
-        let step = match is_simple(name) {
-            true => format!(".{name}"),
-            false => format!("[{}]", yaml::quoted(name)),
+        let step = if is_simple(name) {
+            format!(".{name}")
+        } else {
+            format!("[{}]", yaml::quoted(name))
         };
         (step, maps.map(|map| map?.get(name)))
     };

@@ -40,9 +40,10 @@ impl<'a> ObjectKey<'a> {
         let renamed = |(directory, resource)| Some((resource, path.strip_prefix(directory)?));
         let (first, rest) = (DIRECTORIES.into_iter().find_map(renamed)).or(path.split_once('/'))?;
         // The name of a group has a dot, and that of a resource never has one.
-        let (group, (resource, rest)) = match first.contains('.') {
-            true => (Some(first), rest.split_once('/')?),
-            false => (None, (first, rest)),
+        let (group, (resource, rest)) = if first.contains('.') {
+            (Some(first), rest.split_once('/')?)
+        } else {
+            (None, (first, rest))
         };
         let (namespace, name) = match rest.split_once('/') {
             Some((namespace, name)) => (Some(namespace), name),

@@ -224,9 +224,10 @@ impl Object {
     pub(crate) fn built_in_kind(&self) -> &str {
         let version = self.fields["apiVersion"].as_str().unwrap_or_default();
         let group = version.split_once('/').map_or("", |(group, _)| group);
-        match !group.contains('.') || group.ends_with(".k8s.io") {
-            true => self.kind(),
-            false => "",
+        if !group.contains('.') || group.ends_with(".k8s.io") {
+            self.kind()
+        } else {
+            ""
         }
     }
 }
@@ -317,14 +318,15 @@ fn clean_service(spec: &mut Value) -> Option<String> {
 
 /// The claim keeps the name of its volume. Without it, the application would start on an empty one.
 fn claim_warning(volume: &Value) -> String {
-    match volume.is_string() {
-        false => "the claim had no volume and will get an empty one".into(),
-        true => format!(
+    if volume.is_string() {
+        format!(
             "the claim will stay Pending until volume {} is free: if the volume still exists, \
              remove its spec.claimRef.uid. If not, its data is lost: remove spec.volumeName from \
              the manifest to get an empty volume",
             yaml::scalar(volume)
-        ),
+        )
+    } else {
+        "the claim had no volume and will get an empty one".into()
     }
 }
 
@@ -338,9 +340,12 @@ fn unknown_field(value: &Value) -> Option<String> {
     };
     match value {
         Value::Array(items) => items.iter().find_map(unknown_field),
-        Value::Object(map) => map.iter().find_map(|(name, value)| match is_number(name) {
-            true => Some(name.escape_debug().to_string()),
-            false => unknown_field(value).map(|path| format!("{}.{path}", name.escape_debug())),
+        Value::Object(map) => map.iter().find_map(|(name, value)| {
+            if is_number(name) {
+                Some(name.escape_debug().to_string())
+            } else {
+                unknown_field(value).map(|path| format!("{}.{path}", name.escape_debug()))
+            }
         }),
         _ => None,
     }

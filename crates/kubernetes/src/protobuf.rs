@@ -76,9 +76,12 @@ fn add(
         Some(value) if field.shape == Shape::OmittedIfEmpty && is_empty(&value) => {}
         Some(Value::Object(inner)) if field.name.is_empty() => {
             // The numbers of its unknown fields could be those of the parent's.
-            let rename = |(name, value): (String, Value)| match name.starts_with('#') {
-                true => (format!("(#{}){name}", field.number), value),
-                false => (name, value),
+            let rename = |(name, value): (String, Value)| {
+                if name.starts_with('#') {
+                    (format!("(#{}){name}", field.number), value)
+                } else {
+                    (name, value)
+                }
             };
             object.extend(inner.into_iter().map(rename));
         }
@@ -142,10 +145,12 @@ fn value(type_name: &str, content: Content<'_>, depth: Depth<'_>) -> Result<Opti
 /// Returns a number as Go prints it in JSON: without a fraction if it has none.
 pub(crate) fn number(value: f64) -> Value {
     let integer = value as i64;
-    match integer as f64 == value {
-        true => integer.into(),
-        false if value.is_finite() => value.into(),
-        false => value.to_string().into(),
+    if integer as f64 == value {
+        integer.into()
+    } else if value.is_finite() {
+        value.into()
+    } else {
+        value.to_string().into()
     }
 }
 

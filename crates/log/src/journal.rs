@@ -442,9 +442,10 @@ impl<D: Disk> Journal<D> {
 
     /// The size of the recent batches, for [`prepare_segment`].
     pub fn batches(&self) -> Batches {
-        match self.mean_batch >= LARGE_BATCH {
-            true => Batches::Large,
-            false => Batches::Small,
+        if self.mean_batch >= LARGE_BATCH {
+            Batches::Large
+        } else {
+            Batches::Small
         }
     }
 

@@ -107,9 +107,10 @@ impl SpaceCheck {
         let kinds = || [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();
         let of_cluster = || kinds().find(|kind| state.is_raised_for_cluster(*kind));
         let of_store = || kinds().find(|kind| store.is_raised(*kind));
-        let alarm = match planted!(TenantAlarmHidesFullDisk) {
-            true => of_store().or_else(of_cluster),
-            false => of_cluster().or_else(of_store),
+        let alarm = if planted!(TenantAlarmHidesFullDisk) {
+            of_store().or_else(of_cluster)
+        } else {
+            of_cluster().or_else(of_store)
         };
         let has_alarm = alarm == Some(AlarmKind::NoSpace);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
@@ -256,9 +257,10 @@ impl QueueLimits {
     /// `segment_bytes` is the length of the segment that the disk's reserve has for these writes,
     /// or less.
     pub fn new(max_requests: usize, segment_bytes: usize) -> Self {
-        let max_cluster_bytes = match planted!(QueueExceedsReserve) {
-            true => 64 << 20,
-            false => segment_bytes,
+        let max_cluster_bytes = if planted!(QueueExceedsReserve) {
+            64 << 20
+        } else {
+            segment_bytes
         };
         Self {
             max_requests,

@@ -131,9 +131,10 @@ impl<D: Disk> CheckpointJob<D> {
     pub fn finish(self, replaces: bool) -> Result<Checkpoint, LogError> {
         assert!(self.rows.is_empty(), "the last rows are written");
         let bytes = self.writer.written_bytes();
-        match replaces {
-            true => self.writer.finish_received_state()?,
-            false => self.writer.finish()?,
+        if replaces {
+            self.writer.finish_received_state()?;
+        } else {
+            self.writer.finish()?;
         }
         Ok(Checkpoint {
             index: self.index,

@@ -275,9 +275,10 @@ impl Handshake {
     pub fn dial(&self, view: MemberView<'_>, peer: u64) -> Dial {
         // To a member that is left from an earlier restore of the same data, a newly restored one
         // looks wiped. That member has no leader, unless the earlier cluster still works.
-        let if_outdated = match view.is_newly_restored(self.member) {
-            true => Reaction::ProbeLeader,
-            false => Reaction::Stop,
+        let if_outdated = if view.is_newly_restored(self.member) {
+            Reaction::ProbeLeader
+        } else {
+            Reaction::Stop
         };
         // A cluster forgets the directories of removed members, so the lineages of two clusters may
         // show no conflict. Only a peer whose start is recorded here is surely of this cluster.
@@ -349,9 +350,10 @@ impl Handshake {
             return Err(PeerRefusal::WrongMember { ours });
         }
         let storage = self.check_member(view, theirs)?;
-        match self.is_duplex {
-            true => self.admit_sender(view, theirs, storage),
-            false => Ok(()),
+        if self.is_duplex {
+            self.admit_sender(view, theirs, storage)
+        } else {
+            Ok(())
         }
     }
 

@@ -208,9 +208,10 @@ impl LeaseCall {
             ids: ids().collect(),
         };
         // A renewal never raises the format of the log. Single entries still share a sync.
-        match self.proposed.len() > 1 && batch.format() <= state_machine.format() {
-            true => LeaseStep::Propose(vec![batch]),
-            false => LeaseStep::Propose(ids().map(|id| Operation::LeaseRenew { id }).collect()),
+        if self.proposed.len() > 1 && batch.format() <= state_machine.format() {
+            LeaseStep::Propose(vec![batch])
+        } else {
+            LeaseStep::Propose(ids().map(|id| Operation::LeaseRenew { id }).collect())
         }
     }
 

@@ -265,9 +265,10 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 hard,
                 response,
             } => {
-                let _ = response.send(match planted!(InstallKeepsLog) {
-                    true => self.journal.position_for(index, 0),
-                    false => self.journal.install(index, hard)?,
+                let _ = response.send(if planted!(InstallKeepsLog) {
+                    self.journal.position_for(index, 0)
+                } else {
+                    self.journal.install(index, hard)?
                 });
             }
             LogRequest::Free(checkpoints) => {

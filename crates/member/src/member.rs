@@ -426,9 +426,10 @@ impl Member {
         out: &mut Vec<Effect>,
     ) {
         // Checkpoints would slow down the copy, and no client waits for a restart yet.
-        let is_due = match self.is_incomplete {
-            true => self.schedule.is_overdue(),
-            false => self.schedule.is_due(),
+        let is_due = if self.is_incomplete {
+            self.schedule.is_overdue()
+        } else {
+            self.schedule.is_due()
         };
         let is_needed = is_due || self.forced_checkpoints > 0;
         let is_useful = match self.consensus.quarantine() {
@@ -469,9 +470,10 @@ impl Member {
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
-        let recent_bytes = match self.consensus.members().len() > 1 && !self.is_low_on_space {
-            true => self.settings.replay_bytes,
-            false => 0,
+        let recent_bytes = if self.consensus.members().len() > 1 && !self.is_low_on_space {
+            self.settings.replay_bytes
+        } else {
+            0
         };
         out.push(Effect::Start(Task::Checkpoint { recent_bytes }));
     }

@@ -353,9 +353,10 @@ impl StateMachine {
         } else {
             (values, max_keys)
         };
-        match self.queue.is_empty() {
-            true => self.queue = batch.into(),
-            false => self.queue.extend(batch),
+        if self.queue.is_empty() {
+            self.queue = batch.into();
+        } else {
+            self.queue.extend(batch);
         }
         let applied = self.apply_queue(values, budget, recipients, begin);
         self.failed = applied.as_ref().err().cloned();

@@ -271,17 +271,16 @@ impl Upkeep {
         local_member: &Member,
         refusals: &BTreeMap<StoreId, u64>,
     ) -> Vec<(StoreId, Operation)> {
-        let due = match now.monotonic >= self.next_tenants {
-            true => {
-                self.next_tenants = after(now.monotonic, INTERVAL_MS);
-                self.tenants.retain(|id, _| state.get(*id).is_some());
-                Vec::from_iter(state.stores(StoreId(1)))
-            }
-            false => Vec::from_iter(
+        let due = if now.monotonic >= self.next_tenants {
+            self.next_tenants = after(now.monotonic, INTERVAL_MS);
+            self.tenants.retain(|id, _| state.get(*id).is_some());
+            Vec::from_iter(state.stores(StoreId(1)))
+        } else {
+            Vec::from_iter(
                 refusals
                     .keys()
                     .filter_map(|id| Some((*id, state.get(*id)?))),
-            ),
+            )
         };
         let mut commands = Vec::new();
         // Also a suspended tenant: its alarm must end once the operator has freed space.
@@ -435,9 +434,10 @@ impl StoreUpkeep {
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
             // With a full quota, the alarm stays, but no longer for a full disk (UPKEEP-4).
-            let (raise, by) = match self.limits.has_space(store, 0) {
-                true => (false, AlarmBy::Member),
-                false => (true, self.quota_cause),
+            let (raise, by) = if self.limits.has_space(store, 0) {
+                (false, AlarmBy::Member)
+            } else {
+                (true, self.quota_cause)
             };
             if now >= due && (!raise || by != *raised_by) && !planted!(KeepsOrphanedAlarm) {
                 due = after(now, INTERVAL_MS);

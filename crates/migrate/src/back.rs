@@ -45,9 +45,10 @@ pub(crate) async fn run(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> R
         let check = env.retry(async || check_pair(source, target).await);
         let was_switched = env.supervise(command, &mut shutdown, check).await?;
         let copy = env.retry(async || advance(pair).await);
-        let result = match command.cut_over {
-            true => Some(env.supervise(command, shutdown, copy).await),
-            false => race(copy.map(Some), shutdown.map(|()| None)).await,
+        let result = if command.cut_over {
+            Some(env.supervise(command, shutdown, copy).await)
+        } else {
+            race(copy.map(Some), shutdown.map(|()| None)).await
         };
         match result {
             None => stop(source, target).await,
@@ -119,9 +120,10 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
         Ok(status.ended_at > 0)
     };
     let [back, cut_over] = ["--back", "--back --cut-over"].map(|flags| command.with_flags(flags));
-    let is_writable = match target.has_moved() {
-        true => None,
-        false => source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await,
+    let is_writable = if target.has_moved() {
+        None
+    } else {
+        source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await
     };
     if !is_writable.unwrap_or(!may_have_returned || target.has_moved()) {
         return format!("the new cluster may be read-only: when it responds, run {cut_over}");

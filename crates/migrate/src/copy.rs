@@ -85,9 +85,10 @@ pub(crate) async fn write(
         in_flight: FuturesOrdered::new(),
         in_flight_bytes: 0,
         sent: after,
-        serial_until: match is_repeated && !planted!(PipelinesAcrossCompaction) {
-            true => snapshot.compacted,
-            false => 0,
+        serial_until: if is_repeated && !planted!(PipelinesAcrossCompaction) {
+            snapshot.compacted
+        } else {
+            0
         },
         goal,
         progress: Progress::new(&target.env, "copied", after),

@@ -134,9 +134,10 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
                  have switched there, this copy is missing their writes",
             );
         }
-        stopped_by.set(Some(match is_stopped {
-            true => StoppedBy::EarlierProcess,
-            false => StoppedBy::ThisProcess,
+        stopped_by.set(Some(if is_stopped {
+            StoppedBy::EarlierProcess
+        } else {
+            StoppedBy::ThisProcess
         }));
     }
     if command.with_v2 {
@@ -182,9 +183,10 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
         let reason = "v2 keys were migrated: add --with-v2";
         return Err(Stop::fail(reason));
     }
-    let end = match status.is_v2 {
-        true => End::Index(ended_at),
-        false => End::Revision(ended_at),
+    let end = if status.is_v2 {
+        End::Index(ended_at)
+    } else {
+        End::Revision(ended_at)
     };
     report_end(target, command, end).await
 }
@@ -229,9 +231,10 @@ async fn finish(pair: Pair<'_>) -> Result<i64, Stop> {
         compare::run(source, target, latest).await?;
     }
     assert_eq!(latest, target.revision(), "CUTOVER-1");
-    match command.with_v2 {
-        true => v2::copy_and_end(pair).await?,
-        false => target.end(EndRequest::default()).await?,
+    if command.with_v2 {
+        v2::copy_and_end(pair).await?;
+    } else {
+        target.end(EndRequest::default()).await?;
     }
     Ok(latest)
 }

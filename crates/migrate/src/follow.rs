@@ -131,9 +131,10 @@ fn take_ready(
             let (sub, kv) = (last.1, Some(kv));
             writes.push(Write { kv, sub });
         }
-        next = match bytes < target.env.limits.batch_bytes {
-            true => watch.next().now_or_never(),
-            false => None,
+        next = if bytes < target.env.limits.batch_bytes {
+            watch.next().now_or_never()
+        } else {
+            None
         };
     }
     Ok(writes)

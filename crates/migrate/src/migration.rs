@@ -60,9 +60,12 @@ async fn execute(
     }
     let version = env.retry(async || v2::is_etcd_2(&source, command).await);
     let version = env.supervise(command, &mut shutdown, version).await;
-    source.is_etcd_2 = version.map_err(|reason| match command.cut_over {
-        true => format!("{reason}. Nothing was changed: rerun this command when etcd responds"),
-        false => reason,
+    source.is_etcd_2 = version.map_err(|reason| {
+        if command.cut_over {
+            format!("{reason}. Nothing was changed: rerun this command when etcd responds")
+        } else {
+            reason
+        }
     })?;
     let (source, target) = (&source, &target);
     let pair = Pair {
@@ -230,9 +233,10 @@ async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Res
         }
     }
     v2::synchronize(pair).await?;
-    match command.cut_over {
-        true => cut_over::run_v2(pair, stopped_by).await,
-        false => v2::follow(pair).await,
+    if command.cut_over {
+        cut_over::run_v2(pair, stopped_by).await
+    } else {
+        v2::follow(pair).await
     }
 }
 

@@ -141,9 +141,10 @@ async fn fence(target: &Target, source: u64) -> Result<TargetState, Stop> {
 }
 
 async fn cluster_id(source: &Source) -> Result<u64, Stop> {
-    Ok(match source.is_etcd_2 {
-        true => v2::latest(source).await?.0,
-        false => source.latest().await?.cluster_id,
+    Ok(if source.is_etcd_2 {
+        v2::latest(source).await?.0
+    } else {
+        source.latest().await?.cluster_id
     })
 }
 
@@ -159,9 +160,10 @@ fn stop_target(command: &Migrate) -> &'static str {
 pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
     let (source, _, command) = pair.parts();
     let env = &source.env;
-    match command.force {
-        true => env.note("warning: not checking that the cluster at --to is read-only"),
-        false => stop_writes_of_target(pair).await?,
+    if command.force {
+        env.note("warning: not checking that the cluster at --to is read-only");
+    } else {
+        stop_writes_of_target(pair).await?;
     }
     let release = async || {
         allow_writes(source, command).await?;
@@ -233,9 +235,10 @@ async fn allow_writes(source: &Source, command: &Migrate) -> Result<(), Stop> {
     if !source.is_etcd_2 {
         alarm::clear(source).await?;
     }
-    match command.without_v2 {
-        true => Ok(()),
-        false => v2::read_only::end(source).await,
+    if command.without_v2 {
+        Ok(())
+    } else {
+        v2::read_only::end(source).await
     }
 }
 

@@ -74,15 +74,16 @@ impl Source {
             Err(_) => {}
         }
         let version = self.client.request(StatusRequest {}, true).await?.version;
-        match ["3.0.", "3.1.", "3.2."]
+        if ["3.0.", "3.1.", "3.2."]
             .iter()
             .any(|old| version.starts_with(old))
         {
-            true => Err(Stop::Fail(format!(
+            Err(Stop::Fail(format!(
                 "etcd {version} cannot be compared with its copy: upgrade it to 3.3, or stop it \
                  and use `quorate util import`"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -138,9 +139,10 @@ impl Source {
         }
         while high - low > 1 {
             let middle = low + (high - low) / 2;
-            match self.is_readable(middle).await? {
-                true => high = middle,
-                false => low = middle,
+            if self.is_readable(middle).await? {
+                high = middle;
+            } else {
+                low = middle;
             }
         }
         self.oldest.set(high);

@@ -83,9 +83,10 @@ pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
     }
     let root = Api::as_guest(&source.client).get(ROOT).await?;
     let problem = if root.status() == StatusCode::NOT_FOUND {
-        match command.with_v2 {
-            true => "etcd does not serve the v2 API: remove --with-v2",
-            false => return Ok(()),
+        if command.with_v2 {
+            "etcd does not serve the v2 API: remove --with-v2"
+        } else {
+            return Ok(());
         }
     } else if read_only::has_other_auth(source).await? {
         "etcd has v2 authentication enabled, and v2 users cannot be copied: disable it, or use \
@@ -205,9 +206,10 @@ pub(crate) async fn compare_ended(pair: Pair<'_>, delay_s: u64) -> Result<(), St
     let tree = read(source, command).await?;
     let status = target.status().await?;
     // v2 also lists v3 keys, which are older than the copied v2 nodes, or were written later.
-    let copied = match status.is_v2 {
-        true => 0..=i64::MAX,
-        false => status.ended_at + 1..=status.copied_to,
+    let copied = if status.is_v2 {
+        0..=i64::MAX
+    } else {
+        status.ended_at + 1..=status.copied_to
     };
     let extra = copy.first_extra(&tree, copied, delay_s);
     let extra = extra.filter(|_| !planted!(RepeatMissesV2Delete));

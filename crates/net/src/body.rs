@@ -53,9 +53,10 @@ impl BodyError {
         let first: &(dyn Error + 'static) = &*error;
         // The body wraps the original error, so search the whole chain.
         let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
-        match causes.any(|cause| cause.is::<OverBudget>()) {
-            true => Self::OverBudget,
-            false => Self::Broken(error),
+        if causes.any(|cause| cause.is::<OverBudget>()) {
+            Self::OverBudget
+        } else {
+            Self::Broken(error)
         }
     }
 }

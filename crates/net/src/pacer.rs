@@ -84,9 +84,10 @@ impl Running {
             });
             // Wake outside the lock, which other threads need to queue their wake-ups.
             batch.drain(..).for_each(Waker::wake);
-            match has_more {
-                true => yield_now().await,
-                false => self.0.notify.notified().await,
+            if has_more {
+                yield_now().await
+            } else {
+                self.0.notify.notified().await
             }
         }
     }

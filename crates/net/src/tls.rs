@@ -207,9 +207,10 @@ impl Tls {
     /// # Errors
     /// Those of the system and of the handshake. Only the lookup and the handshake time out.
     pub async fn connect(self: &Arc<Self>, url: &Url) -> io::Result<Stream> {
-        match url.scheme.is_secure() && !self.peers.has_certificate() {
-            true => self.connect_with_secret(url).await,
-            false => self.connect_without_secret(url).await,
+        if url.scheme.is_secure() && !self.peers.has_certificate() {
+            self.connect_with_secret(url).await
+        } else {
+            self.connect_without_secret(url).await
         }
     }
 

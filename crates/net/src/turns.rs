@@ -234,9 +234,10 @@ pub fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
 
 /// Lets others run if this task has had its share. For loops whose steps never wait.
 pub async fn share_thread() {
-    match is_slice_over() {
-        true => yield_now().await,
-        false => consume_budget().await,
+    if is_slice_over() {
+        yield_now().await
+    } else {
+        consume_budget().await
     }
 }
 

@@ -137,9 +137,10 @@ impl Url {
 
     /// The value of a request's `Host` header.
     pub fn authority(&self) -> String {
-        match self.scheme.is_unix() {
-            true => "localhost".to_owned(),
-            false => format!("{}:{}", self.host, self.port),
+        if self.scheme.is_unix() {
+            "localhost".to_owned()
+        } else {
+            format!("{}:{}", self.host, self.port)
         }
     }
 }
@@ -182,9 +183,10 @@ fn split_host_port(authority: &str) -> Option<(&str, u16)> {
 impl fmt::Display for Url {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}://{}", self.scheme, self.host)?;
-        match self.scheme.is_unix() {
-            true => Ok(()),
-            false => write!(out, ":{}", self.port),
+        if self.scheme.is_unix() {
+            Ok(())
+        } else {
+            write!(out, ":{}", self.port)
         }
     }
 }

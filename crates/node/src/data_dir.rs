@@ -118,9 +118,10 @@ pub fn check(path: &Path) -> Result<(), NotDataDir> {
     if path.join(IDENTITY).exists() {
         return Ok(());
     }
-    Err(match is_of_etcd(path) {
-        true => NotDataDir::Etcd(path.to_owned()),
-        false => NotDataDir::Other(path.to_owned()),
+    Err(if is_of_etcd(path) {
+        NotDataDir::Etcd(path.to_owned())
+    } else {
+        NotDataDir::Other(path.to_owned())
     })
 }
 

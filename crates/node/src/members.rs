@@ -66,10 +66,11 @@ impl Members {
         let admission = &self.admission;
         let is_removed =
             admission.decide(|handshake, view| join::note_status(handshake, view, theirs, url));
-        match is_removed.await {
-            true => admission.expel(quorate_member::Halt::Removed.to_string()),
+        if is_removed.await {
+            admission.expel(quorate_member::Halt::Removed.to_string())
+        } else {
             // The status may have revealed a peer's new address.
-            false => admission.inbox.peer_input(PeerInput::Relink),
+            admission.inbox.peer_input(PeerInput::Relink)
         }
     }
 

@@ -393,9 +393,10 @@ impl Proposer {
             counter: inbox.waiters.next_counter(),
         };
         let proposal = Proposal::for_store(store, requester, id, wall_clock(), operation);
-        match proposal.len() > self.space.longest_entry {
-            true => Err(Unavailable::TooLarge),
-            false => Ok(proposal),
+        if proposal.len() > self.space.longest_entry {
+            Err(Unavailable::TooLarge)
+        } else {
+            Ok(proposal)
         }
     }
 
@@ -544,9 +545,10 @@ impl Proposer {
                 SpaceStep::AwaitAlarm(refusal, limit) => {
                     // Disk alarms live in the default store, quota alarms in the store that is
                     // full.
-                    let scope = match refusal.refused_for_disk {
-                        true => &self.state.scopes.default,
-                        false => &self.reader.scope,
+                    let scope = if refusal.refused_for_disk {
+                        &self.state.scopes.default
+                    } else {
+                        &self.reader.scope
                     };
                     // Have the driver raise the alarm, and wait for it, so that a client that gets
                     // the error also sees the alarm.

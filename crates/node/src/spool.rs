@@ -197,9 +197,10 @@ fn decide(
     purge_delay: Duration,
     delays_writes: bool,
 ) -> Action {
-    let max_delay = match delays_writes {
-        true => MAX_WRITE_DELAY,
-        false => MAX_PURGE_DELAY,
+    let max_delay = if delays_writes {
+        MAX_WRITE_DELAY
+    } else {
+        MAX_PURGE_DELAY
     };
     // Aborting deletes the file, which returns its space to the log.
     if file_bytes > 0 && free_bytes < MIN_FREE_BYTES {

@@ -141,9 +141,10 @@ impl State {
 
     /// Refuses new requests that need the state during a quarantine.
     pub fn admit(&self) -> Result<(), Unavailable> {
-        match self.gate.is_shut() {
-            true => Err(Unavailable::Quarantined),
-            false => Ok(()),
+        if self.gate.is_shut() {
+            Err(Unavailable::Quarantined)
+        } else {
+            Ok(())
         }
     }
 

@@ -3,8 +3,9 @@
 /// `text` as one word for a POSIX shell, in quotes only if it needs them.
 pub fn quote(text: &str) -> String {
     let is_literal = |char: char| char.is_alphanumeric() || "/._-".contains(char);
-    match text.chars().all(is_literal) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if text.chars().all(is_literal) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }

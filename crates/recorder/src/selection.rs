@@ -55,16 +55,20 @@ impl Selection {
         if request.keys.is_empty() && namespace.is_none() && !has_names {
             return Err(InvalidSelection::Empty);
         }
-        let is_valid = |key: &Bytes| match request.is_prefix {
-            true => key.starts_with(root.as_bytes()) || root.as_bytes().starts_with(key),
-            false => ObjectKey::parse(&root, key).is_some(),
+        let is_valid = |key: &Bytes| {
+            if request.is_prefix {
+                key.starts_with(root.as_bytes()) || root.as_bytes().starts_with(key)
+            } else {
+                ObjectKey::parse(&root, key).is_some()
+            }
         };
         if let Some(key) = request.keys.iter().find(|key| !is_valid(key)) {
             return Err(InvalidSelection::NotAnObject(key.clone(), root));
         }
-        let (mut prefixes, keys) = match request.is_prefix {
-            true => (request.keys.clone(), BTreeSet::new()),
-            false => (Vec::new(), request.keys.iter().cloned().collect()),
+        let (mut prefixes, keys) = if request.is_prefix {
+            (request.keys.clone(), BTreeSet::new())
+        } else {
+            (Vec::new(), request.keys.iter().cloned().collect())
         };
         prefixes.sort_unstable();
         prefixes.dedup_by(|prefix, earlier| prefix.starts_with(earlier));

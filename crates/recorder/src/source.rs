@@ -72,9 +72,10 @@ impl<'a> Source<'a> {
         let (mut low, mut high) = (oldest.get(), self.store.revision().get() + 1);
         while low < high {
             let middle = low.midpoint(high);
-            (low, high) = match is_later(middle) {
-                true => (low, middle),
-                false => (middle + 1, high),
+            (low, high) = if is_later(middle) {
+                (low, middle)
+            } else {
+                (middle + 1, high)
             };
         }
         let revision = Revision::new(low - 1);

@@ -57,9 +57,10 @@ pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Pla
         member_id = format!("{:x}", plan.member_id),
         members = plan.members.iter().map(text).collect::<Vec<_>>().join(","),
         "{}",
-        match plan.joining {
-            true => "joining a cluster",
-            false => "creating a cluster",
+        if plan.joining {
+            "joining a cluster"
+        } else {
+            "creating a cluster"
         }
     );
     Ok(plan)

@@ -207,11 +207,10 @@ impl Cluster {
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
         let (first, urls) = (self.members[0].url(), Vec::from_iter(urls).join(","));
-        let keys = match io::stdin().is_terminal() {
-            true => "k: kill the leader   r: restart dead members   w: wipe a member   q: quit",
-            false => {
-                "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
-            }
+        let keys = if io::stdin().is_terminal() {
+            "k: kill the leader   r: restart dead members   w: wipe a member   q: quit"
+        } else {
+            "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
         };
         format!(
             "Running a local three-member cluster. Its data is deleted on exit.\n\n  \

@@ -55,9 +55,10 @@ impl RootPassword {
         let text = std::fs::read_to_string(path);
         let text = text.map_err(|error| RootPasswordError::Read(path.into(), error))?;
         let line = text.trim_end_matches(['\r', '\n']);
-        match (1..=MAX_BYTES).contains(&line.len()) && !line.contains('\n') {
-            true => Ok(Self(line.to_owned())),
-            false => Err(RootPasswordError::Invalid(path.into())),
+        if (1..=MAX_BYTES).contains(&line.len()) && !line.contains('\n') {
+            Ok(Self(line.to_owned()))
+        } else {
+            Err(RootPasswordError::Invalid(path.into()))
         }
     }
 
@@ -199,9 +200,10 @@ fn step_after(auth: &Auth) -> Option<Step> {
         return None;
     }
     if auth.users().is_empty() {
-        return Some(match auth.roles().contains_key(ROOT) {
-            true => Step::AddUser,
-            false => Step::AddRole,
+        return Some(if auth.roles().contains_key(ROOT) {
+            Step::AddUser
+        } else {
+            Step::AddRole
         });
     }
     // ROOT-2. The work is half done only if root is the only user, and nothing but its role has
@@ -211,9 +213,10 @@ fn step_after(auth: &Auth) -> Option<Step> {
     let (created, has_role) = (root.password_revision(), root.roles.contains(ROOT));
     let is_half_done =
         auth.revision() == created + u64::from(has_role) && auth.is_logged_in(ROOT, created);
-    is_half_done.then_some(match has_role {
-        true => Step::Enable,
-        false => Step::GrantRole,
+    is_half_done.then_some(if has_role {
+        Step::Enable
+    } else {
+        Step::GrantRole
     })
 }
 

@@ -309,10 +309,12 @@ impl Server<'_> {
         let end = tokio::select! {
             // Check for a halt first, because a halt also makes `serving` fail.
             biased;
-            reason = node.halted() => match node.members().is_expelled() && has_join {
-                true => Ok(End::Expelled),
-                false if node.members().is_removed().await => Err(ServeError::Removed(reason)),
-                false => Err(ServeError::Halted(reason)),
+            reason = node.halted() => if node.members().is_expelled() && has_join {
+                Ok(End::Expelled)
+            } else if node.members().is_removed().await {
+                Err(ServeError::Removed(reason))
+            } else {
+                Err(ServeError::Halted(reason))
             },
             () = stopping => Ok(End::Stopped),
             Err(error) = serving => match error {

@@ -190,9 +190,10 @@ impl Auth {
     /// Decided when the request arrives and not when its command is applied, so that the logs of
     /// earlier builds, which always had guests, are replayed with the same results.
     pub fn v2_anonymous(&self) -> Requester {
-        match self.has_guests {
-            true => Requester::Guest,
-            false => Requester::Anonymous,
+        if self.has_guests {
+            Requester::Guest
+        } else {
+            Requester::Anonymous
         }
     }
 

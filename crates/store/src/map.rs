@@ -603,16 +603,17 @@ impl<'a, V> Iterator for Blocks<'a, V> {
             Ordering::Equal => &keys.entries[at..self.to.at],
             Ordering::Greater => return None,
         };
-        self.from = match block + 1 < blocks.entries.len() {
-            true => Slot {
+        self.from = if block + 1 < blocks.entries.len() {
+            Slot {
                 group,
                 block: block + 1,
                 at: 0,
-            },
-            false => Slot {
+            }
+        } else {
+            Slot {
                 group: group + 1,
                 ..Slot::default()
-            },
+            }
         };
         let is_skipped = (self.live_at).is_some_and(|revision| live.at(revision) == Some(0));
         Some((if is_skipped { &[] } else { entries }, *written))

@@ -73,9 +73,10 @@ impl Membership {
         if size.removed_names.contains(name) && !planted!(ReadmitsRemovedName) {
             return Err(Refusal::NameRemoved);
         }
-        match self.count_voting() < size.voters {
-            true => Ok(namesake.map(|learner| learner.id)),
-            false => Err(Refusal::ClusterFull(size.voters)),
+        if self.count_voting() < size.voters {
+            Ok(namesake.map(|learner| learner.id))
+        } else {
+            Err(Refusal::ClusterFull(size.voters))
         }
     }
 

@@ -67,9 +67,10 @@ impl Mirror {
             return Err(DecodeError::Bad("mirror"));
         };
         // Rows without an attempt end here.
-        let (attempt, copied_to, has_paused_ttls) = match read.is_empty() {
-            true => (0, Revision::ZERO, false),
-            false => (read.u64()?, read.revision()?, read.bool()?),
+        let (attempt, copied_to, has_paused_ttls) = if read.is_empty() {
+            (0, Revision::ZERO, false)
+        } else {
+            (read.u64()?, read.revision()?, read.bool()?)
         };
         Ok(Self {
             source,

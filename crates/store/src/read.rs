@@ -111,9 +111,12 @@ impl Store {
         assert!(revision <= self.revision, "{revision} is in the future");
         // Not `oldest`: a long read may continue after a compaction, until its versions are purged.
         assert!(revision >= self.unpurged, "{revision} is purged");
-        let chains = |bounds| match skips_missing {
-            true => self.keys.range_at(bounds, revision),
-            false => self.keys.range(bounds),
+        let chains = |bounds| {
+            if skips_missing {
+                self.keys.range_at(bounds, revision)
+            } else {
+                self.keys.range(bounds)
+            }
         };
         // Finding a single key takes half as long as finding both ends of a range.
         let (one, many) = match range.end {

@@ -374,9 +374,10 @@ impl Store {
 
     /// The last revision whose versions may be read (SLICE-1). A command sees its own writes.
     pub(crate) fn horizon(&self) -> Revision {
-        match self.is_paused {
-            true => self.revision,
-            false => Revision::new(i64::MAX as u64),
+        if self.is_paused {
+            self.revision
+        } else {
+            Revision::new(i64::MAX as u64)
         }
     }
 
@@ -615,9 +616,10 @@ impl Store {
         if core::mem::replace(&mut self.unpurged, oldest) != oldest {
             self.purged_changes = 0;
         }
-        let watched = match planted!(CompactsWatched) {
-            true => oldest.next(),
-            false => oldest,
+        let watched = if planted!(CompactsWatched) {
+            oldest.next()
+        } else {
+            oldest
         };
         // The history lists the keys that have old versions, so unchanged keys are never visited.
         for done in 0..max {

@@ -158,9 +158,10 @@ impl Hub {
 
 impl Index {
     fn entries(&mut self, range: &Span) -> Option<&mut Entries> {
-        match range.is_point() {
-            true => self.points.get_mut(range.start()),
-            false => self.ranges.get_mut(range),
+        if range.is_point() {
+            self.points.get_mut(range.start())
+        } else {
+            self.ranges.get_mut(range)
         }
     }
 
@@ -185,9 +186,10 @@ impl Index {
     }
 
     fn remove_range(&mut self, range: &Span) {
-        match range.is_point() {
-            true => self.points.remove(range.start()),
-            false => self.ranges.remove(range),
+        if range.is_point() {
+            self.points.remove(range.start());
+        } else {
+            self.ranges.remove(range);
         };
     }
 

@@ -63,13 +63,15 @@ impl Hubs {
         let max_visits =
             usize::try_from(store.limits().max(Limit::KeysPerWrite) / 2).unwrap_or(usize::MAX);
         let has_more_than = |watchers: usize| changes().nth(watchers).is_some();
-        match before.is_large && has_more_than(self.keys.watchers()) {
-            true => self.keys.publish_all(before.next),
-            false => self.keys.publish(changes(), max_visits),
+        if before.is_large && has_more_than(self.keys.watchers()) {
+            self.keys.publish_all(before.next);
+        } else {
+            self.keys.publish(changes(), max_visits);
         }
-        match before.is_large && has_more_than(self.tree.watchers()) {
-            true => self.tree.publish_all(before.next),
-            false => self.tree.publish(changes(), max_visits),
+        if before.is_large && has_more_than(self.tree.watchers()) {
+            self.tree.publish_all(before.next);
+        } else {
+            self.tree.publish(changes(), max_visits);
         }
         let has_new_rights = before.rights_version != store.auth().rights_version();
         if has_new_rights && !planted!(IgnoresRightsChange) {

@@ -219,9 +219,10 @@ mod tests {
 
         fn range(&mut self) -> Span {
             let (start, end) = (self.key(), self.key());
-            let end = match start < end {
-                true => KeyEnd::Before(end),
-                false => KeyEnd::Open,
+            let end = if start < end {
+                KeyEnd::Before(end)
+            } else {
+                KeyEnd::Open
             };
             Span::new(&KeyRange { start, end })
         }

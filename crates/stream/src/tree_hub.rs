@@ -186,9 +186,10 @@ impl TreeRegistration {
     pub(crate) fn poll_change(&self, waker: &Waker) -> Poll<()> {
         // Stored first: a change after the check below must find the waker.
         *self.watcher.waker() = Some(waker.clone());
-        match self.watcher.progress.has_change() || self.is_hub_closed() {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if self.watcher.progress.has_change() || self.is_hub_closed() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     }
 

@@ -187,9 +187,10 @@ impl TreeWatch {
     /// Notes that a keepalive is due (TREEWATCH-3).
     pub fn tick(&mut self) {
         let can_step = self.hubs.has_published_all() && self.keepalive == Keepalive::NotDue;
-        self.keepalive = match can_step || planted!(SilentInQuarantine) {
-            true => Keepalive::AfterStep,
-            false => Keepalive::Now,
+        self.keepalive = if can_step || planted!(SilentInQuarantine) {
+            Keepalive::AfterStep
+        } else {
+            Keepalive::Now
         };
     }
 
@@ -227,9 +228,10 @@ impl TreeWatch {
         };
         let next = (!self.has_caught_up).then_some(self.position.revision);
         self.registration.progress().set_next(next);
-        Ok(match self.has_caught_up {
-            true => Next::Wait,
-            false => Next::Yield,
+        Ok(if self.has_caught_up {
+            Next::Wait
+        } else {
+            Next::Yield
         })
     }
 

@@ -181,10 +181,12 @@ impl WatchStream {
         // A step without events also counts, so that a flood of requests cannot hold the thread.
         self.budget = budget.min(self.budget.saturating_sub(STEP_COST));
         // The connection may have another request, for which it would not wake the task.
-        let next = match had_request || self.has_work() {
-            true if self.budget > 0 && !self.is_full(output) => return Ok(Next::Step),
-            true => Next::Yield,
-            false => Next::Wait,
+        let next = if !had_request && !self.has_work() {
+            Next::Wait
+        } else if self.budget > 0 && !self.is_full(output) {
+            return Ok(Next::Step);
+        } else {
+            Next::Yield
         };
         self.budget = self.limits.changes;
         Ok(next)

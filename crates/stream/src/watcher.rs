@@ -142,9 +142,10 @@ impl Watcher {
         // `next` is after `last` if the watcher starts in the future.
         self.next = unread.unwrap_or(self.next.max(last.next()));
         self.is_replaying &= !has_caught_up;
-        Ok(match has_caught_up {
-            true => Position::CaughtUp,
-            false => Position::Behind,
+        Ok(if has_caught_up {
+            Position::CaughtUp
+        } else {
+            Position::Behind
         })
     }
 
@@ -299,9 +300,10 @@ impl Watcher {
             && rest.len() > 1
             && output.response_bytes(response(rest, false)) >= limit;
         while !rest.is_empty() {
-            let count = match splits {
-                true => fitting(rest, output.response_bytes(response(&[], true)), limit),
-                false => rest.len(),
+            let count = if splits {
+                fitting(rest, output.response_bytes(response(&[], true)), limit)
+            } else {
+                rest.len()
             };
             output.send(response(&rest[..count], count < rest.len()));
             rest = &rest[count..];

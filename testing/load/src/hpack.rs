@@ -44,9 +44,10 @@ impl Table {
         // :method POST and :scheme http are in the static table.
         out.extend([0x83, 0x86]);
         self.write(PATH, path, out);
-        match self.host.is_empty() {
-            true => self.write(AUTHORITY, "127.0.0.1", out),
-            false => self.write(AUTHORITY, &self.host.clone(), out),
+        if self.host.is_empty() {
+            self.write(AUTHORITY, "127.0.0.1", out);
+        } else {
+            self.write(AUTHORITY, &self.host.clone(), out);
         }
         for (name, value) in FIELDS {
             self.write(name, value, out);

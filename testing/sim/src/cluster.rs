@@ -333,10 +333,7 @@ impl Cluster {
     fn start(&mut self, id: u64) {
         let now_ms = self.now_ms;
         let slow = self.plan.odd_clocks && self.rng.one_in(3);
-        let speed = match slow {
-            true => 990 + self.rng.below(10),
-            false => 1000,
-        };
+        let speed = if slow { 990 + self.rng.below(10) } else { 1000 };
         let node = self.nodes.get_mut(&id).expect("a member");
         node.counter = 0;
         match node.start(now_ms, speed, &mut self.rng) {

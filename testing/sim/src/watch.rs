@@ -212,9 +212,10 @@ impl Applier for Applying<'_> {
             Command::decode(&entry.data)
                 .is_ok_and(|command| matches!(command.operation, Operation::Auth(_)))
         });
-        let max_keys = match changes_rights {
-            true => usize::MAX,
-            false => self.world.state.plan.slice_keys,
+        let max_keys = if changes_rights {
+            usize::MAX
+        } else {
+            self.world.state.plan.slice_keys
         };
         let applied = self.world.state.apply(batch, max_keys);
         self.world.run_tasks(1);

@@ -295,9 +295,10 @@ impl Generator<'_> {
             13 => {
                 let write = self.write_dir();
                 let path = self.name(&DIRS[1..]);
-                let op = match self.rng.one_in(2) {
-                    true => tree::Op::Set { dir: true, write },
-                    false => create(true, false, write),
+                let op = if self.rng.one_in(2) {
+                    tree::Op::Set { dir: true, write }
+                } else {
+                    create(true, false, write)
                 };
                 (path, op)
             }

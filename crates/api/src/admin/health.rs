@@ -77,9 +77,10 @@ async fn health_error(node: &StoreHandle, is_local: bool) -> Result<(), String> 
 
 /// Checks that the store can be read, and has all keys.
 async fn local_read(node: &StoreHandle) -> Result<(), String> {
-    match node.reader().view(Store::is_incomplete).await {
-        true => Err(Unavailable::Incomplete.to_string()),
-        false => Ok(()),
+    if node.reader().view(Store::is_incomplete).await {
+        Err(Unavailable::Incomplete.to_string())
+    } else {
+        Ok(())
     }
 }
 

@@ -71,9 +71,10 @@ impl Limiter {
             .entry((name.clone(), is_refused))
             .or_default();
         *lines += 1;
-        match *lines <= MAX_TENANT_LINES {
-            true => Decision::Log,
-            false => self.omit(),
+        if *lines <= MAX_TENANT_LINES {
+            Decision::Log
+        } else {
+            self.omit()
         }
     }
 

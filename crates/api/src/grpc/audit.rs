@@ -119,10 +119,12 @@ impl Api {
             AuditEntry::new(self.source, method.name())
         });
         let is_change = policy.effect != Effect::Read;
-        let mut entry = match self.is_audited(method) {
-            true => entry().with_audit_log(&self.node),
-            false if is_change => entry().only_audit_log(&self.node),
-            false => return,
+        let mut entry = if self.is_audited(method) {
+            entry().with_audit_log(&self.node)
+        } else if is_change {
+            entry().only_audit_log(&self.node)
+        } else {
+            return;
         };
         self.identify(&mut entry, caller).await;
         entry.finish(Outcome::Refused(status.message()));

@@ -100,10 +100,11 @@ impl Api {
 
     /// Serves a call of `method`. Ignores the request's path.
     pub(crate) async fn serve(&self, method: Method, request: Request<Body>) -> Response<Body> {
-        match tenant::has_header(request.headers()) {
+        if tenant::has_header(request.headers()) {
             // Boxed to keep the future of the frequent calls small.
-            true => Box::pin(self.serve_operator(method, request)).await,
-            false => self.serve_in_store(method, request).await,
+            Box::pin(self.serve_operator(method, request)).await
+        } else {
+            self.serve_in_store(method, request).await
         }
     }
 

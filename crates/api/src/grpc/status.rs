@@ -291,9 +291,10 @@ pub(super) fn unknown_path(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
     let is_known = Method::ALL.iter().any(|known| known.service() == service);
-    Status::unimplemented(match is_known {
-        true => format!("unknown method {method} for service {service}"),
-        false => format!("unknown service {service}"),
+    Status::unimplemented(if is_known {
+        format!("unknown method {method} for service {service}")
+    } else {
+        format!("unknown service {service}")
     })
 }
 

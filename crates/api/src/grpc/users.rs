@@ -111,9 +111,10 @@ impl AuthApi<'_> {
     async fn add_user(&self, request: AuthUserAddRequest) -> Result<Change, Status> {
         // Hash before proposing: the log must not contain the password, and all members must store
         // the same salt.
-        let password = match request.options.is_some_and(|options| options.no_password) {
-            true => None,
-            false => Some(self.hash_password(&request.name, &request.password).await?),
+        let password = if request.options.is_some_and(|options| options.no_password) {
+            None
+        } else {
+            Some(self.hash_password(&request.name, &request.password).await?)
         };
         let name = request.name;
         Ok(Change::AddUser { name, password })

@@ -48,12 +48,11 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     // The token stands in for a login.
     entry.set_requester(&Requester::Anonymous, is_permitted);
     entry.describe(format_args!("peerURLs={texts:?}"));
-    let added = match is_permitted {
-        true => propose(node, &urls).await,
-        false => {
-            let reason = "the cluster was not created with this token";
-            Err((StatusCode::FORBIDDEN, reason.to_owned()))
-        }
+    let added = if is_permitted {
+        propose(node, &urls).await
+    } else {
+        let reason = "the cluster was not created with this token";
+        Err((StatusCode::FORBIDDEN, reason.to_owned()))
     };
     entry.finish(match &added {
         Ok(()) => Outcome::Done,

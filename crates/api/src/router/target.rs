@@ -346,9 +346,10 @@ impl Selector {
             name: Some(tenant.name.clone()),
             host: None,
         };
-        match target.is_served() {
-            true => Ok(target),
-            false => Err(Refusal::NotServed),
+        if target.is_served() {
+            Ok(target)
+        } else {
+            Err(Refusal::NotServed)
         }
     }
 

@@ -259,9 +259,10 @@ async fn write(
         render::event(&mut body, &event, 0);
     }
     body.push(b'\n');
-    let status = match is_new {
-        true => StatusCode::CREATED,
-        false => StatusCode::OK,
+    let status = if is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
     };
     Ok(found(node, status, event.revision, Content::Buffered(body)))
 }
@@ -325,9 +326,10 @@ async fn get(
         Ok((current, listing.into_content(node.reader(), store, body)))
     };
     // A recursive listing can be large, so it takes turns with other long reads.
-    let read = match params.recursive {
-        true => node.reader().read_in_turn(attempt).await,
-        false => node.reader().read(attempt).await,
+    let read = if params.recursive {
+        node.reader().read_in_turn(attempt).await
+    } else {
+        node.reader().read(attempt).await
     };
     if let Some(is_there) = is_there {
         node.metrics().tree.read(params.recursive, is_there);

@@ -112,9 +112,12 @@ pub(super) fn event(out: &mut Vec<u8>, event: &Event, siblings: usize) {
         // The key expired by cluster time, so the remaining TTL is 0, even if the wall clocks
         // differ.
         let ended = event.action == Action::Expire;
-        let timed = previous.deadline.as_ref().map(|deadline| match ended {
-            true => (deadline.expiration, 0),
-            false => left(deadline),
+        let timed = previous.deadline.as_ref().map(|deadline| {
+            if ended {
+                (deadline.expiration, 0)
+            } else {
+                left(deadline)
+            }
         });
         event_node(out, previous, timed);
     }

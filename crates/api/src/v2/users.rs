@@ -201,9 +201,10 @@ async fn put_user(
     let (name, roles) = (encode(name), encode(roles));
     let body = format!("{{\"user\":{name},\"roles\":{roles}}}\n");
     // A request with roles gets 200 even if it created the user.
-    let status = match created && !gives_roles {
-        true => StatusCode::CREATED,
-        false => StatusCode::OK,
+    let status = if created && !gives_roles {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
     };
     Ok(json_response(node, status, body))
 }

@@ -166,9 +166,10 @@ impl WatchBody {
             self.lines.buffer.clear();
             self.watch.step(store, values, &mut self.lines)
         };
-        let next = match is_behind {
-            true => self.node.reader().read_in_turn(step).await?,
-            false => self.node.reader().read(step).await?,
+        let next = if is_behind {
+            self.node.reader().read_in_turn(step).await?
+        } else {
+            self.node.reader().read(step).await?
         };
         // The 200 status has already been sent, so the error goes into the body.
         if self.watch.end() == Some(TreeEnd::Denied) {

@@ -59,8 +59,9 @@ pub(crate) fn cluster_id(node: &StoreHandle) -> [(HeaderName, String); 1] {
 
 /// The role of this member in Raft, by etcd's name.
 pub(crate) fn raft_state(node: &StoreHandle, leader: Option<u64>) -> &'static str {
-    match leader == Some(node.member_id()) {
-        true => "StateLeader",
-        false => "StateFollower",
+    if leader == Some(node.member_id()) {
+        "StateLeader"
+    } else {
+        "StateFollower"
     }
 }

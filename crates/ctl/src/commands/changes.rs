@@ -178,9 +178,10 @@ pub(super) fn check_period(
 
 /// Fails if there is a gap, other than that the history begins after the requested time.
 pub(super) fn check_complete(gaps: &[Gap]) -> Result<(), Failure> {
-    match gaps.iter().any(|gap| gap.first_revision > 0) {
-        true => Err(Failure::error(INCOMPLETE)),
-        false => Ok(()),
+    if gaps.iter().any(|gap| gap.first_revision > 0) {
+        Err(Failure::error(INCOMPLETE))
+    } else {
+        Ok(())
     }
 }
 
@@ -250,8 +251,9 @@ fn line(change: &Change) -> String {
     };
     let (revision, summary) = (change.revision, &change.summary);
     let line = format!("{time}  {revision}  {size:>6}  {name}  {summary}");
-    match change.manager.is_empty() {
-        true => line,
-        false => format!("{line}  [{}]", change.manager),
+    if change.manager.is_empty() {
+        line
+    } else {
+        format!("{line}  [{}]", change.manager)
     }
 }

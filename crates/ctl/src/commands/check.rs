@@ -269,17 +269,20 @@ impl Outcome {
         let throughput = self.latencies.len() as f64 / self.took.as_secs_f64();
         let writes = throughput.floor() + 1.0;
         let results = [
-            match throughput > 0.9 * rate as f64 {
-                true => format!("PASS: Throughput is {writes} writes/s"),
-                false => format!("FAIL: Throughput too low: {writes} writes/s"),
+            if throughput > 0.9 * rate as f64 {
+                format!("PASS: Throughput is {writes} writes/s")
+            } else {
+                format!("FAIL: Throughput too low: {writes} writes/s")
             },
-            match slowest <= MAX_LATENCY_S {
-                true => format!("PASS: Slowest request took {slowest:.6}s"),
-                false => format!("Slowest request took too long: {slowest:.6}s"),
+            if slowest <= MAX_LATENCY_S {
+                format!("PASS: Slowest request took {slowest:.6}s")
+            } else {
+                format!("Slowest request took too long: {slowest:.6}s")
             },
-            match stddev <= MAX_STDDEV_S {
-                true => format!("PASS: Stddev is {stddev:.6}s"),
-                false => format!("Stddev too high: {stddev:.6}s"),
+            if stddev <= MAX_STDDEV_S {
+                format!("PASS: Stddev is {stddev:.6}s")
+            } else {
+                format!("Stddev too high: {stddev:.6}s")
             },
         ];
         context.print.line(results.join("\n"))?;

@@ -153,9 +153,10 @@ async fn health(Context { client, print }: &Context, which: Targets) -> Result<(
         show(*print, &checks, row, json, fields)?;
     }
     check_same_cluster(checks.iter().map(|check| (&check.endpoint, check.cluster)))?;
-    match checks.iter().all(|check| check.error.is_empty()) {
-        true => Ok(()),
-        false => Err(Failure::error("unhealthy cluster")),
+    if checks.iter().all(|check| check.error.is_empty()) {
+        Ok(())
+    } else {
+        Err(Failure::error("unhealthy cluster"))
     }
 }
 

@@ -164,9 +164,12 @@ fn read_backup(backup: &Backup, request: RangeRequest) -> Result<RangeResponse, 
     backup.at(moment, |Source { store, values, .. }, revision| {
         range.revision = revision.to_wire();
         let found = store.range(&range, values).map_err(failed)?;
-        let pairs = found.rows.iter().map(|row| match range.keys_only {
-            true => Ok(Store::without_value(row.key, row.version)),
-            false => Store::key_value(row.key, row.version, values).map_err(failed),
+        let pairs = found.rows.iter().map(|row| {
+            if range.keys_only {
+                Ok(Store::without_value(row.key, row.version))
+            } else {
+                Store::key_value(row.key, row.version, values).map_err(failed)
+            }
         });
         let pairs = pairs.map(|pair| pair.map(convert::key_value));
         Ok(RangeResponse {

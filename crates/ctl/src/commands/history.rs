@@ -118,9 +118,10 @@ fn read_backup(
     loop {
         let end = backup.replay(Moment::Revision(last), &mut |source| {
             search.add(source)?;
-            Ok(match source.store.revision() < last {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            Ok(if source.store.revision() < last {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             })
         })?;
         last_gap = last_gap.or(end.gap());
@@ -237,11 +238,12 @@ pub(super) fn check_secrets<'a>(
         Some(Err(_)) => true,
     };
     let is_raw = print.format != Format::Simple && !print.view.secrets;
-    match is_raw && versions.into_iter().any(is_secret) {
-        true => Err(Failure::error(
+    if is_raw && versions.into_iter().any(is_secret) {
+        Err(Failure::error(
             "this output format cannot redact Secrets or corrupt objects: add --show-secrets",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -334,9 +336,10 @@ fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
         Some(format!("  {sign}{}", key(line.as_bytes())))
     });
     let changed = Vec::from_iter(changed);
-    match changed.len() > MAX_LINES {
-        true => summary(&format!("{} lines differ", changed.len())),
-        false => changed,
+    if changed.len() > MAX_LINES {
+        summary(&format!("{} lines differ", changed.len()))
+    } else {
+        changed
     }
 }
 

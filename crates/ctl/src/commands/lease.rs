@@ -100,9 +100,10 @@ async fn time_to_live(
     let (id, ttl, granted) = (lease.id, lease.ttl, lease.granted_ttl);
     if print.format == Format::Json {
         let keys: Vec<_> = lease.keys.iter().map(|key| base64(key)).collect();
-        let keys = match keys.is_empty() {
-            true => "null".to_owned(),
-            false => format!("[{}]", keys.join(",")),
+        let keys = if keys.is_empty() {
+            "null".to_owned()
+        } else {
+            format!("[{}]", keys.join(","))
         };
         let rest = format!(r#""id":{id},"ttl":{ttl},"granted-ttl":{granted},"keys":{keys}"#);
         return print.line(flat_json(lease.header, &rest));
@@ -142,10 +143,12 @@ async fn renew(Context { client, print }: &Context, id: i64, once: bool) -> Resu
         let renewed = client.keep_alive(id).await.map_err(bad_connection)?;
         let ttl = renewed.ttl;
         if ttl <= 0 {
-            return match once {
-                true => Err(Failure::connection("etcdserver: requested lease not found")),
-                false if print.format != Format::Simple => Ok(()),
-                false => print.line(format_args!("lease {hex} expired or revoked.")),
+            return if once {
+                Err(Failure::connection("etcdserver: requested lease not found"))
+            } else if print.format == Format::Simple {
+                print.line(format_args!("lease {hex} expired or revoked."))
+            } else {
+                Ok(())
             };
         }
         match print.format {

@@ -232,9 +232,10 @@ impl Mirror {
             self.flush().await?;
         }
         self.bytes += size;
-        let request = match is_put {
-            true => Request::RequestPut(PutRequest::of(key, kv.value, 0)),
-            false => Request::RequestDeleteRange(DeleteRangeRequest::of(key)),
+        let request = if is_put {
+            Request::RequestPut(PutRequest::of(key, kv.value, 0))
+        } else {
+            Request::RequestDeleteRange(DeleteRangeRequest::of(key))
         };
         let request = Some(request);
         self.ops.push(RequestOp { request });

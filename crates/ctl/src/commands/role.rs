@@ -149,9 +149,10 @@ pub(super) async fn show(Context { client, print }: &Context, role: String) -> R
             let allows = |perm: &&Permission| [kind, Type::Readwrite].contains(&perm.perm_type());
             for Permission { key, range_end, .. } in response.perm.iter().filter(allows) {
                 let range = display(key, range_end);
-                match !key.is_empty() && prefix_end(key) == *range_end {
-                    true => out.byte_line(&[b"\t", &range, b" (prefix ", key, b")"]),
-                    false => out.byte_line(&[b"\t", &range]),
+                if !key.is_empty() && prefix_end(key) == *range_end {
+                    out.byte_line(&[b"\t", &range, b" (prefix ", key, b")"])
+                } else {
+                    out.byte_line(&[b"\t", &range])
                 }
             }
         }

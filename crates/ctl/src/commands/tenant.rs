@@ -129,9 +129,10 @@ impl Tenant {
 
 /// A request without a name would list all tenants.
 fn named(name: String) -> Result<TenantsRequest, Failure> {
-    match name.is_empty() {
-        true => Err(Failure::arguments("the tenant name is empty")),
-        false => Ok(TenantsRequest { name }),
+    if name.is_empty() {
+        Err(Failure::arguments("the tenant name is empty"))
+    } else {
+        Ok(TenantsRequest { name })
     }
 }
 
@@ -305,9 +306,12 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
             Limit::MemoryBytes => Some(load.state_memory_bytes),
             Limit::KeysPerWrite | Limit::LogBytesPerSecond => None,
         });
-        let number = |value: u64| match limit.name.contains("bytes") {
-            true => size(value),
-            false => value.to_string(),
+        let number = |value: u64| {
+            if limit.name.contains("bytes") {
+                size(value)
+            } else {
+                value.to_string()
+            }
         };
         let value = Some(limit.value).filter(|value| *value > 0);
         vec![

@@ -126,9 +126,10 @@ impl Undo {
     fn request(&self) -> Result<UndoRequest, Failure> {
         // An undone revision says which keys it has changed.
         let is_unlimited = self.to.is_none() && self.keys.keys.is_empty();
-        let (key, range_end) = match is_unlimited && !self.keys.prefix && !self.keys.from_key {
-            true => Default::default(),
-            false => self.keys.range("undo")?,
+        let (key, range_end) = if is_unlimited && !self.keys.prefix && !self.keys.from_key {
+            Default::default()
+        } else {
+            self.keys.range("undo")?
         };
         Ok(UndoRequest {
             revision: self.revision.unwrap_or(0),

@@ -186,9 +186,10 @@ fn show(print: Printer, response: &WatchResponse) -> Result<(), Failure> {
     let events = response.events.iter();
     match print.format {
         Format::Json => {
-            let events = match response.events.is_empty() {
-                true => "null".to_owned(),
-                false => format!("[{}]", Vec::from_iter(events.map(json)).join(",")),
+            let events = if response.events.is_empty() {
+                "null".to_owned()
+            } else {
+                format!("[{}]", Vec::from_iter(events.map(json)).join(","))
             };
             print.line(format_args!(
                 concat!(

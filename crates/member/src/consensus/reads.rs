@@ -179,9 +179,10 @@ impl Consensus {
         let leads = leader == self.member;
         // Always false without a planted bug.
         let skips_confirmation = leads
-            && match self.raft.knows_commit() {
-                true => planted!(ReadsUnconfirmed),
-                false => planted!(ReadsBeforeCommit),
+            && if self.raft.knows_commit() {
+                planted!(ReadsUnconfirmed)
+            } else {
+                planted!(ReadsBeforeCommit)
             };
         // A new leader knows the commit index only after it has committed an entry of its own term.
         if leads && !self.raft.knows_commit() && !skips_confirmation {

@@ -142,9 +142,10 @@ impl Hello {
     /// A later leader may have removed it, so a stale leader refuses nobody (HANDSHAKE-2).
     pub(super) fn check_log(&self, term: u64, acknowledged: u64) -> Result<(), PeerRefusal> {
         let last = self.last_index;
-        match last < acknowledged && (self.term <= term || planted!(StaleLeaderRefuses)) {
-            true => Err(PeerRefusal::LogTruncated { acknowledged, last }),
-            false => Ok(()),
+        if last < acknowledged && (self.term <= term || planted!(StaleLeaderRefuses)) {
+            Err(PeerRefusal::LogTruncated { acknowledged, last })
+        } else {
+            Ok(())
         }
     }
 }

@@ -129,9 +129,10 @@ impl Agreement {
         let restore = read.optional()?.zip(read.optional()?);
         let restore = restore.map(|(generation, index)| RestorePoint { generation, index });
         let forming = Forming { founders, restore };
-        match read.u64()? == forming.member_id(token) {
-            true => Ok(Self { token, forming }),
-            false => Err(DecodeError::Bad("checksum")),
+        if read.u64()? == forming.member_id(token) {
+            Ok(Self { token, forming })
+        } else {
+            Err(DecodeError::Bad("checksum"))
         }
     }
 }

@@ -258,9 +258,10 @@ impl Joiner {
             // An election is no reason to advise a recovery.
             Some(Step::Wait(WaitReason::NoQuorum(name))) => {
                 self.leaderless_since = Some(leaderless_since);
-                return Step::Wait(match now.0 < leaderless_since.0 + ELECTION_MS {
-                    true => WaitReason::Electing,
-                    false => WaitReason::NoQuorum(name),
+                return Step::Wait(if now.0 < leaderless_since.0 + ELECTION_MS {
+                    WaitReason::Electing
+                } else {
+                    WaitReason::NoQuorum(name)
                 });
             }
             Some(step) => return step,
@@ -447,12 +448,13 @@ impl Joiner {
             let missing = missing.join(", ");
             return Err(WaitReason::SilentFounders { size, missing });
         }
-        match founders
+        if founders
             .iter()
             .any(|founder| token(founder) == Some(self.token))
         {
-            true => Ok(founders),
-            false => Err(WaitReason::NotFounder { size }),
+            Ok(founders)
+        } else {
+            Err(WaitReason::NotFounder { size })
         }
     }
 
@@ -519,9 +521,10 @@ impl Joiner {
         let Directory::Agreed(agreement) = &self.directory else {
             // Another founder must first give up its agreement, and will then have a new token.
             let token = self.token;
-            return match is_open(&forming, founders) {
-                true => Step::Record(Some(Agreement { token, forming })),
-                false => Step::Wait(WaitReason::Agreeing),
+            return if is_open(&forming, founders) {
+                Step::Record(Some(Agreement { token, forming }))
+            } else {
+                Step::Wait(WaitReason::Agreeing)
             };
         };
         if agreement.forming.restore == restore && is_open(&agreement.forming, founders) {
@@ -530,9 +533,10 @@ impl Joiner {
         // Giving up is always safe. But another founder may be about to complete the forming with
         // the responses of its current round, and would then lack a quorum.
         let since = *self.outdated_since.insert(outdated_since.unwrap_or(now));
-        match now.0 >= since.0 + 2 * self.settings.round_ms {
-            true => Step::Record(None),
-            false => Step::Wait(WaitReason::Agreeing),
+        if now.0 >= since.0 + 2 * self.settings.round_ms {
+            Step::Record(None)
+        } else {
+            Step::Wait(WaitReason::Agreeing)
         }
     }
 }

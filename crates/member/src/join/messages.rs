@@ -182,9 +182,10 @@ impl Application {
             peer_urls: read.texts()?,
             is_replica: read.bool()?,
         };
-        match application.token == 0 || application.name.is_empty() {
-            true => Err(DecodeError::Bad("application")),
-            false => Ok(application),
+        if application.token == 0 || application.name.is_empty() {
+            Err(DecodeError::Bad("application"))
+        } else {
+            Ok(application)
         }
     }
 }

@@ -74,10 +74,13 @@ pub fn check_backup(
     may_change_tenants: bool,
 ) -> Result<(), RecoveryRefusal> {
     // The member's log may have entries that it has not applied yet.
-    match backup_index > local_index {
-        true if backup > local_revision => Err(RecoveryRefusal::NewerBackup(backup)),
-        true if may_change_tenants => Err(RecoveryRefusal::LongerBackup),
-        _ => Ok(()),
+    let is_longer = backup_index > local_index;
+    if is_longer && backup > local_revision {
+        Err(RecoveryRefusal::NewerBackup(backup))
+    } else if is_longer && may_change_tenants {
+        Err(RecoveryRefusal::LongerBackup)
+    } else {
+        Ok(())
     }
 }
 

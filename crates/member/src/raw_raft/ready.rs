@@ -232,9 +232,10 @@ impl RawRaft {
     /// The committed entries up to `index` that are not durable here, and so were in no Ready.
     /// A later Ready has them again.
     pub(crate) fn unsynced_up_to(&mut self, index: u64) -> Vec<Committed> {
-        let last = match planted!(AppliesUncommitted) {
-            true => u64::MAX,
-            false => index.min(self.committed()),
+        let last = if planted!(AppliesUncommitted) {
+            u64::MAX
+        } else {
+            index.min(self.committed())
         };
         let entries = self.node.store().entries_after(self.delivered);
         // After a crash, this member would vote with the configuration before a lost entry.

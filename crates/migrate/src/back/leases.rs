@@ -89,9 +89,10 @@ pub(super) async fn revive(source: &Source) -> Result<(), Stop> {
 
 /// Tries to restart the TTLs of all leases, and fails with a request to retry.
 async fn restart(etcd: &Client) -> Result<(), Stop> {
-    let action = match move_leader(etcd).await? {
-        true => "transferred its leadership to reset their TTLs",
-        false => "restart its leader now to reset their TTLs",
+    let action = if move_leader(etcd).await? {
+        "transferred its leadership to reset their TTLs"
+    } else {
+        "restart its leader now to reset their TTLs"
     };
     Err(Stop::Retry(format!(
         "leases have expired in etcd: {action}"

@@ -105,12 +105,15 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
         })?,
     };
     let reached = response.header.unwrap_or_default().revision;
-    match response.succeeded {
-        true if reached == revision => Ok(()),
-        true => Err(Stop::Fail(diverged_at(reached))),
-        false if reached < revision => Err(not_repeatable(revision)),
+    if response.succeeded && reached == revision {
+        Ok(())
+    } else if response.succeeded {
+        Err(Stop::Fail(diverged_at(reached)))
+    } else if reached < revision {
+        Err(not_repeatable(revision))
+    } else {
         // Probably by an earlier attempt. The next one compares the checksums.
-        false => Err(Stop::Retry(format!("etcd already has revision {revision}"))),
+        Err(Stop::Retry(format!("etcd already has revision {revision}")))
     }
 }
 

@@ -68,9 +68,10 @@ impl HttpResponse {
 
     /// Fails unless the request succeeded or has one of these statuses.
     pub(super) fn allow(&self, statuses: &[StatusCode]) -> Result<(), Stop> {
-        match self.status().is_success() || statuses.contains(&self.status()) {
-            true => Ok(()),
-            false => Err(Stop::Fail(self.refusal())),
+        if self.status().is_success() || statuses.contains(&self.status()) {
+            Ok(())
+        } else {
+            Err(Stop::Fail(self.refusal()))
         }
     }
 

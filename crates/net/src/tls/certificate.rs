@@ -184,9 +184,10 @@ fn tenant(der: &CertificateDer<'_>) -> Result<Option<u64>, InvalidTenantUri> {
         .map(|parsed| parsed.subject_alternative_name())
     else {
         // The names cannot be parsed. Fail closed if the raw bytes look like a tenant URI.
-        return match mentions_scheme(der) {
-            true => Err(InvalidTenantUri),
-            false => Ok(None),
+        return if mentions_scheme(der) {
+            Err(InvalidTenantUri)
+        } else {
+            Ok(None)
         };
     };
     let names = extension.iter().flat_map(|list| &list.value.general_names);

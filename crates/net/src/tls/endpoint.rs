@@ -164,9 +164,10 @@ impl Endpoint {
                 "--{flag}: {} is valid for {}, but this member advertises {}: clients and peers \
                  will reject the certificate",
                 path.display(),
-                match names.is_empty() {
-                    true => "no host".to_owned(),
-                    false => names.join(", "),
+                if names.is_empty() {
+                    "no host".to_owned()
+                } else {
+                    names.join(", ")
                 },
                 Vec::from_iter(wrong).join(", ")
             )
@@ -246,12 +247,11 @@ impl Endpoint {
         let builder = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&self.versions)?;
         let verifies_clients = self.transport.requires_certificates();
-        let builder = match verifies_clients {
-            false => builder.with_no_client_auth(),
-            true => {
-                let rules = self.rules(state)?;
-                builder.with_client_cert_verifier(ClientVerifier::new(rules, &self.provider)?)
-            }
+        let builder = if verifies_clients {
+            let rules = self.rules(state)?;
+            builder.with_client_cert_verifier(ClientVerifier::new(rules, &self.provider)?)
+        } else {
+            builder.with_no_client_auth()
         };
         let mut config = builder.with_cert_resolver(Arc::new(identity));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -264,9 +264,10 @@ impl Endpoint {
     }
 
     fn make_client(&self, state: &mut State) -> Result<ClientConfig, TlsError> {
-        let verifier = match self.self_signed || self.transport.skip_verify {
-            true => ServerVerifier::any(&self.provider),
-            false => ServerVerifier::new(self.rules(state)?, &self.provider)?,
+        let verifier = if self.self_signed || self.transport.skip_verify {
+            ServerVerifier::any(&self.provider)
+        } else {
+            ServerVerifier::new(self.rules(state)?, &self.provider)?
         };
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&self.versions)?

@@ -185,12 +185,13 @@ pub(super) struct Proof {
 impl Proof {
     /// Fails once the connection is revoked, so that no buffered input is read from the socket.
     pub(super) fn check(&self) -> io::Result<()> {
-        match self.is_revoked.load(Relaxed) {
-            true => Err(io::Error::new(
+        if self.is_revoked.load(Relaxed) {
+            Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 SecretError::Removed,
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -63,9 +63,10 @@ impl Rules {
         let valid = self.authorities.iter();
         let valid = roots(valid.filter(|one| one.validity.check(now).is_ok()));
         // webpki cannot build a verifier without roots.
-        let result = match valid.is_empty() {
-            true => Err(CertificateError::UnknownIssuer.into()),
-            false => verify(valid),
+        let result = if valid.is_empty() {
+            Err(CertificateError::UnknownIssuer.into())
+        } else {
+            verify(valid)
         };
         // Only for the error: would the chain be accepted at another time?
         result.map_err(|error| {

@@ -193,12 +193,11 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
             AlarmKind::NoSpace => "NOSPACE",
             AlarmKind::Corrupt => "CORRUPT",
         };
-        match now.alarms.contains(alarm) {
-            true => problem("alarm", alarm.member, &format!("has the alarm {name}")),
-            false => {
-                let text = format!("no longer has the alarm {name}");
-                event("alarm", alarm.member, &text)
-            }
+        if now.alarms.contains(alarm) {
+            problem("alarm", alarm.member, &format!("has the alarm {name}"))
+        } else {
+            let text = format!("no longer has the alarm {name}");
+            event("alarm", alarm.member, &text)
         }
     });
     events.collect()

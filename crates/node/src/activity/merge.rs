@@ -27,9 +27,10 @@ pub(super) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<C
         let recent = equal.iter().copied().rev().take_while(is_recent);
         // A member reports each occurrence once. If it already saw the earlier one, this is a
         // repeat.
-        let same = match event.is_unique {
-            true => equal.first().copied(),
-            false => (recent.filter(|at| !merged[*at].1.contains(&observer))).min(),
+        let same = if event.is_unique {
+            equal.first().copied()
+        } else {
+            (recent.filter(|at| !merged[*at].1.contains(&observer))).min()
         };
         match same {
             Some(at) => merged[at].1.push(observer),

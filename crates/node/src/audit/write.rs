@@ -193,9 +193,10 @@ impl<'a> Keys<'a> {
 
     /// Adds the writes of the branches that were executed.
     fn executed(&mut self, txn: &Txn, reply: &TxnReply) {
-        let branch = match reply.succeeded {
-            true => &txn.success,
-            false => &txn.failure,
+        let branch = if reply.succeeded {
+            &txn.success
+        } else {
+            &txn.failure
         };
         for (op, (_, reply)) in branch.iter().zip(&reply.responses) {
             match (op, reply) {

@@ -11,9 +11,10 @@ pub struct Outcomes {
 
 impl Outcomes {
     pub fn add(&self, is_success: bool) {
-        match is_success {
-            true => self.successes.increment(),
-            false => self.failures.increment(),
+        if is_success {
+            self.successes.increment()
+        } else {
+            self.failures.increment()
         }
     }
 }

@@ -84,9 +84,10 @@ impl TreeCounts {
 
     /// Counts a read that reached the tree.
     pub fn read(&self, is_recursive: bool, is_success: bool) {
-        match is_recursive {
-            true => self.recursive_gets.add(is_success),
-            false => self.gets.add(is_success),
+        if is_recursive {
+            self.recursive_gets.add(is_success)
+        } else {
+            self.gets.add(is_success)
         }
     }
 

@@ -44,9 +44,10 @@ impl Plan {
     /// member publishes its own once it runs.
     pub fn first_members(&self) -> impl Iterator<Item = MemberInfo> + '_ {
         self.members.iter().map(|member| MemberInfo {
-            name: match self.has_agreed_names {
-                true => member.name.clone(),
-                false => String::new(),
+            name: if self.has_agreed_names {
+                member.name.clone()
+            } else {
+                String::new()
             },
             ..member.clone()
         })

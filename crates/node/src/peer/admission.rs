@@ -119,13 +119,12 @@ impl Admission {
         let config = self.process.config();
         // Set before halting, so that a task that sees the halt also sees its cause.
         self.is_expelled.store(true, Relaxed);
-        self.inbox.halt(match config.join_urls.is_empty() {
-            true => format!("{reason}. {}", WipeAdvice::new(&config.data_dir)),
-            false => {
-                "this member was removed from the cluster or its data is outdated; the server will \
+        self.inbox.halt(if config.join_urls.is_empty() {
+            format!("{reason}. {}", WipeAdvice::new(&config.data_dir))
+        } else {
+            "this member was removed from the cluster or its data is outdated; the server will \
                  wait until it can rejoin, then move the old data aside"
-                    .to_owned()
-            }
+                .to_owned()
         });
     }
 

@@ -57,9 +57,10 @@ pub(crate) enum LinkError {
 }
 
 fn what_broke(error: &hyper::Error) -> &'static str {
-    match error.is_parse() {
-        true => "the response is not from a Quorate member",
-        false => "connection lost",
+    if error.is_parse() {
+        "the response is not from a Quorate member"
+    } else {
+        "connection lost"
     }
 }
 

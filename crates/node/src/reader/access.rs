@@ -113,9 +113,10 @@ impl Reader {
     /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
     pub fn admit_reader(&self) -> Result<(), Unavailable> {
         self.admit()?;
-        match self.scope.is_incomplete() {
-            true => Err(Unavailable::Incomplete),
-            false => Ok(()),
+        if self.scope.is_incomplete() {
+            Err(Unavailable::Incomplete)
+        } else {
+            Ok(())
         }
     }
 

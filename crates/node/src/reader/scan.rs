@@ -94,9 +94,12 @@ impl Reader {
                 let begun = reader.store_in(&reader.state.read(thread)).map(begin);
                 let (last, first_version) = begun.ok_or(CLOSED)?;
                 let last = last?;
-                let check = |store: &Store| match version(store) == first_version {
-                    true => Ok(()),
-                    false => Err(store.refuse_compacted(last.to_wire())),
+                let check = |store: &Store| {
+                    if version(store) == first_version {
+                        Ok(())
+                    } else {
+                        Err(store.refuse_compacted(last.to_wire()))
+                    }
                 };
                 let mut scan = Scan {
                     reader: &reader,

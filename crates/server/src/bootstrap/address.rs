@@ -38,9 +38,10 @@ pub(super) async fn compare(
         resolve(one, deadline).await?,
         resolve(other, deadline).await?,
     );
-    match one == other {
-        true => Ok(()),
-        false => Err(Difference::Addresses(one, other)),
+    if one == other {
+        Ok(())
+    } else {
+        Err(Difference::Addresses(one, other))
     }
 }
 

@@ -171,9 +171,10 @@ impl<R: Registry> Session<R> {
     /// The cluster of these entries, if this member is one of them.
     fn cluster(&self, entries: &[Entry]) -> Result<PeerUrls, DiscoveryError> {
         let members = members(entries)?;
-        match entries.iter().any(|entry| entry.id == self.local_id) {
-            true => Ok(members),
-            false => Err(DiscoveryError::Full(members)),
+        if entries.iter().any(|entry| entry.id == self.local_id) {
+            Ok(members)
+        } else {
+            Err(DiscoveryError::Full(members))
         }
     }
 
@@ -198,9 +199,10 @@ impl<R: Registry> Session<R> {
             }
             registered
         });
-        match is_new.await? || may_be_registered.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => Err(DiscoveryError::DuplicateId),
+        if is_new.await? || may_be_registered.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            Err(DiscoveryError::DuplicateId)
         }
     }
 

@@ -76,12 +76,13 @@ pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option
 /// Fails for etcd, which answers `GET /members` like Quorate, but uses another protocol between
 /// members.
 fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
-    match info.is_etcd {
-        false => Ok(()),
-        true => Err(BootError::Etcd(EtcdMember {
+    if info.is_etcd {
+        Err(BootError::Etcd(EtcdMember {
             url: info.url.clone(),
             flags: super::flags_of(plan),
-        })),
+        }))
+    } else {
+        Ok(())
     }
 }
 
@@ -124,11 +125,12 @@ pub(super) async fn join(client: &Client, listed: &Plan) -> Result<Plan, BootErr
     if let Some(error) = refused {
         return Err(error);
     }
-    let reason = match failures.is_empty() {
-        true => "--initial-cluster has no other member; it must list all members, as printed by \
+    let reason = if failures.is_empty() {
+        "--initial-cluster has no other member; it must list all members, as printed by \
             `member add`"
-            .to_owned(),
-        false => failures.join("; "),
+            .to_owned()
+    } else {
+        failures.join("; ")
     };
     Err(BootError::Unreachable(format!(
         "could not retrieve cluster information from the given URLs ({reason})"

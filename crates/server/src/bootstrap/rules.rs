@@ -67,14 +67,15 @@ pub(super) async fn check_advertised(config: &Config, members: &PeerUrls) -> Res
 /// Like [`check_advertised`], but does not resolve names.
 pub(super) fn check_advertised_text(config: &Config, members: &PeerUrls) -> Result<(), BootError> {
     let (listed, advertised) = both(config, members);
-    match listed == advertised || listed.is_empty() {
-        true => Ok(()),
-        false => settings(differ(
+    if listed == advertised || listed.is_empty() {
+        Ok(())
+    } else {
+        settings(differ(
             config,
             &listed,
             &advertised,
             "names are not resolved",
-        )),
+        ))
     }
 }
 

@@ -168,9 +168,10 @@ async fn targets(resolver: &StubResolver, record: &str) -> Result<Vec<(String, u
         targets.push((srv.target().to_string(), srv.port()));
     }
     targets.sort();
-    match targets.is_empty() {
-        true => Err(QueryError::NoRecords),
-        false => Ok(targets),
+    if targets.is_empty() {
+        Err(QueryError::NoRecords)
+    } else {
+        Ok(targets)
     }
 }
 

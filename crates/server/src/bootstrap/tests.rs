@@ -44,9 +44,10 @@ async fn other(cluster_id: u64, members: &'static [(u64, &'static str, bool)]) -
         assert_eq!(line, "GET /members HTTP/1.1");
         let list = members.iter().map(|(id, url, is_started)| {
             let url = url.replace("SELF", server_url);
-            let rest = match is_started {
-                true => r#","name":"x","clientURLs":["http://c:1"]"#,
-                false => "",
+            let rest = if *is_started {
+                r#","name":"x","clientURLs":["http://c:1"]"#
+            } else {
+                ""
             };
             format!(r#"{{"id":{id},"peerURLs":["{url}"]{rest}}}"#)
         });

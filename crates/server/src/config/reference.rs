@@ -91,9 +91,10 @@ fn inert() -> String {
 fn marked_up(text: &str) -> String {
     let words = text.split(' ').map(|word| {
         let name = word.trim_end_matches(['.', ',', ';', ':']);
-        match name.starts_with("--") || name.contains(['_', '*', '<']) {
-            true => format!("`{name}`{}", &word[name.len()..]),
-            false => word.to_owned(),
+        if name.starts_with("--") || name.contains(['_', '*', '<']) {
+            format!("`{name}`{}", &word[name.len()..])
+        } else {
+            word.to_owned()
         }
     });
     words.collect::<Vec<_>>().join(" ")

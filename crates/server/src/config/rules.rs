@@ -149,9 +149,10 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         host_whitelist: AllowList::new(settings.list("host-whitelist")),
         tenant_domain: tenant_domain(settings.text("tenant-domain"))?,
         metrics_tenant_names: settings.get("metrics-tenant-names"),
-        log_level: match settings.get("debug") {
-            true => Level::DEBUG,
-            false => log_level(settings.text("log-level"))?,
+        log_level: if settings.get("debug") {
+            Level::DEBUG
+        } else {
+            log_level(settings.text("log-level"))?
         },
         log_format: match settings.text("log-format") {
             "console" => LogFormat::Console,
@@ -362,12 +363,13 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
                 Ok(None) => return Err(bad(format!("{text} hours is out of range"))),
                 Err(_) => duration::parse(text).map_err(|error| bad(error.to_string()))?,
             };
-            Ok(match retention.is_zero() {
-                true => AutoCompaction::Off,
-                false => AutoCompaction::Periodic {
+            Ok(if retention.is_zero() {
+                AutoCompaction::Off
+            } else {
+                AutoCompaction::Periodic {
                     retention,
                     keep_at_least: 0,
-                },
+                }
             })
         }
         ("revision", "") => Ok(AutoCompaction::Off),
@@ -448,9 +450,10 @@ fn log_outputs(names: &[String]) -> Result<Vec<LogOutput>, SettingError> {
             outputs.push(output);
         }
     }
-    match outputs.is_empty() {
-        true => invalid("no log output given"),
-        false => Ok(outputs),
+    if outputs.is_empty() {
+        invalid("no log output given")
+    } else {
+        Ok(outputs)
     }
 }
 

@@ -159,9 +159,10 @@ fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), Sett
     }
     for name in std::mem::take(&mut choice.cipher_suites) {
         // For two suites, Go also has a name without the suffix `_SHA256`.
-        let iana = match name.ends_with("CHACHA20_POLY1305") {
-            true => format!("{name}_SHA256"),
-            false => name.clone(),
+        let iana = if name.ends_with("CHACHA20_POLY1305") {
+            format!("{name}_SHA256")
+        } else {
+            name.clone()
         };
         if SUITES.contains(&iana.as_str()) {
             choice.cipher_suites.push(iana);
@@ -192,12 +193,13 @@ fn check_url(
 ) -> Result<(), SettingError> {
     let has_certificate = transport.cert_file.is_some() || transport.auto;
     if url.scheme.is_secure() {
-        return match has_certificate {
-            true => Ok(()),
-            false => invalid(format!(
+        return if has_certificate {
+            Ok(())
+        } else {
+            invalid(format!(
                 "TLS key/cert (--{prefix}cert-file, --{prefix}key-file) must be provided for {kind} \
                  url {url} with HTTPS scheme"
-            )),
+            ))
         };
     }
     if has_certificate && kind != "metrics" {

@@ -147,9 +147,10 @@ impl Settings {
                     .ok_or_else(|| UsageError::flags(format!("flag needs an argument: -{name}")))?,
             };
             self.set(flag, &value).map_err(|reason| {
-                UsageError::flags(match flag.is_boolean() {
-                    true => format!("invalid boolean value {value:?} for -{name}: {reason}"),
-                    false => format!("invalid value {value:?} for flag -{name}: {reason}"),
+                UsageError::flags(if flag.is_boolean() {
+                    format!("invalid boolean value {value:?} for -{name}: {reason}")
+                } else {
+                    format!("invalid value {value:?} for flag -{name}: {reason}")
                 })
             })?;
             self.command_line.push(name.to_owned());
@@ -243,10 +244,12 @@ pub(super) fn misspelt_prefix(variable: &OsString, value: &OsString) -> Option<S
     let is_near = prefix != "ETCD"
         && prefix.bytes().all(|byte| byte.is_ascii_uppercase())
         && strsim::osa_distance(prefix, "ETCD") == 1;
-    let setting = match is_near {
-        true => rest,
-        false if DISTINCT.iter().any(|distinct| name.starts_with(distinct)) => name,
-        false => return None,
+    let setting = if is_near {
+        rest
+    } else if DISTINCT.iter().any(|distinct| name.starts_with(distinct)) {
+        name
+    } else {
+        return None;
     };
     let flag = table::find(&setting.to_lowercase().replace('_', "-"))?;
     let meant = format!("ETCD_{setting}");

@@ -72,11 +72,12 @@ pub(super) fn discovery_url(text: &str) -> Result<(), SettingError> {
         let has_scheme = matches!(uri.scheme_str(), Some("http" | "https"));
         has_scheme && uri.query().is_none() && !uri.path().trim_matches('/').is_empty()
     });
-    match is_valid || text.is_empty() {
-        true => Ok(()),
-        false => invalid(format!(
+    if is_valid || text.is_empty() {
+        Ok(())
+    } else {
+        invalid(format!(
             "discovery: invalid URL {text:?}: it must have the form http://HOST:PORT/PATH/TOKEN"
-        )),
+        ))
     }
 }
 

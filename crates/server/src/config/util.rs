@@ -332,9 +332,10 @@ pub struct Restore {
 impl Restore {
     /// What the operator does next with the member of this name.
     pub fn next_step(&self, name: &str) -> String {
-        match self.alone {
-            true => "start all servers, then run `quoratectl cluster resize` here".to_owned(),
-            false => format!("start the server with --name={name} and the same peer URLs"),
+        if self.alone {
+            "start all servers, then run `quoratectl cluster resize` here".to_owned()
+        } else {
+            format!("start the server with --name={name} and the same peer URLs")
         }
     }
 

@@ -131,9 +131,10 @@ fn load(text: &str) -> Result<Option<Yaml<'_>>, SettingError> {
 fn find(section: &str, key: &str) -> Option<&'static Flag> {
     // `allowed-cn` is the flag `peer-cert-allowed-cn`, and the other keys have the names of their
     // flags.
-    let tls_name = match key.starts_with("allowed-") {
-        true => format!("cert-{key}"),
-        false => key.to_owned(),
+    let tls_name = if key.starts_with("allowed-") {
+        format!("cert-{key}")
+    } else {
+        key.to_owned()
     };
     let peer_flag = table::find(&format!("peer-{tls_name}")).filter(|flag| flag.has_effect);
     match section {

@@ -36,9 +36,10 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
         let request = FORCE_NEW_CLUSTER.receive(path).await;
         // Run both checks concurrently, to finish before the command withdraws its request.
         let (peers, backup) = tokio::join!(check(node), async {
-            match request == IGNORE_BACKUP {
-                true => Ok(()),
-                false => compare_with_backup(config, node).await,
+            if request == IGNORE_BACKUP {
+                Ok(())
+            } else {
+                compare_with_backup(config, node).await
             }
         });
         let reason = match peers.and(backup) {

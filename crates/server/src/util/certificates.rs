@@ -43,9 +43,10 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     let cluster = Vec::from_iter(cluster.iter().map(|(name, url)| format!("{name}={url}")));
     let cluster = cluster.join(",");
     for subject in subjects {
-        match subject.hosts.is_empty() {
-            true => create_client(&authority, dir, &subject.name)?,
-            false => create_member(&authority, dir, subject, &cluster)?,
+        if subject.hosts.is_empty() {
+            create_client(&authority, dir, &subject.name)?
+        } else {
+            create_member(&authority, dir, subject, &cluster)?
         }
     }
     Ok(true)

@@ -174,9 +174,10 @@ impl Store {
     }
 
     fn check_latest(&self, revision: Revision) -> Result<(), Refusal> {
-        match self.revision == revision {
-            true => Ok(()),
-            false => Err(Refusal::OtherRevision(self.revision)),
+        if self.revision == revision {
+            Ok(())
+        } else {
+            Err(Refusal::OtherRevision(self.revision))
         }
     }
 
@@ -197,9 +198,10 @@ impl Store {
         }
         for write in batch.writes {
             // When the versions of the first copy were written is unknown.
-            let wall = match write.revision <= mirror.complete_at {
-                true => UnixMs(0),
-                false => first.wall,
+            let wall = if write.revision <= mirror.complete_at {
+                UnixMs(0)
+            } else {
+                first.wall
             };
             self.repeat_write(write, wall, first.position);
         }

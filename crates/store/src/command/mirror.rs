@@ -257,9 +257,10 @@ impl V2Tree {
             return Err(Refusal::Invalid("path"));
         }
         // The nodes get revisions above both numbers.
-        match self.index.max(after.get()) <= Revision::MAX_ASSIGNED.get() {
-            true => Ok(()),
-            false => Err(Refusal::Invalid("revision")),
+        if self.index.max(after.get()) <= Revision::MAX_ASSIGNED.get() {
+            Ok(())
+        } else {
+            Err(Refusal::Invalid("revision"))
         }
     }
 }
@@ -288,8 +289,9 @@ impl Write {
 
 fn check_leases(leases: &[(i64, i64)]) -> Result<(), Refusal> {
     let is_valid = |(id, ttl_s): &(i64, i64)| *id != 0 && *ttl_s > 0;
-    match leases.iter().all(is_valid) {
-        true => Ok(()),
-        false => Err(Refusal::Invalid("lease")),
+    if leases.iter().all(is_valid) {
+        Ok(())
+    } else {
+        Err(Refusal::Invalid("lease"))
     }
 }

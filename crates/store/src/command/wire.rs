@@ -253,9 +253,10 @@ impl Command {
         };
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
-        let store = match format >= TENANT_FORMAT {
-            true => StoreId(read.u64()?),
-            false => StoreId::DEFAULT,
+        let store = if format >= TENANT_FORMAT {
+            StoreId(read.u64()?)
+        } else {
+            StoreId::DEFAULT
         };
         let requester = Requester::decode(&mut read)?;
         let operation = Operation::decode(kind, &mut read)?;

@@ -157,9 +157,10 @@ fn extreme_integers_in_commands_are_applied_or_refused() {
             let mut entries = variants(&bytes);
             entries.retain(|entry| Command::decode(entry).is_ok());
             for entry in entries {
-                let worlds = match name.contains("mirror") {
-                    true => vec![mirror_at(2), mirror_at(300)],
-                    false => vec![ordinary_world()],
+                let worlds = if name.contains("mirror") {
+                    vec![mirror_at(2), mirror_at(300)]
+                } else {
+                    vec![ordinary_world()]
                 };
                 for mut world in worlds {
                     if apply(&mut world, &entry) {

@@ -199,9 +199,12 @@ impl Crate {
 
 impl Module {
     fn add_imports(&mut self, prefix: &[String], tree: &UseTree, is_private: bool) {
-        let extended = |ident: &syn::Ident| match ident == "self" && !prefix.is_empty() {
-            true => prefix.to_vec(),
-            false => [prefix, &[ident.to_string()]].concat(),
+        let extended = |ident: &syn::Ident| {
+            if ident == "self" && !prefix.is_empty() {
+                prefix.to_vec()
+            } else {
+                [prefix, &[ident.to_string()]].concat()
+            }
         };
         let (name, path) = match tree {
             UseTree::Path(path) => {

@@ -160,9 +160,10 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
             );
         }
     }
-    let members: Vec<Member> = match kind.ends_with("cluster") {
-        true => three(&server, &[]).into(),
-        false => vec![single(&server, &[])],
+    let members: Vec<Member> = if kind.ends_with("cluster") {
+        three(&server, &[]).into()
+    } else {
+        vec![single(&server, &[])]
     };
     let search = search_path(&[programs.path()]);
     let mut steps = Vec::from_iter(script.steps.iter_mut().filter(|step| !release.skips(step)));

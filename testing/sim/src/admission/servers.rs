@@ -89,9 +89,10 @@ impl Site {
             return self.start(index);
         };
         let deployment = &self.deployment;
-        let addresses = match deployment.has_dns_name {
-            true => vec!["all:2380".to_owned()],
-            false => (0..SEATS).map(|seat| format!("seat{seat}:2380")).collect(),
+        let addresses = if deployment.has_dns_name {
+            vec!["all:2380".to_owned()]
+        } else {
+            (0..SEATS).map(|seat| format!("seat{seat}:2380")).collect()
         };
         let settings = JoinSettings {
             size: deployment.founders as u32,

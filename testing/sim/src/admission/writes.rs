@@ -118,9 +118,10 @@ impl Site {
             self.kill(index, self.now_ms);
             self.wait("a restart", |site| site.hosts[index].is_ready());
         }
-        match self.rng.one_in(4) {
-            true => self.hosts[index].node.disk.set_capacity(u64::MAX),
-            false => self.delete_all(),
+        if self.rng.one_in(4) {
+            self.hosts[index].node.disk.set_capacity(u64::MAX);
+        } else {
+            self.delete_all();
         }
         self.wait("ADMISSION-5: disk space", |site| {
             !site.hosts[index].member().is_low_on_space()

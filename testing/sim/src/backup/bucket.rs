@@ -139,9 +139,10 @@ impl Bucket {
 
     /// The time that a request or a response is in transit, in milliseconds.
     pub(super) fn latency_ms(&mut self) -> u64 {
-        match self.draw(self.faults.slow) {
-            true => self.rng.below(2 * self.round_ms),
-            false => 1 + self.rng.below(self.round_ms / 100),
+        if self.draw(self.faults.slow) {
+            self.rng.below(2 * self.round_ms)
+        } else {
+            1 + self.rng.below(self.round_ms / 100)
         }
     }
 
@@ -163,9 +164,10 @@ impl Bucket {
             return Err(store_error("timed out"));
         }
         let response = self.apply(request, sender);
-        match self.draw(self.faults.lost_reply) {
-            true => Err(store_error("connection reset")),
-            false => response,
+        if self.draw(self.faults.lost_reply) {
+            Err(store_error("connection reset"))
+        } else {
+            response
         }
     }
 

@@ -16,9 +16,10 @@ impl BackupWorld {
         }
         let fault = *self.rng.pick(&self.plan.faults);
         // Most faults hit a leader.
-        let id = match self.rng.one_in(3) {
-            true => self.rng.below(self.members.len() as u64) as usize,
-            false => self.rng.pick(&self.histories).leader,
+        let id = if self.rng.one_in(3) {
+            self.rng.below(self.members.len() as u64) as usize
+        } else {
+            self.rng.pick(&self.histories).leader
         };
         let until = self.within_rounds(8);
         self.note(format_args!("{fault:?} at member {id}, until {until}"));

@@ -175,9 +175,10 @@ impl Values for History {
 
 impl Values for MemberLog<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
-        match u64::from(at.segment) <= self.reclaimed_index {
-            true => Err(BytesError::Missing),
-            false => self.history.read(at),
+        if u64::from(at.segment) <= self.reclaimed_index {
+            Err(BytesError::Missing)
+        } else {
+            self.history.read(at)
         }
     }
 }

@@ -88,9 +88,10 @@ impl BackupPlan {
             members: *rng.pick(&[1, 2, 3, 3]),
             has_rival: rng.one_in(3),
             has_tenants: false,
-            backlog_entries: match is_lossless {
-                true => usize::MAX,
-                false => *rng.pick(&[4, 16, 64, usize::MAX]),
+            backlog_entries: if is_lossless {
+                usize::MAX
+            } else {
+                *rng.pick(&[4, 16, 64, usize::MAX])
             },
             frame_limits: (*rng.pick(&[3, 20, 512]), *rng.pick(&[200, 2_000, 1 << 19])),
             workload: Plan {

@@ -121,21 +121,20 @@ impl BackupWorld {
         );
         let (rng, model, sizes) = (&mut self.rng, &history.model, &self.plan.workload);
         let anonymous = Requester::Anonymous;
-        let (requester, store, operation) = match self.plan.has_tenants && !rng.one_in(3) {
-            true if model.tenants.is_empty() || rng.one_in(8) => {
-                let change = workload::tenant_change(rng, model);
-                (anonymous, StoreId::DEFAULT, Operation::Tenant(change))
-            }
-            true if rng.one_in(3) => workload::job_command(rng, model),
-            true => {
-                let (store, model) = *rng.pick(&Vec::from_iter(&model.tenants));
-                (anonymous, *store, workload::request(rng, model, sizes))
-            }
-            false => (
+        let (requester, store, operation) = if !self.plan.has_tenants || rng.one_in(3) {
+            (
                 anonymous,
                 StoreId::DEFAULT,
                 workload::request(rng, model, sizes),
-            ),
+            )
+        } else if model.tenants.is_empty() || rng.one_in(8) {
+            let change = workload::tenant_change(rng, model);
+            (anonymous, StoreId::DEFAULT, Operation::Tenant(change))
+        } else if rng.one_in(3) {
+            workload::job_command(rng, model)
+        } else {
+            let (store, model) = *rng.pick(&Vec::from_iter(&model.tenants));
+            (anonymous, *store, workload::request(rng, model, sizes))
         };
         history.commit_in((requester, store), &operation, self.now, wall);
         for member in members {

@@ -23,9 +23,10 @@ impl Cluster {
         self.renew_at_resumed();
         self.admit_writes();
         for _ in 0..self.plan.clients {
-            match self.plan.has_tenants && !self.rng.one_in(3) {
-                true => self.send_tenant_request(),
-                false => self.send_random_request(),
+            if self.plan.has_tenants && !self.rng.one_in(3) {
+                self.send_tenant_request()
+            } else {
+                self.send_random_request()
             }
         }
     }
@@ -196,18 +197,20 @@ impl Cluster {
         let members: Vec<u64> = self.ledger.state().members().keys().copied().collect();
         let first_newcomer = self.plan.members + 1;
         let joined = self.next_id - first_newcomer;
-        let choice = match self.plan.learners_only {
-            true => 0,
-            false => self.rng.below(5),
+        let choice = if self.plan.learners_only {
+            0
+        } else {
+            self.rng.below(5)
         };
         let (id, change) = match choice {
             0 | 1 if joined < self.plan.newcomers => {
                 let id = self.next_id;
                 self.next_id += 1;
                 let roles = [Role::Joining, Role::Joining, Role::Learner];
-                let role = match self.plan.learners_only {
-                    true => Role::Learner,
-                    false => *self.rng.pick(&roles),
+                let role = if self.plan.learners_only {
+                    Role::Learner
+                } else {
+                    *self.rng.pick(&roles)
                 };
                 let change = MemberChange::Add {
                     peer_urls: vec![format!("http://m{id}:2380")],

@@ -144,10 +144,12 @@ impl<T> LeaseCalls<T> {
         let responses = self.links.deliver(cluster);
         let mut ended = Vec::new();
         for (client, mut call) in std::mem::take(&mut self.calls) {
-            let result = match cluster.is_running(call.process) {
-                false => Some(None),
-                true if !cluster.nodes[&call.process.0].is_awake(cluster.now_ms) => None,
-                true => call.run(cluster, &mut self.links, &responses),
+            let result = if !cluster.is_running(call.process) {
+                Some(None)
+            } else if cluster.nodes[&call.process.0].is_awake(cluster.now_ms) {
+                call.run(cluster, &mut self.links, &responses)
+            } else {
+                None
             };
             if let Some(Some(results)) = &result {
                 call.check(cluster, results, &self.revoked);

@@ -98,9 +98,10 @@ impl Machine {
         let read = Semaphore::read(&Semaphore::key(None), &response);
         let mut semaphore = read.expect("nobody else writes it");
         semaphore.set_max(PERMITS);
-        let changed = match self.wants {
-            true => semaphore.lock(&self.name, cluster.now_ms / 1000),
-            false => semaphore.unlock(&self.name),
+        let changed = if self.wants {
+            semaphore.lock(&self.name, cluster.now_ms / 1000)
+        } else {
+            semaphore.unlock(&self.name)
         };
         match changed {
             Ok(()) => self.propose(cluster, &semaphore.write()),

@@ -98,19 +98,22 @@ impl Cluster {
     fn pick_store(&mut self) -> Option<StoreId> {
         let model = &self.ledger.model;
         let stores = Vec::from_iter(model.tenants.keys().copied());
-        match !stores.is_empty() {
-            true if self.rng.one_in(16) => Some(StoreId(1 + self.rng.below(model.last_store.0))),
-            true => Some(*self.rng.pick(&stores)),
-            false => None,
+        if stores.is_empty() {
+            None
+        } else if self.rng.one_in(16) {
+            Some(StoreId(1 + self.rng.below(model.last_store.0)))
+        } else {
+            Some(*self.rng.pick(&stores))
         }
     }
 
     /// A tenant tries to remove a member, or to change the tenants.
     fn act_as_operator(&mut self, id: u64, store: StoreId) {
         let change = MemberChange::Remove;
-        let operation = match self.rng.one_in(2) {
-            true => Operation::Member { id, change },
-            false => Operation::Tenant(workload::tenant_change(&mut self.rng, &self.ledger.model)),
+        let operation = if self.rng.one_in(2) {
+            Operation::Member { id, change }
+        } else {
+            Operation::Tenant(workload::tenant_change(&mut self.rng, &self.ledger.model))
         };
         self.propose_for(id, store, &operation);
     }

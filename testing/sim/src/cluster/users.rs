@@ -38,13 +38,14 @@ impl Cluster {
         if matches!(operation, Operation::Tree(_) | Operation::Auth(_)) || self.rng.one_in(2) {
             return Requester::Member;
         }
-        match self.rng.one_in(8) {
-            true => Requester::Anonymous,
+        if self.rng.one_in(8) {
+            Requester::Anonymous
+        } else {
             // The model has no auth revisions, so the login is one that never ends.
-            false => Requester::User {
+            Requester::User {
                 name: (*self.rng.pick(&USERS)).into(),
                 revision: u64::MAX,
-            },
+            }
         }
     }
 
@@ -74,9 +75,10 @@ impl Cluster {
         let mut pick = |names: &[&str]| String::from(*rng.pick(names));
         let (user, role) = (pick(&USERS), pick(&ROLES));
         let (start, end) = (pick(&EDGES), pick(&EDGES));
-        let range = match start < end {
-            true => KeyRange::from_parts(start.into(), end.into()),
-            false => KeyRange::point(start.into()),
+        let range = if start < end {
+            KeyRange::from_parts(start.into(), end.into())
+        } else {
+            KeyRange::point(start.into())
         };
         let change = match self.rng.below(12) {
             0 => Change::Enable,

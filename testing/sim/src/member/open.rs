@@ -169,9 +169,10 @@ impl SimMember {
             reclaim_bytes: 4 * u64::from(plan.segment_bytes),
             purge_changes: plan.purge_chunk,
         };
-        let boot = match is_forced {
-            true => opened.boot_alone(settings),
-            false => opened.boot(settings),
+        let boot = if is_forced {
+            opened.boot_alone(settings)
+        } else {
+            opened.boot(settings)
         };
         let local_member = Member::new(boot, sizes, schedule)?;
         // The history is compacted only by requests of clients.

@@ -101,9 +101,10 @@ impl Clients {
     fn write(&mut self, world: &mut World) {
         self.counter += 1;
         if world.plan.has_v2() && !world.etcd.refuses_v2_writes() {
-            let operation = match world.rng.one_in(4) {
-                true => v2_delete(world),
-                false => v2_set(world.rng.pick::<&str>(&V2_KEYS), self.counter),
+            let operation = if world.rng.one_in(4) {
+                v2_delete(world)
+            } else {
+                v2_set(world.rng.pick::<&str>(&V2_KEYS), self.counter)
             };
             world.etcd.apply_v2(operation, world.now);
         }
@@ -257,9 +258,10 @@ fn v2_set(path: &'static str, value: i64) -> Operation {
 }
 
 fn v2_delete(world: &mut World) -> Operation {
-    let path = match world.rng.one_in(3) {
-        true => *world.rng.pick(&V2_DIRECTORIES),
-        false => *world.rng.pick(&V2_KEYS),
+    let path = if world.rng.one_in(3) {
+        *world.rng.pick(&V2_DIRECTORIES)
+    } else {
+        *world.rng.pick(&V2_KEYS)
     };
     v2_request(
         path,

@@ -277,9 +277,10 @@ impl Etcd {
                 &json!({"enabled": exists}),
             );
         }
-        let has_changed = match method == Method::PUT {
-            true => self.v2_auth.insert(path.to_owned()),
-            false => self.v2_auth.remove(path),
+        let has_changed = if method == Method::PUT {
+            self.v2_auth.insert(path.to_owned())
+        } else {
+            self.v2_auth.remove(path)
         };
         // etcd keeps its v2 users in the v2 store.
         self.v2.revision += u64::from(has_changed);

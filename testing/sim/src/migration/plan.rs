@@ -62,9 +62,10 @@ impl Plan {
                 txn_ops: *rng.pick(&[2, 3, 32]),
                 sample: 4,
             },
-            queue_bytes: match has_short_queue {
-                true => *rng.pick(&[100, 250, 1_500]),
-                false => usize::MAX,
+            queue_bytes: if has_short_queue {
+                *rng.pick(&[100, 250, 1_500])
+            } else {
+                usize::MAX
             },
             chunk_versions: *rng.pick(&[1, 7, 1_000]),
             watch_revisions: *rng.pick(&[1, 4, 1_000]),

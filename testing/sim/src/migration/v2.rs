@@ -43,12 +43,11 @@ impl Listing {
         let is_recursive = uri
             .query()
             .is_some_and(|query| query.contains("recursive=true"));
-        let mut response = match path.is_empty() || self.entries.contains_key(&path) {
-            true => {
-                let depth = if is_recursive { usize::MAX } else { 1 };
-                respond(200, &json!({"node": self.render(&path, depth, now)}))
-            }
-            false => respond(404, &json!({"errorCode": 100})),
+        let mut response = if path.is_empty() || self.entries.contains_key(&path) {
+            let depth = if is_recursive { usize::MAX } else { 1 };
+            respond(200, &json!({"node": self.render(&path, depth, now)}))
+        } else {
+            respond(404, &json!({"errorCode": 100}))
         };
         let cluster_id = format!("{CLUSTER_ID:x}").parse().expect("ASCII");
         response

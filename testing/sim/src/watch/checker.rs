@@ -260,9 +260,10 @@ impl<'a> Connection<'a> {
     fn check_sizes(&mut self, id: i64, events: &[Event], revisions: &[u64], is_fragment: bool) {
         let limits = self.state.plan.limits;
         let is_small = events.len() == 1 || HEAD_BYTES + bytes(events) < limits.fragment_bytes;
-        match self.watcher(id).options.fragment {
-            true => assert!(is_small, "a response is not split"),
-            false => assert!(!is_fragment, "the client accepts no fragments"),
+        if self.watcher(id).options.fragment {
+            assert!(is_small, "a response is not split");
+        } else {
+            assert!(!is_fragment, "the client accepts no fragments");
         }
         let count = revisions.chunk_by(u64::eq).count();
         assert!(count <= limits.response_revisions, "{count} revisions");

@@ -197,9 +197,10 @@ impl KeyClient {
 
     fn step(&mut self, state: &mut State) {
         let is_scarce = state.plan.has_scarce_room && state.rng.one_in(4);
-        self.checker.room_bytes = match is_scarce && self.has_faults {
-            true => state.rng.below(200) as usize,
-            false => usize::MAX,
+        self.checker.room_bytes = if is_scarce && self.has_faults {
+            state.rng.below(200) as usize
+        } else {
+            usize::MAX
         };
         let mut connection = Connection::new(&mut self.checker, state);
         let (store, values) = (state.store(), state.values(&self.loaded));
@@ -231,9 +232,10 @@ fn draw_options(state: &mut State) -> Create {
     let (start, end) = *rng.pick(&RANGES);
     Create {
         range: KeyRange::from_parts(start.into(), end.into()),
-        start_revision: match rng.one_in(30) {
-            true => *rng.pick(&[-1, i64::MIN, i64::MAX]),
-            false => start_revision,
+        start_revision: if rng.one_in(30) {
+            *rng.pick(&[-1, i64::MIN, i64::MAX])
+        } else {
+            start_revision
         },
         watch_id: *rng.pick(&[0, 0, 0, 0, 1, 2, 5, i64::MAX]),
         puts: !rng.one_in(8),

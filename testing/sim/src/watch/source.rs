@@ -37,16 +37,18 @@ pub(super) fn first_batch(state: &mut State) -> Vec<Committed> {
 }
 
 pub(super) fn next_batch(state: &mut State) -> Vec<Committed> {
-    let count = match state.plan.has_bursts && state.rng.one_in(50) {
-        true => 600 + state.rng.below(2_400),
-        false => 1 + state.rng.below(3),
+    let count = if state.plan.has_bursts && state.rng.one_in(50) {
+        600 + state.rng.below(2_400)
+    } else {
+        1 + state.rng.below(3)
     };
     let mut batch = Vec::new();
     for _ in 0..count {
         let operation = draw_command(state);
-        match state.plan.is_mirror {
-            true => drop(execute(state, &operation)),
-            false => batch.push(commit(state, &operation)),
+        if state.plan.is_mirror {
+            drop(execute(state, &operation))
+        } else {
+            batch.push(commit(state, &operation))
         }
     }
     if state.plan.is_mirror {

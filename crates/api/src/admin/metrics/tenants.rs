@@ -129,9 +129,10 @@ fn summarize(rows: Vec<Row>, top_count: usize) -> Vec<Row> {
     }
     let (mut top, mut sums) = (Vec::new(), [0; NAMES.len()]);
     for (row, is_top) in rows.into_iter().zip(is_top) {
-        match is_top {
-            true => top.push(row),
-            false => sums = std::array::from_fn(|column| sums[column] + row.1[column]),
+        if is_top {
+            top.push(row)
+        } else {
+            sums = std::array::from_fn(|column| sums[column] + row.1[column]);
         }
     }
     top.push((OTHERS.to_owned(), sums));

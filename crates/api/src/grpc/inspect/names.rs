@@ -55,10 +55,7 @@ impl InspectApi<'_> {
         Ok(framed(&NamesResponse {
             header: self.api.latest_header(),
             names,
-            next: match more {
-                true => rest.start,
-                false => Bytes::new(),
-            },
+            next: if more { rest.start } else { Bytes::new() },
         }))
     }
 }

@@ -63,9 +63,10 @@ impl Groups {
         }
         Ok(Self {
             prefix,
-            delimiter: match delimiter.is_empty() {
-                true => "/".to_owned(),
-                false => delimiter,
+            delimiter: if delimiter.is_empty() {
+                "/".to_owned()
+            } else {
+                delimiter
             },
             depth: usize::try_from(depth).unwrap_or(0).max(1),
             grouping: Grouping::ByPrefix,

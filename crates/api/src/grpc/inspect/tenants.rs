@@ -97,11 +97,12 @@ impl ClusterApi<'_> {
                 .flat_map(|member| &member.client_urls);
             urls.any(|url| host_name(url) == host)
         });
-        match is_member.await {
-            true => Err(Status::invalid_argument(format!(
+        if is_member.await {
+            Err(Status::invalid_argument(format!(
                 "{host} is a member's host name: choose a different tenant name"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

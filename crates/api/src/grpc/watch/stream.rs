@@ -231,9 +231,10 @@ impl HttpBody for WatchBody {
             // Required by `WakesItself`.
             if !(is_idle && this.out.is_empty()) {
                 // A short chunk has used up the budget, so other clients come first.
-                match has_worked && chunk.len() < Limits::CHUNK_BYTES / 2 {
-                    true => this.waker.get(context).wake_by_ref(),
-                    false => context.waker().wake_by_ref(),
+                if has_worked && chunk.len() < Limits::CHUNK_BYTES / 2 {
+                    this.waker.get(context).wake_by_ref()
+                } else {
+                    context.waker().wake_by_ref()
                 }
             }
             return Poll::Ready(Some(Ok(Frame::data(chunk))));

@@ -350,9 +350,10 @@ fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
             let put = json!({"request_put": {"key": base64("k")}});
             let txn = json!({"success": [put], "failure": vec![range; count]});
             let result = a.call("KV/Txn", txn).await;
-            match is_accepted {
-                true => drop(result.unwrap()),
-                false => assert_refused(result, "the txn is too expensive"),
+            if is_accepted {
+                drop(result.unwrap())
+            } else {
+                assert_refused(result, "the txn is too expensive")
             }
         }
         let key = |number: usize| base64(&format!("k{number}"));

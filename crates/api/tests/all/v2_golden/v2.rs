@@ -32,9 +32,10 @@ pub(super) async fn run(session: &mut Session, request: &str) -> String {
             let head = head(&response);
             if response.status().is_success() {
                 let kind = &response.headers()["content-type"];
-                let end = match kind == "text/event-stream" {
-                    true => "\n\n",
-                    false => "\n",
+                let end = if kind == "text/event-stream" {
+                    "\n\n"
+                } else {
+                    "\n"
                 };
                 let body = response.into_body().into_data_stream();
                 session.watches.insert(

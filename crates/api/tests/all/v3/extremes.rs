@@ -43,9 +43,10 @@ fn variants(descriptor: &MessageDescriptor, number: i64, depth: u32) -> Vec<Dyna
         };
         for value in values {
             let mut message = base(descriptor);
-            match field.is_list() {
-                true => message.set_field(&field, Value::List(vec![value])),
-                false => message.set_field(&field, value),
+            if field.is_list() {
+                message.set_field(&field, Value::List(vec![value]));
+            } else {
+                message.set_field(&field, value);
             }
             messages.push(message);
         }

@@ -171,17 +171,20 @@ impl Cluster {
             return None;
         }
         let name = member.name();
-        let (problem, action) = match self.has_leader() {
-            true => (
-                format!("{name} was added but never started; unless it is a learner, it counts as \
-                         a failed voter"),
+        let (problem, action) = if self.has_leader() {
+            (
+                format!(
+                    "{name} was added but never started; unless it is a learner, it counts as \
+                         a failed voter"
+                ),
                 format!("start it, or run `member remove {id:x}`"),
-            ),
-            false => (
+            )
+        } else {
+            (
                 format!("{name} has not started or is unreachable"),
                 "start it; if it is already running, check its log and make sure --initial-cluster \
                  is the same on all members".to_owned(),
-            ),
+            )
         };
         Some(finding("members", problem, action))
     }
@@ -365,9 +368,10 @@ fn slow_disk(member: &Member) -> Option<Finding> {
     let problem = format!(
         "{percent:.0}% of disk writes on {} took longer than {bound_ms} ms (p99: {})",
         member.name(),
-        match p99_s.is_finite() {
-            true => format!("up to {} ms", p99_s * 1e3),
-            false => "several seconds".to_owned(),
+        if p99_s.is_finite() {
+            format!("up to {} ms", p99_s * 1e3)
+        } else {
+            "several seconds".to_owned()
         }
     );
     let action = "every write waits for the disk: use an SSD that no other process writes to";
@@ -476,12 +480,11 @@ pub(crate) fn expiry(owner: &str, certificate: &Certificate) -> Option<Finding> 
         _ => return None,
     };
     let problem = format!("certificate {file} on {owner} (--{flag}) {when}");
-    let action = match flag.ends_with("trusted-ca-file") || flag == "cacert" {
-        true => {
-            "certificates signed by an expired CA are rejected: renew the CA on all members and \
+    let action = if flag.ends_with("trusted-ca-file") || flag == "cacert" {
+        "certificates signed by an expired CA are rejected: renew the CA on all members and \
              clients, or remove it from the file if it is no longer used"
-        }
-        false => "replace the file: new connections will use it without a restart",
+    } else {
+        "replace the file: new connections will use it without a restart"
     };
     Some(finding("certificates", problem, action))
 }

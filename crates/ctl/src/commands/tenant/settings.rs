@@ -146,16 +146,17 @@ impl clap::Args for LimitFlags {
             let flag = Arg::new(name).long(name).help_heading(
                 "Limits (0 = unlimited; memory and log defaults scale with the quota)",
             );
-            let (flag, default) = match name.contains("bytes") {
-                true => (
+            let (flag, default) = if name.contains("bytes") {
+                (
                     flag.value_name("SIZE").value_parser(parse_size),
                     format_size(default),
-                ),
-                false => (
+                )
+            } else {
+                (
                     flag.value_name("NUMBER")
                         .value_parser(clap::value_parser!(u64)),
                     default.to_string(),
-                ),
+                )
             };
             flag.help(format!("{} [default: {default}]", help(limit)))
         }))

@@ -385,9 +385,10 @@ async fn members_connect_if_they_share_any_secret() {
     let members = sets.map(Member::new);
     for (client, ours) in members.iter().zip(sets) {
         for (server, theirs) in members.iter().zip(sets) {
-            let expected = match ours.iter().any(|secret| theirs.contains(secret)) {
-                true => Ok(true),
-                false => Err(SecretError::Mismatch.to_string()),
+            let expected = if ours.iter().any(|secret| theirs.contains(secret)) {
+                Ok(true)
+            } else {
+                Err(SecretError::Mismatch.to_string())
             };
             assert_eq!(client.ask(server).await, expected, "{ours:?} {theirs:?}");
         }

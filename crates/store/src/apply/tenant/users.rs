@@ -56,9 +56,10 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
         | Change::RevokePermission { .. } => return Ok(()),
     };
     let bytes = size_bytes(auth.roles(), auth.users());
-    match added_bytes > 0 && bytes + added_bytes > MAX_AUTH_BYTES {
-        true => Err(Refusal::TooManyUsers),
-        false => Ok(()),
+    if added_bytes > 0 && bytes + added_bytes > MAX_AUTH_BYTES {
+        Err(Refusal::TooManyUsers)
+    } else {
+        Ok(())
     }
 }
 

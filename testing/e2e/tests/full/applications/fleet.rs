@@ -96,9 +96,10 @@ fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
                     let away_ms = if pauses { 7000 } else { rng.u64(..8000) };
                     std::thread::sleep(Duration::from_millis(away_ms));
                     for at in some {
-                        match pauses {
-                            true => agents[at].signal(Signal::CONT),
-                            false => agents[at] = fleet.agent(at),
+                        if pauses {
+                            agents[at].signal(Signal::CONT)
+                        } else {
+                            agents[at] = fleet.agent(at);
                         }
                     }
                 }

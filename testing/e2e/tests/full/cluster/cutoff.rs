@@ -202,9 +202,10 @@ async fn refused(
     (method, message, needs_leader): Request,
     limit: Duration,
 ) -> Result<String> {
-    let (metadata, limit): (&[(&str, &[u8])], _) = match needs_leader {
-        true => (&[("hasleader", b"true")], SLACK),
-        false => (&[], limit),
+    let (metadata, limit): (&[(&str, &[u8])], _) = if needs_leader {
+        (&[("hasleader", b"true")], SLACK)
+    } else {
+        (&[], limit)
     };
     let name = format!("{method} {metadata:?}");
     let since = Instant::now();

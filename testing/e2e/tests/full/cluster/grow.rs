@@ -132,9 +132,12 @@ impl Operator {
         self.until("a new member", is_there, add).await?;
         let listed = self.list().await?;
         // A member that has not started yet has no name.
-        let named = listed.iter().map(|at| match at.name.is_empty() {
-            true => format!("m{slot}={}", at.peer_ur_ls[0]),
-            false => format!("{}={}", at.name, at.peer_ur_ls[0]),
+        let named = listed.iter().map(|at| {
+            if at.name.is_empty() {
+                format!("m{slot}={}", at.peer_ur_ls[0])
+            } else {
+                format!("{}={}", at.name, at.peer_ur_ls[0])
+            }
         });
         let initial = Vec::from_iter(named).join(",");
         self.cluster.start_first(slot, &initial, "existing");

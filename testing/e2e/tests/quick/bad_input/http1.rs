@@ -176,15 +176,17 @@ fn heads(target: &Target) -> Result<String> {
     for (head, statuses) in &cases {
         // A client that closes its side first may get no response to a valid request: hyper ends
         // such a connection.
-        let exchange = match head.contains("Connection: close") {
-            true => http::exchange,
-            false => http::exchange_and_end,
+        let exchange = if head.contains("Connection: close") {
+            http::exchange
+        } else {
+            http::exchange_and_end
         };
         let bytes = exchange(target.client, head.as_bytes())?;
         let excerpt: String = head.chars().take(40).collect();
-        let status = match bytes.is_empty() {
-            true => 0,
-            false => http::parse(&bytes)?.status,
+        let status = if bytes.is_empty() {
+            0
+        } else {
+            http::parse(&bytes)?.status
         };
         let is_right = statuses.contains(&status);
         ensure!(is_right, "{excerpt:?}: {status}, not {statuses:?}");

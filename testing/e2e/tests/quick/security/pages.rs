@@ -15,9 +15,10 @@ fn member_with_public_port() -> (Member, Port) {
 
 fn status(port: &Port, line: &str, headers: &[(&str, &str)]) -> u16 {
     let (method, path) = line.split_once(' ').expect("a method and a path");
-    let body = match path.contains("/v3") {
-        true => r#"{"key":"YQ=="}"#,
-        false => "",
+    let body = if path.contains("/v3") {
+        r#"{"key":"YQ=="}"#
+    } else {
+        ""
     };
     let headers = [headers, &[FORM]].concat();
     let response = request(port.number, method, path, &headers, body.as_bytes());

@@ -249,16 +249,17 @@ pub(super) fn directory(path: &str, is_made: bool) -> Operation {
         ttl_s: None,
         refresh: false,
     };
-    let op = match is_made {
-        true => tree::Op::Create {
+    let op = if is_made {
+        tree::Op::Create {
             dir: true,
             in_order: false,
             write,
-        },
-        false => tree::Op::Delete {
+        }
+    } else {
+        tree::Op::Delete {
             dir: true,
             recursive: true,
-        },
+        }
     };
     Operation::Tree(tree::Request { path, op })
 }

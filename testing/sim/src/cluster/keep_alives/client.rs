@@ -90,9 +90,10 @@ impl Client {
 
     /// Receives responses, and returns the batches that the stream starts.
     pub(super) fn run(&mut self, rng: &mut Rng, stats: &mut KeepAliveStats) -> Vec<RenewalBatch> {
-        let mut window = match self.is_punctual {
-            true => u64::MAX,
-            false => rng.below(20) * u64::from(self.is_reading),
+        let mut window = if self.is_punctual {
+            u64::MAX
+        } else {
+            rng.below(20) * u64::from(self.is_reading)
         };
         while window > 0
             && !self.has_ended
@@ -133,9 +134,10 @@ impl Client {
             assert!(!self.has_ended, "a stream reads after its end");
             let request = self.unread.pop_front();
             self.pending.extend(request);
-            match request.is_some() || self.is_closed {
-                true => Poll::Ready(request),
-                false => Poll::Pending,
+            if request.is_some() || self.is_closed {
+                Poll::Ready(request)
+            } else {
+                Poll::Pending
             }
         })?;
         assert!(batch.leases.len() <= self.limits.leases, "a long batch");
