@@ -97,7 +97,7 @@ impl Fleet {
         };
         for kv in &response.kvs {
             let path = std::str::from_utf8(&kv.key).unwrap_or_default();
-            fleet.add(&Vec::from_iter(path.split('/').skip(2)), kv);
+            fleet.add(&path.split('/').skip(2).collect::<Vec<_>>(), kv);
         }
         Ok(fleet)
     }

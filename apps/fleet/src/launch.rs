@@ -208,7 +208,7 @@ mod tests {
         let line = ["quorate-fleet", "--auth-jwt-token=t", "engine"].map(Into::into);
         let flags = crate::parse(line.to_vec(), []).unwrap().connection;
         let settings = flags.resolve().await.unwrap();
-        let variables = Environment::from_iter(login(&settings));
+        let variables = login(&settings).collect::<Environment>();
         assert_eq!(variables["ETCDCTL_AUTH_JWT_TOKEN"], "t");
     }
 

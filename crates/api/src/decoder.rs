@@ -157,10 +157,12 @@ fn differences(changes: Vec<Change>) -> (Vec<FieldDifference>, bool) {
         before: change.before.unwrap_or_default(),
         after: change.after.unwrap_or_default(),
     });
-    let differences = Vec::from_iter(all.take_while(|one| {
-        bytes += prost::Message::encoded_len(one);
-        bytes <= MAX_TEXT_BYTES
-    }));
+    let differences: Vec<_> = all
+        .take_while(|one| {
+            bytes += prost::Message::encoded_len(one);
+            bytes <= MAX_TEXT_BYTES
+        })
+        .collect();
     let is_cut = differences.len() < count;
     (differences, is_cut)
 }
@@ -202,7 +204,7 @@ mod tests {
     fn recoveries_far_beyond_their_limit_wait_and_leave_room_for_other_calls() {
         let decoder = Decoder::default();
         let calls = (0..100 * MAX_RECOVERIES).map(|_| Box::pin(decoder.admit_recovery()));
-        let mut calls = Vec::from_iter(calls);
+        let mut calls: Vec<_> = calls.into_iter().collect();
         while !calls.is_empty() {
             let mut permits = Vec::new();
             calls.retain_mut(|call| {
@@ -221,7 +223,7 @@ mod tests {
     #[tokio::test]
     async fn decoder_2_calls_that_are_not_polled_delay_no_other_store() {
         let default = Decoder::default();
-        let tenants = Vec::from_iter((0..100).map(|_| default.for_tenant()));
+        let tenants: Vec<_> = (0..100).map(|_| default.for_tenant()).collect();
         let running = default.running.lock().await;
         let mut paused = Vec::new();
         for tenant in &tenants {

@@ -58,7 +58,7 @@ impl Selection {
         }
         for member in &mut members {
             let urls = member.client_urls.iter();
-            let mut urls = Vec::from_iter(urls.filter_map(|url| self.url(&member.name, url)));
+            let mut urls: Vec<_> = urls.filter_map(|url| self.url(&member.name, url)).collect();
             // Replacing the host can make several URLs identical.
             urls.sort();
             urls.dedup();

@@ -183,11 +183,10 @@ mod tests {
     use super::*;
 
     fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        Vec::from_iter(
-            pairs
-                .iter()
-                .map(|&(name, value)| (name.into(), value.into())),
-        )
+        pairs
+            .iter()
+            .map(|&(name, value)| (name.into(), value.into()))
+            .collect()
     }
 
     #[test]

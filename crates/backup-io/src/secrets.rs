@@ -15,7 +15,9 @@ const SECRETS: [&str; 4] = ["_KEY", "_KEY_BASE64", "_SECRET", "_TOKEN"];
 pub(crate) fn environment() -> Vec<(String, String)> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let variables = std::env::vars_os();
-    Vec::from_iter(variables.map(|(name, value)| (text(name), text(value))))
+    variables
+        .map(|(name, value)| (text(name), text(value)))
+        .collect()
 }
 
 /// Adds the cause, which the text of an HTTP error omits: a refused connection, for example.
@@ -59,7 +61,10 @@ fn remove_secrets(message: &str, variables: &[(String, String)]) -> String {
                 let (_, rest) = document.split_once(&format!("<{name}>"))?;
                 rest.split('<').next()
             };
-            let elements = Vec::from_iter(["Code", "Message"].into_iter().filter_map(element));
+            let elements: Vec<_> = ["Code", "Message"]
+                .into_iter()
+                .filter_map(element)
+                .collect();
             format!("{before}{}", elements.join(": "))
         }
         None => message.to_owned(),

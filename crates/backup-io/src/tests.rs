@@ -153,11 +153,11 @@ fn a_directory_supports_conditions_listing_and_deleting() {
 fn parallel_downloads_keep_their_order() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, None);
-    let names = Vec::from_iter((0..7).map(|number| number.to_string()));
+    let names: Vec<_> = (0..7).map(|number| number.to_string()).collect();
     for name in &names {
         put(&repository, name, name.as_bytes());
     }
-    let names = Vec::from_iter(names.into_iter().cycle().take(100 * DOWNLOADS));
+    let names: Vec<_> = names.into_iter().cycle().take(100 * DOWNLOADS).collect();
     let responses = repository.0.get_all(names.clone()).map(Result::unwrap);
     assert!(
         responses.eq(names

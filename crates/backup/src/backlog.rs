@@ -179,7 +179,11 @@ mod tests {
     #[test]
     fn backlog_keeps_the_newest_consecutive_entries() {
         let backlog = Backlog::new(5);
-        let terms = || Vec::from_iter((0..1_000).filter_map(|index| Some(backlog.get(index)?.0)));
+        let terms = || {
+            (0..1_000)
+                .filter_map(|index| Some(backlog.get(index)?.0))
+                .collect::<Vec<_>>()
+        };
         add(&backlog, (2..4).chain(7..10));
         assert_eq!(terms(), [7, 8, 9]);
         add(&backlog, 10..510);

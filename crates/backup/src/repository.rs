@@ -58,7 +58,7 @@ impl Repository {
         &self,
         names: impl Iterator<Item = String>,
     ) -> impl Iterator<Item = Result<Bytes, BackupError>> {
-        let names = Vec::from_iter(names);
+        let names: Vec<_> = names.into_iter().collect();
         let responses = self.0.get_all(names.clone()).zip(names);
         responses.map(|(response, name)| response?.content(&name))
     }

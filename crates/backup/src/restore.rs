@@ -537,9 +537,14 @@ impl<'a, D: Disk> Recovery<'a, D> {
     /// The last revision up to a time, by the history of a store.
     fn revision_at(&mut self, store: &Store, time: UnixMs) -> Option<Revision> {
         let changes = store.changes(store.oldest());
-        let mut writes = Vec::from_iter(changes.map(|change| (change.revision, change.wall)));
+        let mut writes: Vec<_> = changes
+            .map(|change| (change.revision, change.wall))
+            .collect();
         writes.dedup_by_key(|(revision, _)| *revision);
-        let cut = majority_cut(&Vec::from_iter(writes.iter().map(|(_, wall)| *wall)), time);
+        let cut = majority_cut(
+            &writes.iter().map(|(_, wall)| *wall).collect::<Vec<_>>(),
+            time,
+        );
         self.boundary.jump = self.boundary.jump.max(cut.jump);
         let (revision, wall) = writes[..cut.position].last()?;
         // Imported changes have no time.
@@ -573,7 +578,7 @@ pub(crate) fn head_at(state: &ReplicatedState, store: &Store, revision: Revision
     // If a lease has ended since that revision, its keys were deleted or moved to another one.
     let changed = store.changes(revision.next());
     let versions = changed.filter_map(|change| store.version_at(&change.key, revision));
-    let mut ended = BTreeSet::from_iter(versions.map(|version| version.expiry.lease()));
+    let mut ended: BTreeSet<_> = versions.map(|version| version.expiry.lease()).collect();
     ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
     let (ttl_s, ends) = (UNKNOWN_TTL_S, None);
     head.leases

@@ -118,7 +118,11 @@ impl Comparison {
             pair[1].first.max(copied) <= pair[0].end.index && !planted!(IgnoresChunksOfClone)
         };
         let overlapping = catalog.log.windows(2).filter(overlaps).flatten();
-        let mut pending = Vec::from_iter(overlapping.chain(catalog.log.last()).rev().copied());
+        let mut pending: Vec<_> = overlapping
+            .chain(catalog.log.last())
+            .rev()
+            .copied()
+            .collect();
         pending.dedup();
         Self {
             state: ComparisonState::Start,

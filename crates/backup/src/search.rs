@@ -79,10 +79,14 @@ impl Search<'_> {
             let (before, after) = readings.split_at(cut.position);
             let last = before.last().map_or(0, |reading| reading.index);
             let next = after.first().map_or(u64::MAX, |reading| reading.index);
-            let unread = Vec::from_iter((0..self.log.len()).filter(|position| {
-                let chunk = &self.log[*position];
-                last < chunk.end.index && chunk.first < next && !self.chunks.contains_key(position)
-            }));
+            let unread: Vec<_> = (0..self.log.len())
+                .filter(|position| {
+                    let chunk = &self.log[*position];
+                    last < chunk.end.index
+                        && chunk.first < next
+                        && !self.chunks.contains_key(position)
+                })
+                .collect();
             match unread.get(unread.len() / 2) {
                 Some(middle) => self.read_around(*middle)?,
                 None => {
@@ -99,7 +103,7 @@ impl Search<'_> {
 
     /// The readings of the downloaded chunks, in the order of the log.
     fn readings(&self) -> Vec<Reading> {
-        let mut readings = Vec::from_iter(self.chunks.values().flatten().flatten().copied());
+        let mut readings: Vec<_> = self.chunks.values().flatten().flatten().copied().collect();
         readings.sort_by_key(|reading| Reverse(reading.index));
         // Cluster time never decreases, so these are from a clone that was refused later.
         let mut next = ClusterTime(u64::MAX);
@@ -130,7 +134,7 @@ impl Search<'_> {
     }
 
     fn read(&mut self, positions: impl Iterator<Item = usize>) -> Result<(), BackupError> {
-        let mut positions = Vec::from_iter(positions);
+        let mut positions: Vec<_> = positions.into_iter().collect();
         positions.retain(|position| !self.chunks.contains_key(position));
         let names = positions.iter().map(|position| self.log[*position].name());
         for (position, content) in positions.iter().zip(self.repository.get_all(names)) {
@@ -147,9 +151,11 @@ impl Search<'_> {
 
 fn readings(chunk: &LogChunk, entries: LogEntries) -> Vec<Reading> {
     let entries = (chunk.first.max(1)..).zip(entries.entries);
-    Vec::from_iter(entries.filter_map(|(index, (_, data))| {
-        // The first entry of a leader is empty.
-        let Command { wall, time, .. } = Command::decode(&data).ok()?;
-        Some(Reading { index, wall, time })
-    }))
+    entries
+        .filter_map(|(index, (_, data))| {
+            // The first entry of a leader is empty.
+            let Command { wall, time, .. } = Command::decode(&data).ok()?;
+            Some(Reading { index, wall, time })
+        })
+        .collect()
 }

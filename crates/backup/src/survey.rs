@@ -57,7 +57,7 @@ impl Repository {
         let copy = self.copies()?.pop();
         let from = copy.map_or(0, |copy| copy.point.index);
         Ok(Catalog {
-            copies: Vec::from_iter(copy),
+            copies: copy.into_iter().collect(),
             log: LogChunk::listed(self.0.execute(Request::list(LOG, from))?),
         })
     }

@@ -187,16 +187,17 @@ fn trusted_offsets(readings: &[Reading]) -> Vec<i128> {
 }
 
 fn runs(readings: &[Reading]) -> Vec<Run<'_>> {
-    let mut offsets = Vec::from_iter(readings.iter().map(Reading::offset));
+    let mut offsets: Vec<_> = readings.iter().map(Reading::offset).collect();
     offsets.sort_unstable();
     let levels = offsets.chunk_by(|low, high| high - low <= i128::from(TOLERANCE_MS));
-    let levels = Vec::from_iter(levels.map(|offsets| offsets[0]));
+    let levels: Vec<_> = levels.map(|offsets| offsets[0]).collect();
     let level = |reading: &Reading| levels.partition_point(|low| *low <= reading.offset()) - 1;
     let runs = readings.chunk_by(|one, next| level(one) == level(next));
-    Vec::from_iter(runs.map(|readings| Run {
+    runs.map(|readings| Run {
         readings,
         level: level(&readings[0]),
-    }))
+    })
+    .collect()
 }
 
 /// Which runs belong to the best sequence whose offsets never shrink.
@@ -250,7 +251,7 @@ mod tests {
             wall: UnixMs(index * 1_000 + HOUR * "-.+".find(clock).unwrap() as u64),
             time: ClusterTime(index * 1_000),
         };
-        Vec::from_iter((0..).zip(clocks.chars()).map(reading))
+        (0..).zip(clocks.chars()).map(reading).collect()
     }
 
     /// The correct time shortly before the entry at this position.
@@ -317,7 +318,10 @@ mod tests {
     #[test]
     fn without_cluster_times_the_majority_decides() {
         for (clocks, position) in [(".+.....", 5), ("......-", 3), ("....", 2)] {
-            let walls = Vec::from_iter(readings(clocks).iter().map(|reading| reading.wall));
+            let walls: Vec<_> = readings(clocks)
+                .iter()
+                .map(|reading| reading.wall)
+                .collect();
             let cut = majority_cut(&walls, before(position));
             assert_eq!(cut.position, position, "{clocks}");
             assert_eq!(cut.jump.is_some(), clocks != "....", "{clocks}");

@@ -46,7 +46,7 @@ pub fn verify<D: Disk>(
     // Objects may have expired in the meantime.
     let oldest = repository.copies()?.first().map(|copy| copy.point);
     errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.index <= point.index));
-    let mut problems = Vec::from_iter(errors.iter().map(|(_, error)| error.to_string()));
+    let mut problems: Vec<_> = errors.iter().map(|(_, error)| error.to_string()).collect();
     let revision = revision.unwrap_or_else(|error| {
         problems.push(format!("the trial restore failed: {error}"));
         0

@@ -317,7 +317,10 @@ impl Backup {
             )
         });
         match &error {
-            BackupError::NotCovered(_) => failed(format!("{error}{}", String::from_iter(periods))),
+            BackupError::NotCovered(_) => failed(format!(
+                "{error}{}",
+                periods.into_iter().collect::<String>()
+            )),
             BackupError::Corrupt(name, _) => match self.catalog.before(name) {
                 Some(end) => failed(format!(
                     "{error}\nto read up to {}, specify {}",

@@ -153,7 +153,11 @@ impl FieldLines {
                 (_, "roles", Value::List(roles)) => {
                     let roles = roles.iter().filter_map(Value::as_str);
                     let roles = roles.map(|role| format!(" {}", quoted(role.as_bytes())));
-                    let _ = writeln!(self.out, "\"Roles\" :{}", String::from_iter(roles));
+                    let _ = writeln!(
+                        self.out,
+                        "\"Roles\" :{}",
+                        roles.into_iter().collect::<String>()
+                    );
                 }
                 (_, _, Value::List(items)) => {
                     items

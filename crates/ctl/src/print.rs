@@ -210,7 +210,9 @@ pub(crate) fn columns<T: Default>(items: &[T], row: impl Fn(&T) -> Row) -> Strin
     let (heading, mut rows) = cells(items, row);
     rows.insert(0, heading.into_iter().map(str::to_owned).collect());
     let width = |column: usize| rows.iter().map(|row| row[column].width()).max();
-    let widths = Vec::from_iter((0..rows[0].len()).map(|column| width(column).unwrap_or(0)));
+    let widths: Vec<_> = (0..rows[0].len())
+        .map(|column| width(column).unwrap_or(0))
+        .collect();
     let line = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths);
         let cells = cells.map(|(cell, width)| pad(cell, 0, *width) + "  ");
@@ -227,7 +229,7 @@ fn table(heading: &[&str], rows: &[Vec<String>]) -> String {
     };
     let widths: Vec<_> = (0..heading.len()).map(width).collect();
     let rule = |left, middle, right| {
-        let parts = Vec::from_iter(widths.iter().map(|width| "─".repeat(width + 2)));
+        let parts: Vec<_> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         format!("{left}{}{right}\n", parts.join(middle))
     };
     let line = |cells: Vec<String>| format!("│ {} │\n", cells.join(" │ "));

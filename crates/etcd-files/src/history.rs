@@ -54,10 +54,11 @@ impl<'a> History<'a> {
     /// The leases, with the TTLs that were granted.
     pub fn leases(&self) -> Vec<Lease> {
         let rows = self.metadata.leases.values();
-        Vec::from_iter(rows.map(|row| Lease {
+        rows.map(|row| Lease {
             id: row.id,
             ttl: row.ttl_s.max(1),
-        }))
+        })
+        .collect()
     }
 
     /// What [`Self::versions`] cannot express in a snapshot of Quorate: the directories of the v2
@@ -95,10 +96,12 @@ impl<'a> History<'a> {
         })?;
         let store = loader.finish()?.into_default_store();
         let entries = View::new(&store, head.revision).entries_below(b"");
-        let dirs = BTreeMap::from_iter(entries.map(|(path, dir)| {
-            let (path, deadline) = (Bytes::copy_from_slice(path), dir.deadline.as_deref());
-            (path.clone(), node(path, None, dir.created, deadline))
-        }));
+        let dirs: BTreeMap<_, _> = entries
+            .map(|(path, dir)| {
+                let (path, deadline) = (Bytes::copy_from_slice(path), dir.deadline.as_deref());
+                (path.clone(), node(path, None, dir.created, deadline))
+            })
+            .collect();
         let mut nodes = dirs.clone();
         self.metadata.versions(self.database, &mut |row| {
             let (key, version) = (row.key, row.version);

@@ -89,7 +89,7 @@ fn is_simple(name: &str) -> bool {
 /// Pairs the entries of objects, each with its step of the path.
 fn entries(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
     let maps = pair.map(|value| value?.as_object());
-    let names = BTreeSet::from_iter(maps.iter().flatten().flat_map(|map| map.keys()));
+    let names: BTreeSet<_> = maps.iter().flatten().flat_map(|map| map.keys()).collect();
     let entry = |name: &String| {
         let step = if is_simple(name) {
             format!(".{name}")
@@ -111,7 +111,7 @@ fn items(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
     });
     MERGE_KEYS
         .into_iter()
-        .find_map(|key| items_by_key(lists.map(Vec::from_iter), key))
+        .find_map(|key| items_by_key(lists.map(|list| list.iter().collect()), key))
         .or_else(|| conditions(lists))
         .unwrap_or_else(|| {
             let item = |at| (format!("[{at}]"), lists.map(|list| list.get(at)));
@@ -122,7 +122,7 @@ fn items(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
 /// Pairs conditions by their type, unless only their order has changed. Controllers move the one
 /// that they update to the end.
 fn conditions(lists: [&[Value]; 2]) -> Option<Vec<(String, Pair<'_>)>> {
-    let mut lists = lists.map(Vec::from_iter);
+    let mut lists = lists.map(|list| list.iter().collect::<Vec<_>>());
     for list in &mut lists {
         list.sort_by_key(|item| item["type"].as_str());
     }
@@ -137,7 +137,7 @@ fn items_by_key<'a>(lists: [Vec<&'a Value>; 2], key: &str) -> Option<Vec<(String
     let names = |list: &[&'a Value]| {
         let names: Option<Vec<_>> = list.iter().map(|&item| item.get(key)?.as_str()).collect();
         let names = names?;
-        let set = BTreeSet::from_iter(names.iter().copied());
+        let set: BTreeSet<_> = names.iter().copied().collect();
         (set.len() == names.len()).then_some((names, set))
     };
     let ((old, old_set), (new, new_set)) = (names(&lists[0])?, names(&lists[1])?);

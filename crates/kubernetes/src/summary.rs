@@ -79,7 +79,7 @@ fn describe(mut changes: Vec<Change>) -> String {
         before: change.before.as_deref().map(shorten),
         after: change.after.as_deref().map(shorten),
     });
-    let mut parts = Vec::from_iter(shortened.map(|change| change.to_string()));
+    let mut parts: Vec<_> = shortened.map(|change| change.to_string()).collect();
     parts.extend((more > 0).then(|| format!("and {more} more")));
     parts.join(", ")
 }
@@ -104,7 +104,7 @@ fn manager<'a>(before: Option<&Object>, after: &'a Object) -> Option<&'a str> {
         &after.fields,
     ];
     let candidates = new.iter().filter(|entry| entry["time"].as_str() == latest);
-    let mut candidates = Vec::from_iter(candidates);
+    let mut candidates: Vec<_> = candidates.into_iter().collect();
     if candidates.len() > 1 || old.iter().any(|entry| entry["time"].as_str() >= latest) {
         candidates.retain(|entry| owns_change(&entry["fieldsV1"], versions));
     }

@@ -338,7 +338,7 @@ fn the_manager_is_the_latest_owner_of_a_changed_field() {
 fn the_search_for_a_manager_ends_after_a_limited_number_of_fields() {
     let version = |last: u32| {
         let names = (10_000..40_000).map(|at| (format!("f:{at}"), json!({})));
-        let entry = json!({"manager": "m", "time": "1", "fieldsV1": Value::from_iter(names)});
+        let entry = json!({"manager": "m", "time": "1", "fieldsV1": names.collect::<Value>()});
         json!({"metadata": {"managedFields": [entry]}, "39999": last})
     };
     assert_eq!(summary("W", version(1), version(2)).manager, "");

@@ -87,7 +87,10 @@ pub(crate) fn is_received_state<D: Disk>(disk: &D, index: u64) -> Result<bool, D
 /// The indexes of all finished checkpoints, newest first.
 pub(crate) fn list_checkpoints<D: Disk>(disk: &D) -> Result<Vec<u64>, DiskError> {
     let names = disk.list()?;
-    let mut indexes = Vec::from_iter(names.iter().filter_map(|name| checkpoint_index(name)));
+    let mut indexes: Vec<_> = names
+        .iter()
+        .filter_map(|name| checkpoint_index(name))
+        .collect();
     indexes.sort_unstable_by(|a, b| b.cmp(a));
     Ok(indexes)
 }
@@ -234,7 +237,7 @@ impl<D: Disk> CheckpointWriter<D> {
             "the new checkpoint is not removed as an old one"
         );
         let old = finished.iter().skip(keep_count);
-        let mut old = Vec::from_iter(old.map(|index| checkpoint_name(*index)));
+        let mut old: Vec<_> = old.map(|index| checkpoint_name(*index)).collect();
         // Corrupt checkpoints are kept for inspection until there are enough valid ones.
         if finished.len() >= keep_count {
             let current_marker = marker_name(self.index);

@@ -288,7 +288,7 @@ mod tests {
     #[test]
     fn only_the_newest_digests_are_kept() {
         let (mut agreement, last) = (Agreement::starting_at(0, 0), 100 * MAX_DIGESTS as u64);
-        agreement.applied(last, &Vec::from_iter(1..=last));
+        agreement.applied(last, &(1..=last).collect::<Vec<_>>());
         let oldest = last + 1 - MAX_DIGESTS as u64;
         assert_eq!(agreement.digest_at(oldest), Some(oldest));
         assert_eq!(agreement.digest_at(oldest - 1), None);

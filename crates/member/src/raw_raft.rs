@@ -273,7 +273,7 @@ impl RawRaft {
                 .progress()
                 .into_iter()
                 .filter(|peer| peer.matched == last);
-            let transfer_candidates = BTreeSet::from_iter(current.map(|peer| peer.member));
+            let transfer_candidates: BTreeSet<_> = current.map(|peer| peer.member).collect();
             let voters = self.node.raft.prs().conf().voters().ids();
             if transfer_candidates.iter().any(|id| voters.contains(*id)) {
                 self.step_down(&transfer_candidates);

@@ -229,9 +229,10 @@ impl LeaseEvent {
                 };
                 leases.iter().map(noted).collect()
             }
-            Operation::Mirror(Change::ResumeExpiry) => {
-                Vec::from_iter(store.paused_leases().map(|id| Self::Renewed { id }))
-            }
+            Operation::Mirror(Change::ResumeExpiry) => store
+                .paused_leases()
+                .map(|id| Self::Renewed { id })
+                .collect::<Vec<_>>(),
             _ => Vec::new(),
         }
     }
@@ -545,7 +546,7 @@ impl StateMachine {
             let positions = entries
                 .iter()
                 .map(|entry| (entry.index as u32, position_of(entry)));
-            let positions = BTreeMap::from_iter(positions);
+            let positions: BTreeMap<_, _> = positions.into_iter().collect();
             self.state.locate(|entry| positions.get(&entry).copied());
         }
     }

@@ -33,7 +33,7 @@ impl Timers {
     pub(crate) fn of(state: &ReplicatedState, now: ClusterTime) -> Self {
         let timers = state.stores(StoreId::DEFAULT).map(|(id, store)| {
             let timers = StoreTimers {
-                leases: LeaseClocks::new(&Vec::from_iter(store.running_leases()), now),
+                leases: LeaseClocks::new(&store.running_leases().collect::<Vec<_>>(), now),
                 next_deadline: store.next_deadline(),
                 expiring: 0,
             };

@@ -274,13 +274,12 @@ impl Upkeep {
         let due = if now.monotonic >= self.next_tenants {
             self.next_tenants = after(now.monotonic, INTERVAL_MS);
             self.tenants.retain(|id, _| state.get(*id).is_some());
-            Vec::from_iter(state.stores(StoreId(1)))
+            state.stores(StoreId(1)).collect::<Vec<_>>()
         } else {
-            Vec::from_iter(
-                refusals
-                    .keys()
-                    .filter_map(|id| Some((*id, state.get(*id)?))),
-            )
+            refusals
+                .keys()
+                .filter_map(|id| Some((*id, state.get(*id)?)))
+                .collect::<Vec<_>>()
         };
         let mut commands = Vec::new();
         // Also a suspended tenant: its alarm must end once the operator has freed space.

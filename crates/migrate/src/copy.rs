@@ -113,7 +113,7 @@ async fn deleted_keys(target: &Target, snapshot: &Snapshot) -> Result<BTreeSet<B
     if !(2..snapshot.compacted).contains(&target.revision()) {
         return Ok(BTreeSet::new());
     }
-    let mut keys = BTreeSet::from_iter(target.names().await?);
+    let mut keys: BTreeSet<_> = target.names().await?.into_iter().collect();
     let mut chunks = (snapshot.read)();
     while let Some(chunk) = chunks.try_next().await? {
         target.env.watchdog.step();

@@ -213,7 +213,7 @@ impl Source {
         again: impl Fn(Option<i64>) -> bool,
     ) -> Result<(), Stop> {
         let needs_reading = |id: &i64| self.ttls.borrow().get(id).is_none_or(|ttl| again(*ttl));
-        let unread = Vec::from_iter(ids.iter().copied().filter(needs_reading));
+        let unread: Vec<_> = ids.iter().copied().filter(needs_reading).collect();
         if self.is_tenant && !unread.is_empty() {
             self.tenant_leases().await?;
             for id in unread {

@@ -168,7 +168,9 @@ impl Target {
             after,
             revision,
             compacted: self.compacted.get(),
-            leases: source.leases_of_keys(Vec::from_iter(leases)).await?,
+            leases: source
+                .leases_of_keys(leases.into_iter().collect::<Vec<_>>())
+                .await?,
             writes,
         };
         let result = self.client.request(request, false).await;

@@ -201,7 +201,10 @@ pub(crate) async fn copy_and_end(pair: Pair<'_>) -> Result<(), Stop> {
 pub(crate) async fn compare_ended(pair: Pair<'_>, delay_s: u64) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let root = Tree::read(Api::as_guest(&source.client), false, &[]).await?;
-    let paths = Vec::from_iter(root.top_directories().chain(command.v2_hidden.clone()));
+    let paths: Vec<_> = root
+        .top_directories()
+        .chain(command.v2_hidden.clone())
+        .collect();
     let copy = Tree::read(api(target), false, &paths).await?;
     let tree = read(source, command).await?;
     let status = target.status().await?;

@@ -29,20 +29,22 @@ pub fn redact_arguments(arguments: impl Iterator<Item = String>) -> Vec<String> 
     };
     // The flag whose value comes next.
     let mut pending = String::new();
-    Vec::from_iter(arguments.map(|argument| {
-        let flag = std::mem::take(&mut pending);
-        // A password may itself start with a dash.
-        if flag.ends_with("-password") || !argument.starts_with('-') {
-            return mask(&flag, &argument);
-        }
-        match argument.split_once('=') {
-            Some((flag, value)) => format!("{flag}={}", mask(flag, value)),
-            None => {
-                pending.clone_from(&argument);
-                argument
+    arguments
+        .map(|argument| {
+            let flag = std::mem::take(&mut pending);
+            // A password may itself start with a dash.
+            if flag.ends_with("-password") || !argument.starts_with('-') {
+                return mask(&flag, &argument);
             }
-        }
-    }))
+            match argument.split_once('=') {
+                Some((flag, value)) => format!("{flag}={}", mask(flag, value)),
+                None => {
+                    pending.clone_from(&argument);
+                    argument
+                }
+            }
+        })
+        .collect()
 }
 
 fn ends_url(char: char) -> bool {

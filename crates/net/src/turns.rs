@@ -353,7 +353,7 @@ mod tests {
             turn
         };
         thread_turn().await;
-        let mut flood = Vec::from_iter((0..1_000).map(|_| wait(&flooding)));
+        let mut flood: Vec<_> = (0..1_000).map(|_| wait(&flooding)).collect();
         wait(&other).await;
         flood.retain_mut(|turn| turn.as_mut().now_or_never().is_none());
         assert!(flood.len() > 990, "{}", flood.len());

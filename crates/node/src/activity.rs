@@ -67,7 +67,9 @@ impl Activity {
     pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
         let names = self.state.view(|state_machine| {
             let members = state_machine.membership().members().values();
-            Vec::from_iter(members.map(|member| (member.id, name_of(member))))
+            members
+                .map(|member| (member.id, name_of(member)))
+                .collect::<Vec<_>>()
         });
         let members = names.await.into_iter().map(async |(id, name)| {
             let activity = self.of_member(id, request).await;

@@ -130,7 +130,9 @@ impl Leases {
 
     /// The response to another member, whose request has the ids of the leases.
     pub(crate) fn respond(&self, query: LeaseQuery, store: StoreId, mut request: Read) -> Bytes {
-        let leases = Vec::from_iter(std::iter::from_fn(|| request.i64().ok()).take(MAX_RENEWALS));
+        let leases: Vec<_> = std::iter::from_fn(|| request.i64().ok())
+            .take(MAX_RENEWALS)
+            .collect();
         self.cluster
             .with_member(|member, now| query.respond(member.consensus_mut(), now, store, &leases))
     }

@@ -650,7 +650,7 @@ impl Proposer {
             Some(leader) if leader == local_id => {
                 let voters = self
                     .reader
-                    .view_cluster(|state| Vec::from_iter(state.membership().voters()));
+                    .view_cluster(|state| state.membership().voters().collect::<Vec<_>>());
                 let voters = voters.await;
                 voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }

@@ -280,7 +280,11 @@ impl Scopes {
     /// All scopes, the default one first.
     pub(crate) fn all(&self) -> Vec<Arc<Scope>> {
         let tenants = self.tenants.lock();
-        Vec::from_iter([&self.default].into_iter().chain(tenants.values()).cloned())
+        [&self.default]
+            .into_iter()
+            .chain(tenants.values())
+            .cloned()
+            .collect()
     }
 
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).

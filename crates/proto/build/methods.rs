@@ -9,7 +9,7 @@ const DERIVE: &str = "#[derive(Clone, Copy, Debug, Eq, PartialEq)]";
 /// Returns the code of the enums, and of the tables that list all methods.
 pub(crate) fn generate(files: &FileDescriptorSet) -> String {
     // `Method::find` searches in order, so etcd's services, which are called most, come first.
-    let mut files = Vec::from_iter(&files.file);
+    let mut files: Vec<_> = files.file.iter().collect();
     files.sort_by_key(|file| file.package() != "etcdserverpb");
     let services = files
         .iter()

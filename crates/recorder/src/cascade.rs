@@ -60,7 +60,10 @@ impl Cascade {
 
 fn list(keys: &[&Bytes]) -> String {
     let names = keys.iter().take(MAX_NAMES);
-    let names = Vec::from_iter(names.map(|key| key.escape_ascii().to_string())).join(", ");
+    let names = names
+        .map(|key| key.escape_ascii().to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     let rest = if keys.len() > MAX_NAMES { ", …" } else { "" };
     format!("{} ({names}{rest})", keys.len())
 }

@@ -204,7 +204,7 @@ fn quote(value: &[u8], offset: usize) -> String {
         Some(_) => earlier.rev().nth(CONTEXT_CHARS).map_or(0, |(at, _)| at),
         None => 0,
     };
-    let part = String::from_iter(text[start..].chars().take(QUOTED_CHARS));
+    let part: String = text[start..].chars().take(QUOTED_CHARS).collect();
     let mark = |is_cut| if is_cut { "…" } else { "" };
     let (left, right) = (mark(start > 0), mark(start + part.len() < text.len()));
     // Quotes stay as they are, because most values are JSON.

@@ -250,7 +250,9 @@ mod tests {
         let names = (0..100_000).map(|number| format!("x{number}/"));
         let names = names.chain(["b/c", "b", "b/a", "d/e"].map(String::from));
         let request = RecoverRequest {
-            keys: Vec::from_iter(names.map(|name| format!("/registry/pods/{name}").into())),
+            keys: names
+                .map(|name| format!("/registry/pods/{name}").into())
+                .collect(),
             is_prefix: true,
             ..RecoverRequest::default()
         };

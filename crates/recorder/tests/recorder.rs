@@ -162,7 +162,10 @@ fn a_period_is_given_by_revisions_or_times_and_includes_both_ends() {
         (revision(7), time(50), 0..0),
     ] {
         let pages = cluster.pages(period(since, until));
-        assert_eq!(revisions(&pages[0].changes), Vec::from_iter(expected));
+        assert_eq!(
+            revisions(&pages[0].changes),
+            expected.into_iter().collect::<Vec<_>>()
+        );
         assert_eq!((pages.len(), pages[0].gaps.len()), (1, 0));
     }
 }
@@ -214,7 +217,7 @@ fn a_scan_continues_in_the_later_stores_of_a_backup() {
         found.extend(revisions(&page.changes));
         done.push(changes.is_done());
     }
-    assert_eq!(found, Vec::from_iter(8..=17));
+    assert_eq!(found, (8..=17).collect::<Vec<_>>());
     assert_eq!(done, [false, false, false, false, false, true]);
 }
 
@@ -222,7 +225,7 @@ fn a_scan_continues_in_the_later_stores_of_a_backup() {
 #[test]
 fn pages_far_beyond_the_limits_have_each_write_once() {
     let mut cluster = Cluster::default();
-    let keys = Vec::from_iter((0..30_000).map(|number| format!("a{number:05}")));
+    let keys: Vec<_> = (0..30_000).map(|number| format!("a{number:05}")).collect();
     keys.iter().for_each(|key| _ = cluster.put(key, ""));
     let deletion = cluster.delete("a");
     let request = ChangesRequest {
@@ -289,7 +292,7 @@ fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
     cluster.put("k", "k8s:enc:kms:v2:vault:");
     cluster.delete("k");
     let summaries = cluster.changes(period(None, None)).into_iter();
-    let summaries = Vec::from_iter(summaries.map(|change| change.summary));
+    let summaries: Vec<_> = summaries.map(|change| change.summary).collect();
     assert_eq!(summaries[..2], ["created '1'", r#"'1' → '{"a":\u{1b}}'"#]);
     let part = |middle| format!("…'{}{middle}{}'…", "é".repeat(16), "é".repeat(23));
     assert_eq!(summaries[3], format!("{} → {}", part("è"), part("ê")));

@@ -107,10 +107,10 @@ pub fn parse(
         Some(Query::Version) => return Ok(Invocation::Version),
         None => {}
     }
-    let env = Vec::from_iter(env);
+    let env: Vec<_> = env.into_iter().collect();
     let misspelt = env.iter();
     let misspelt = misspelt.filter_map(|(name, value)| settings::misspelt_prefix(name, value));
-    let misspelt = Vec::from_iter(misspelt);
+    let misspelt: Vec<_> = misspelt.into_iter().collect();
     let variables = settings::etcd_variables(env.iter().cloned())?;
     let from_variable = || variables.iter().find(|(name, _)| name == FILE_VARIABLE);
     // Look for a config file before reading the variables: with a file, they are ignored and must

@@ -172,10 +172,10 @@ impl Cluster {
             None => Default::default(),
         })?;
         let names = (1..).map(|number| format!("m{number}"));
-        let named = Vec::from_iter(names.zip(ports));
+        let named: Vec<_> = names.zip(ports).collect();
         let urls = named.iter();
         let urls = urls.map(|(_, (_, peer))| format!("127.0.0.1:{peer}"));
-        let all = Vec::from_iter(urls).join(",");
+        let all = urls.into_iter().collect::<Vec<_>>().join(",");
         let secret = u128::from_le_bytes(quorate_node::random());
         fs::write(cluster.dir.join(SECRET), format!("{secret:032x}\n"))?;
         fs::create_dir(cluster.dir.join(BACKUP))?;
@@ -206,7 +206,10 @@ impl Cluster {
 
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
-        let (first, urls) = (self.members[0].url(), Vec::from_iter(urls).join(","));
+        let (first, urls) = (
+            self.members[0].url(),
+            urls.into_iter().collect::<Vec<_>>().join(","),
+        );
         let keys = if io::stdin().is_terminal() {
             "k: kill the leader   r: restart dead members   w: wipe a member   q: quit"
         } else {
@@ -238,7 +241,7 @@ impl Cluster {
             let role = member.role();
             format!("{}: {role}", member.name)
         });
-        Vec::from_iter(described).join("   ")
+        described.into_iter().collect::<Vec<_>>().join("   ")
     }
 
     fn kill_leader(&mut self) -> io::Result<()> {
@@ -282,7 +285,7 @@ impl Cluster {
     /// Deletes the data of a dead member, or else of a follower, and starts it again. Returns false
     /// unless both others are ready: the cluster would then need an operator.
     fn wipe(&mut self) -> io::Result<bool> {
-        let voters = Vec::from_iter(self.members.iter().map(Member::is_ready));
+        let voters: Vec<_> = self.members.iter().map(Member::is_ready).collect();
         let missing = voters.iter().position(|is_ready| !is_ready);
         let follower = || {
             self.members

@@ -264,7 +264,9 @@ impl Auth {
         // Collect first: `set_user` changes the map.
         let users = self.users.iter();
         let users = users.filter(|(_, user)| user.roles.contains(role));
-        let users = Vec::from_iter(users.map(|(name, user)| (name.clone(), user.clone())));
+        let users: Vec<_> = users
+            .map(|(name, user)| (name.clone(), user.clone()))
+            .collect();
         for (name, mut user) in users {
             user.roles.remove(role);
             self.set_user(&name, Some(user));

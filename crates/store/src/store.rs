@@ -645,7 +645,9 @@ impl Store {
         let changes = self.history.range(self.purged_changes);
         let mut changes = changes.take_while(|change| change.revision == oldest);
         let keys = changes.by_ref().take(max);
-        let keys = Vec::from_iter(keys.map(|change| (change.kind, change.key.clone())));
+        let keys: Vec<_> = keys
+            .map(|change| (change.kind, change.key.clone()))
+            .collect();
         let has_more = keys.len() == max && changes.next().is_some();
         drop(changes);
         self.purged_changes += keys.len();

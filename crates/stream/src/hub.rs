@@ -393,14 +393,19 @@ mod tests {
     #[test]
     fn many_changes_for_many_watchers_end_with_one_notification_for_all() {
         let (hub, inbox) = hub_with_inbox();
-        let _ranges = Vec::from_iter((0..99).map(|id| inbox.register(&range("k", "l"), id)));
+        let _ranges: Vec<_> = (0..99)
+            .map(|id| inbox.register(&range("k", "l"), id))
+            .collect();
         let _other = inbox.register(&range("z", ""), 99);
-        let changes = Vec::from_iter((2..10_000).map(|revision| change("k", revision)));
+        let changes: Vec<_> = (2..10_000).map(|revision| change("k", revision)).collect();
         let mut rest = changes.iter();
         hub.publish(&mut rest, usize::MAX);
         assert!(rest.len() > 9_900);
         let notified = taken(&inbox);
-        assert_eq!(notified[..99], Vec::from_iter((0..99).map(|id| (id, 2))));
+        assert_eq!(
+            notified[..99],
+            (0..99).map(|id| (id, 2)).collect::<Vec<_>>()
+        );
         assert_eq!(notified[99..], [(99, 35)]);
     }
 
@@ -419,9 +424,11 @@ mod tests {
     #[test]
     fn a_long_key_counts_as_many_visits() {
         let (hub, inbox) = hub_with_inbox();
-        let _ranges = Vec::from_iter((0..99).map(|id| inbox.register(&range("k", "l"), id)));
+        let _ranges: Vec<_> = (0..99)
+            .map(|id| inbox.register(&range("k", "l"), id))
+            .collect();
         let key = "k".repeat(100 * KEY_BYTES_PER_VISIT);
-        let changes = Vec::from_iter((2..32).map(|revision| change(&key, revision)));
+        let changes: Vec<_> = (2..32).map(|revision| change(&key, revision)).collect();
         let mut rest = changes.iter();
         hub.publish(&mut rest, usize::MAX);
         assert_eq!(rest.len(), 28);

@@ -32,7 +32,7 @@ pub(super) fn measure(server: &Path, divisor: u32) -> Result<[Series; 4]> {
     let (side, put) = (Side::start("quorate", server, 1)?, put_random(VALUE_BYTES));
     let (runtime, mut written) = (grpc::runtime()?, 0);
     for keys in KEYS.map(|keys| keys / divisor) {
-        let mut new = Vec::from_iter(written..keys);
+        let mut new: Vec<_> = (written..keys).collect();
         fastrand::Rng::with_seed(1).shuffle(&mut new);
         fill(&side, put.clone(), new)?;
         written = keys;

@@ -225,12 +225,12 @@ impl Bench {
             return tenants::hostile::measure(&server, |case| self.wants(case), divisor);
         }
         if self.tenants {
-            self.check_names(&Vec::from_iter(tenants::names()))?;
+            self.check_names(&tenants::names().collect::<Vec<_>>())?;
             let [(_, etcd), (_, server)] = self.programs()?;
             return tenants::measure([&etcd, &server], |case| self.wants(case), divisor);
         }
         if self.endurance {
-            self.check_names(&Vec::from_iter(endurance::names()))?;
+            self.check_names(&endurance::names().collect::<Vec<_>>())?;
             return endurance::measure(&self.dist_server()?, |case| self.wants(case), divisor);
         }
         if self.growth {
@@ -241,10 +241,10 @@ impl Bench {
             return Ok(());
         }
         if self.sizes {
-            self.check_names(&Vec::from_iter(sizes::names()))?;
+            self.check_names(&sizes::names().collect::<Vec<_>>())?;
             return sizes::measure(&self.programs()?, |case| self.wants(case), divisor);
         }
-        self.check_names(&Vec::from_iter(cases().map(|(name, _)| name)))?;
+        self.check_names(&cases().map(|(name, _)| name).collect::<Vec<_>>())?;
         let mut results = Results::default();
         let started = Instant::now();
         self.measure(&self.programs()?, &mut results)?;

@@ -242,7 +242,7 @@ pub(super) fn fill(side: &Side, template: Template, keys: Vec<u32>) -> Result<Re
 
 /// Writes the first `count` keys, in random order.
 pub(super) fn fill_shuffled(side: &Side, template: Template, count: u32) -> Result<Report> {
-    let mut keys = Vec::from_iter(0..count);
+    let mut keys: Vec<_> = (0..count).collect();
     fastrand::Rng::with_seed(1).shuffle(&mut keys);
     fill(side, template, keys)
 }

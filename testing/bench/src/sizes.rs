@@ -214,7 +214,7 @@ fn add_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
     old.initial_cluster += &format!(",{name}={}", new.peer.url());
     new.initial_cluster.clone_from(&old.initial_cluster);
     new.variables.insert("ETCD_REPLICA", is_replica.to_string());
-    let mut flags = Vec::from_iter(old.flags.iter().map(String::as_str));
+    let mut flags: Vec<_> = old.flags.iter().map(String::as_str).collect();
     flags.push("--initial-cluster-state=existing");
     new.start(&flags);
     new.wait_ready();
@@ -233,8 +233,9 @@ fn replicas(side: &mut Side, puts: u32) -> Result<Rows> {
         anyhow::Ok((side.cpu()? - before).as_secs_f64() * 1e6 / f64::from(puts))
     };
     let alone = cpu_us(side)?;
-    let _replicas =
-        Vec::from_iter((0..REPLICAS).map(|at| add_member(side, &format!("r{at}"), true)));
+    let _replicas: Vec<_> = (0..REPLICAS)
+        .map(|at| add_member(side, &format!("r{at}"), true))
+        .collect();
     let more = (cpu_us(side)? - alone) / f64::from(REPLICAS);
     Ok(vec![
         ("a put at the leader, CPU µs", alone),

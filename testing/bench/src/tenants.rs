@@ -92,7 +92,7 @@ fn beside_etcd(server: &Path, etcd: &Path, count: u32) -> Result<()> {
     let ports = (theirs.iter().enumerate()).map(|(number, side)| port(side, number));
     let crowds = [
         crowd(targets(&ours[0], &create(&ours[0], count)))?,
-        crowd(Vec::from_iter(ports.map(|port| (port, String::new()))))?,
+        crowd(ports.map(|port| (port, String::new())).collect::<Vec<_>>())?,
     ];
     let sides = [&ours[..], &theirs];
     let sum = |of: fn(&Side) -> Result<f64>| -> Result<[f64; 2]> {
@@ -268,14 +268,14 @@ fn change(side: &Side, action: &str, name: &str, limits: &[(&str, u64)]) {
     let limits = limits
         .iter()
         .map(|limit| json!({"name": limit.0, "value": limit.1}));
-    let limits = Vec::from_iter(limits);
+    let limits: Vec<_> = limits.into_iter().collect();
     let request = json!({"action": action, "name": name, "openness": "OPEN", "limits": limits});
     side.member.call("inspect/tenant/change", request);
 }
 
 /// Creates tenants with the default limits, and returns their names.
 fn create(side: &Side, count: u32) -> Vec<String> {
-    let names = Vec::from_iter((0..count).map(|number| format!("t{number}")));
+    let names: Vec<_> = (0..count).map(|number| format!("t{number}")).collect();
     (names.iter()).for_each(|name| change(side, "CREATE", name, &[]));
     names
 }
@@ -283,7 +283,9 @@ fn create(side: &Side, count: u32) -> Vec<String> {
 /// Spreads the clients over the members.
 fn targets(side: &Side, names: &[String]) -> Vec<(u16, String)> {
     let names = names.iter().enumerate();
-    Vec::from_iter(names.map(|(number, name)| (port(side, number), host(name))))
+    names
+        .map(|(number, name)| (port(side, number), host(name)))
+        .collect()
 }
 
 fn port(side: &Side, client: usize) -> u16 {

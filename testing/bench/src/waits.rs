@@ -140,7 +140,7 @@ fn put_many(side: &Side, keys: u32, lease: i64) -> Result<()> {
         let mut clients = JoinSet::new();
         for client in 0..CLIENTS {
             let mut kv = grpc::kv(side.port())?;
-            let numbers = Vec::from_iter((client..keys).step_by(CLIENTS as usize));
+            let numbers: Vec<_> = (client..keys).step_by(CLIENTS as usize).collect();
             let put = move |number: &u32| {
                 let put = grpc::put(format!("/bench/{number:017}"), "");
                 Op::RequestPut(PutRequest { lease, ..put })
@@ -246,7 +246,11 @@ pub(super) fn many_watches(side: &mut Side, watches: u32) -> Result<Rows> {
     grpc::runtime()?.block_on(async {
         let (mut kv, mut streams) = (grpc::kv(port)?, Vec::new());
         let create = async {
-            let opened = JoinSet::from_iter((0..STREAMS).map(open)).join_all().await;
+            let opened = (0..STREAMS)
+                .map(open)
+                .collect::<JoinSet<_>>()
+                .join_all()
+                .await;
             streams = opened.into_iter().collect::<Result<_>>()?;
             Ok(())
         };

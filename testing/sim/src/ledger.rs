@@ -300,7 +300,9 @@ impl Ledger {
         let (found, expected) = (found.state(), expected.state());
         let sizes = |state: &ReplicatedState| {
             let stores = state.walked_stores();
-            Vec::from_iter(stores.map(|(id, store)| (id, store.live_bytes(), store.key_count())))
+            stores
+                .map(|(id, store)| (id, store.live_bytes(), store.key_count()))
+                .collect::<Vec<_>>()
         };
         assert_eq!(
             sizes(found),

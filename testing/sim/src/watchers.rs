@@ -167,8 +167,14 @@ impl TreeWatcher {
         let log = &model.tree_log;
         let log = log[log.partition_point(|event| event.revision.get() < first)..].iter();
         let log = log.take_while(|event| event.revision <= last);
-        let expected = Vec::from_iter(log.filter(|event| is_reported(&rules, event, model)));
-        assert_eq!(Vec::from_iter(&received.0), expected, "P4: a v2 watch");
+        let expected: Vec<_> = log
+            .filter(|event| is_reported(&rules, event, model))
+            .collect();
+        assert_eq!(
+            received.0.iter().collect::<Vec<_>>(),
+            expected,
+            "P4: a v2 watch"
+        );
         self.next = last.get() + 1;
         expected.len()
     }

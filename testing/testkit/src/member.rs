@@ -130,7 +130,7 @@ impl Member {
     /// Sets the initial cluster of these members to all of them, with their current ports.
     pub fn connect(members: &mut [Self]) {
         let entry = |member: &Self| format!("{}={}", member.name, member.peer.url());
-        let initial_cluster = Vec::from_iter(members.iter().map(entry)).join(",");
+        let initial_cluster = members.iter().map(entry).collect::<Vec<_>>().join(",");
         for member in members {
             member.initial_cluster.clone_from(&initial_cluster);
         }
@@ -199,7 +199,7 @@ impl Member {
 
     /// Kills the server if it runs, and starts it with [`Self::flags`]. Does not wait for it.
     pub fn restart(&mut self) {
-        let flags = Vec::from_iter(self.flags.iter().map(String::as_str));
+        let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
         self.spawn(&mut self.command(&flags));
     }
 

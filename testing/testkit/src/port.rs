@@ -57,8 +57,8 @@ mod tests {
     #[test]
     fn a_reserved_port_is_assigned_once_and_a_server_can_listen_on_it() {
         // Many, so that a missing reservation would show.
-        let ports = Vec::from_iter((0..150).map(|_| Port::reserve()));
-        let numbers = BTreeSet::from_iter(ports.iter().map(|port| port.number));
+        let ports: Vec<_> = (0..150).map(|_| Port::reserve()).collect();
+        let numbers: BTreeSet<_> = ports.iter().map(|port| port.number).collect();
         assert_eq!(numbers.len(), ports.len());
         assert!((0..10_000).all(|_| !numbers.contains(&Port::reserve().number)));
 

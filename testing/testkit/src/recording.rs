@@ -47,7 +47,7 @@ pub struct Report {
 impl Report {
     /// Returns the differences that `deviations` does not list, and the deviations that are gone.
     pub fn violations(&self, deviations: &str) -> Vec<String> {
-        let mut listed = Vec::from_iter(deviations.lines());
+        let mut listed: Vec<_> = deviations.lines().collect();
         listed.retain(|line| !line.is_empty() && !line.starts_with('#'));
         let mut violations = self.differences.clone();
         violations.retain(|line| !listed.iter().any(|prefix| line.starts_with(prefix)));
@@ -111,7 +111,7 @@ fn replay_on(api: Api, recordings: &[&str], deviations: &str, new_store: NewStor
         let spawn =
             |group: Vec<_>| scope.spawn(move || replay_group(api, &group, deviations, new_store));
         let mut total = Report::default();
-        for thread in Vec::from_iter(groups.into_iter().map(spawn)) {
+        for thread in groups.into_iter().map(spawn).collect::<Vec<_>>() {
             let report = thread.join().expect("a complete replay");
             total.scenarios.extend(report.scenarios);
             total.steps += report.steps;

@@ -68,13 +68,18 @@ pub fn output(command: &mut Command) -> Result<String> {
 fn name(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name();
     let words = program.into_iter().chain(command.get_args().take(3));
-    Vec::from_iter(words.map(|word| word.to_string_lossy())).join(" ")
+    words
+        .map(|word| word.to_string_lossy())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Returns the value of `PATH` with these directories in front.
 pub fn search_path(dirs: &[&Path]) -> String {
     let dirs = dirs.iter().map(|dir| dir.display().to_string());
-    Vec::from_iter(dirs.chain(std::env::var("PATH"))).join(":")
+    dirs.chain(std::env::var("PATH"))
+        .collect::<Vec<_>>()
+        .join(":")
 }
 
 /// Returns the compiler's host triple.

@@ -152,7 +152,7 @@ const RECEIPT: &str = "installed.txt";
 #[track_caller]
 pub fn needs<const N: usize>(needs: [Need; N]) -> [PathBuf; N] {
     let missing = needs.iter().filter(|need| need.path().is_none());
-    let missing = Vec::from_iter(missing.map(|need| need.name)).join(" ");
+    let missing = missing.map(|need| need.name).collect::<Vec<_>>().join(" ");
     assert!(
         missing.is_empty(),
         "this test needs software that is not installed: run `cargo xtask setup {missing}`"
@@ -245,7 +245,7 @@ fn is_recorded_etcd() -> bool {
 /// Installs the packages of the files that are missing.
 fn install_debian(files: &[(&str, &str)]) -> Result<()> {
     let missing = files.iter().filter(|(file, _)| find(file).is_none());
-    let packages = Vec::from_iter(missing.map(|(_, package)| *package));
+    let packages: Vec<_> = missing.map(|(_, package)| *package).collect();
     if packages.is_empty() {
         return Ok(());
     }

@@ -33,7 +33,11 @@ pub(super) async fn machines(
     }
     let members = selection.members(node).await;
     let urls = members.iter().flat_map(|member| &member.client_urls);
-    let urls = Vec::from_iter(BTreeSet::from_iter(urls.map(String::as_str)));
+    let urls: Vec<_> = urls
+        .map(String::as_str)
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect();
     text_response(StatusCode::OK, urls.join(", "))
 }
 

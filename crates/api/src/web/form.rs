@@ -246,7 +246,9 @@ mod tests {
     #[test]
     fn the_number_of_parameters_is_limited() {
         let list = |count, separator| {
-            String::from_iter((0..count).map(|number| format!("{separator}p{number}=1")))
+            (0..count)
+                .map(|number| format!("{separator}p{number}=1"))
+                .collect::<String>()
         };
         assert_eq!(form(&list(MAX_PARAMETERS, '&')).1, Ok(()));
         assert_eq!(

@@ -104,7 +104,7 @@ pub(crate) fn seconds(ms: i128) -> i64 {
 
 /// An array of items that are JSON already.
 pub(crate) fn list(items: impl Iterator<Item = String>) -> String {
-    format!("[{}]", Vec::from_iter(items).join(","))
+    format!("[{}]", items.into_iter().collect::<Vec<_>>().join(","))
 }
 
 #[cfg(test)]

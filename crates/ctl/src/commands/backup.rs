@@ -35,9 +35,9 @@ impl Backup {
         let cluster = context.inspect(MembersRequest {}).await?;
         let leader = cluster.members.iter().find(|member| member.is_leader);
         let findings = checks::backups(&cluster).into_iter();
-        let mut problems = Vec::from_iter(
-            findings.map(|found| format!("{}\n    {}", found.problem, found.action)),
-        );
+        let mut problems: Vec<_> = findings
+            .map(|found| format!("{}\n    {}", found.problem, found.action))
+            .collect();
         match self {
             Self::Status => status(context, leader, &mut problems)?,
             Self::List => return list(context, leader, false).await.map(drop),

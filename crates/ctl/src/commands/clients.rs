@@ -69,11 +69,11 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
     let is_selected = |one: &&MemberActivity| {
         member.is_none_or(|name| name == one.name || name == format!("{:x}", one.id))
     };
-    let [member] = Vec::from_iter(members.iter().filter(is_selected))[..] else {
+    let [member] = members.iter().filter(is_selected).collect::<Vec<_>>()[..] else {
         let names = members
             .iter()
             .map(|one| format!("{} ({:x})", one.name, one.id));
-        let names = Vec::from_iter(names).join(", ");
+        let names = names.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(
             "use --member to specify which member client {id} is connected to: one of {names}"
         );

@@ -103,11 +103,13 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     };
     // The members at the endpoints may be among those that are removed.
     let urls = before.members.iter().flat_map(|member| &member.client_urls);
-    let urls = BTreeSet::from_iter(urls);
+    let urls: BTreeSet<_> = urls.into_iter().collect();
     let is_local = urls.iter().all(|url| url.contains("//localhost:"));
     // If all members advertise one local URL, it leads to no other member.
     let urls = urls.iter().filter(|_| !is_local || urls.len() > 1);
-    let others = Vec::from_iter(urls.filter_map(|url| context.client.member(url).ok()));
+    let others: Vec<_> = urls
+        .filter_map(|url| context.client.member(url).ok())
+        .collect();
     let began = Instant::now();
     loop {
         let mut status = context.inspect(MembersRequest {}).await;
@@ -194,7 +196,7 @@ fn describe(status: &MembersResponse) -> String {
         0 => format!("{} voters (static membership)", voters(status)),
         size => format!("voters: {} of {size}", voters(status)),
     }];
-    let mut members = Vec::from_iter(&status.members);
+    let mut members: Vec<_> = status.members.iter().collect();
     members.sort_by_key(|member| (member.name.len(), &member.name));
     lines.extend(members.into_iter().map(line));
     lines.extend(Some(status.advice.clone()).filter(|advice| !advice.is_empty()));

@@ -103,7 +103,11 @@ pub(super) async fn find(
 ) -> Result<u64, Failure> {
     let members = members(client, false).await?.members;
     let members = members.iter().map(|member| (member.id, &member.name[..]));
-    select(&Vec::from_iter(members), argument, parse(argument))
+    select(
+        &members.into_iter().collect::<Vec<_>>(),
+        argument,
+        parse(argument),
+    )
 }
 
 /// Selects from the ids and names of the members. `id` is the argument parsed as an id.
@@ -121,7 +125,7 @@ fn select(
     let named = members
         .iter()
         .filter(|(_, name)| *name == argument && !name.is_empty());
-    match Vec::from_iter(named.map(|(id, _)| *id))[..] {
+    match named.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
         // The server reports an unknown id.
         [] => id.map_err(|mut failure| {
             failure.text += "; no member has this name either: see `member list`";
@@ -129,7 +133,11 @@ fn select(
         }),
         [id] => Ok(id),
         ref ids => {
-            let ids = Vec::from_iter(ids.iter().map(|id| format!("{id:x}"))).join(", ");
+            let ids = ids
+                .iter()
+                .map(|id| format!("{id:x}"))
+                .collect::<Vec<_>>()
+                .join(", ");
             let text = format!("several members are named {argument:?}: use one of the IDs {ids}");
             Err(Failure::arguments(text))
         }
@@ -146,7 +154,7 @@ fn check_urls(peer_urls: &[String]) -> Result<Vec<String>, Failure> {
     if peer_urls.iter().all(String::is_empty) {
         return Err(Failure::arguments("member peer urls not provided"));
     }
-    let peer_urls = Vec::from_iter(peer_urls.iter().map(|url| url.trim().to_owned()));
+    let peer_urls: Vec<_> = peer_urls.iter().map(|url| url.trim().to_owned()).collect();
     // The server checks the rest.
     let is_known = |url: &&String| {
         let scheme = url.split_once("://").map(|(scheme, _)| scheme);

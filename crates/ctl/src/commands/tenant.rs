@@ -91,7 +91,7 @@ impl Tenant {
                     .tenants
                     .iter()
                     .map(|tenant| describe(tenant, &response.domain));
-                let text = String::from_iter(texts);
+                let text: String = texts.into_iter().collect();
                 context
                     .print
                     .response(&response, |out| out.line(text.trim_end()))
@@ -166,8 +166,10 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
     // Nothing is changed unless the whole file is valid.
     let requests = settings::parse_file(&text).map_err(|error| invalid(&error))?;
     let existing = context.inspect(TenantsRequest::default()).await?.tenants;
-    let existing =
-        BTreeMap::from_iter(existing.iter().map(|tenant| (tenant.name.as_str(), tenant)));
+    let existing: BTreeMap<_, _> = existing
+        .iter()
+        .map(|tenant| (tenant.name.as_str(), tenant))
+        .collect();
     for mut request in requests {
         let (name, is_open) = (request.name.clone(), request.openness() == Openness::Open);
         let done = match existing.get(name.as_str()) {

@@ -125,7 +125,11 @@ impl Top {
 
 /// The rates of a member's clients.
 fn busy(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Busy> {
-    let known = BTreeMap::from_iter(before.clients.iter().map(|client| (client.id, client)));
+    let known: BTreeMap<_, _> = before
+        .clients
+        .iter()
+        .map(|client| (client.id, client))
+        .collect();
     let clients = now.clients.iter().map(|client| {
         let before = known.get(&client.id);
         let rate = |count: fn(&Client) -> u64| {
@@ -169,7 +173,7 @@ fn p99_s(before: &MethodCalls, now: &MethodCalls) -> Option<f64> {
             bound_us => (bound_us as f64 / 1e6, total),
         }
     });
-    quantile(&Vec::from_iter(buckets), 0.99)
+    quantile(&buckets.into_iter().collect::<Vec<_>>(), 0.99)
 }
 
 impl Rates {
@@ -243,7 +247,7 @@ impl Rates {
         });
         let missing = self.missing.iter();
         let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
-        let missing = String::from_iter(missing);
+        let missing: String = missing.into_iter().collect();
         format!(
             "{} requests/s, {} clients, revision {}\n{missing}\n{requests}\n{clients}\n{writes}",
             rate(total),
@@ -278,12 +282,12 @@ impl Rates {
         let missing = self.missing.iter();
         let missing = missing.map(|(name, reason)| json!({"member": name, "reason": reason}));
         json!({
-            "missing": Vec::from_iter(missing),
+            "missing": missing.into_iter().collect::<Vec<_>>(),
             "revision": self.revision,
             "client_count": self.clients,
-            "requests": Vec::from_iter(requests),
-            "clients": Vec::from_iter(clients),
-            "writes": Vec::from_iter(writes),
+            "requests": requests.into_iter().collect::<Vec<_>>(),
+            "clients": clients.into_iter().collect::<Vec<_>>(),
+            "writes": writes.into_iter().collect::<Vec<_>>(),
         })
         .to_string()
     }
@@ -305,9 +309,9 @@ mod tests {
         let calls = |name: &str, count, durations: &[(u64, u64)]| MethodCalls {
             name: name.to_owned(),
             count,
-            durations: Vec::from_iter(
-                (durations.iter()).map(|&(bound_us, count)| Bucket { bound_us, count }),
-            ),
+            durations: (durations.iter())
+                .map(|&(bound_us, count)| Bucket { bound_us, count })
+                .collect(),
         };
         MemberActivity {
             uptime_ms,

@@ -55,7 +55,11 @@ pub(crate) enum Upgrade {
 
 fn release(version: &str) -> Result<Release, String> {
     find(RELEASES, version.trim_start_matches('v')).ok_or_else(|| {
-        let known = Vec::from_iter(RELEASES.iter().map(|release| release.version)).join(", ");
+        let known = RELEASES
+            .iter()
+            .map(|release| release.version)
+            .collect::<Vec<_>>()
+            .join(", ");
         format!("known versions are {known}; for a newer version, use that version's quoratectl")
     })
 }
@@ -141,7 +145,7 @@ fn obstacles(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<St
 
 /// The members that do not run `target` yet. The leader comes last, so that it changes only once.
 fn order(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String> {
-    let mut members = Vec::from_iter(&cluster.members);
+    let mut members: Vec<_> = cluster.members.iter().collect();
     members.retain(|member| {
         running(releases, member).is_none_or(|release| release.version != target.version)
     });
@@ -161,7 +165,11 @@ fn notes(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String
     let newer = releases
         .iter()
         .filter(|release| (oldest + 1..=target.format).contains(&release.format));
-    let back = match Vec::from_iter(newer.map(|release| release.features)).join(", ") {
+    let back = match newer
+        .map(|release| release.features)
+        .collect::<Vec<_>>()
+        .join(", ")
+    {
         features if features.is_empty() => "you can roll back at any time".to_owned(),
         features => format!(
             "you can roll back until all members are upgraded and the cluster uses {features}"

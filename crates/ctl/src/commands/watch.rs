@@ -189,7 +189,7 @@ fn show(print: Printer, response: &WatchResponse) -> Result<(), Failure> {
             let events = if response.events.is_empty() {
                 "null".to_owned()
             } else {
-                format!("[{}]", Vec::from_iter(events.map(json)).join(","))
+                format!("[{}]", events.map(json).collect::<Vec<_>>().join(","))
             };
             print.line(format_args!(
                 concat!(
@@ -251,7 +251,7 @@ fn run_for_each(command: &[OsString], response: &WatchResponse) -> Result<(), Fa
             },
             Err(error) => error.to_string(),
         };
-        let words = Vec::from_iter(command.iter().map(|word| quoted(&bytes(word))));
+        let words: Vec<_> = command.iter().map(|word| quoted(&bytes(word))).collect();
         note!("command [{}] error ({error})", words.join(" "));
         return Err(Failure::exit(1));
     }

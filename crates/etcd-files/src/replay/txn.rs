@@ -36,7 +36,7 @@ pub(super) fn writes(
             Op::Put(_) | Op::Range(_) | Op::Txn(_) => {}
         }
     }
-    let mut writes = Vec::from_iter(pending.writes.into_values());
+    let mut writes: Vec<_> = pending.writes.into_values().collect();
     writes.sort_by_key(|write| write.sub);
     Ok(writes)
 }
@@ -118,7 +118,7 @@ impl Pending<'_> {
         let puts = puts
             .map(|write| write.key.clone())
             .filter(|key| range.contains(key));
-        let mut keys = Vec::from_iter(unchanged.chain(puts));
+        let mut keys: Vec<_> = unchanged.chain(puts).collect();
         keys.sort_unstable();
         for key in keys {
             self.add(self.deletion(key));

@@ -192,7 +192,10 @@ impl Consensus {
             }
         }
         let last_index = self.raft.last_index() + batch.len() as u64;
-        let entries = Vec::from_iter(batch.into_iter().map(|proposal| proposal.stamp(time)));
+        let entries: Vec<_> = batch
+            .into_iter()
+            .map(|proposal| proposal.stamp(time))
+            .collect();
         if let Err(Dropped) = self.raft.propose(entries.clone())? {
             // Too much is uncommitted. Put the commands back in their order; they are stamped
             // again.

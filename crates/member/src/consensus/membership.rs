@@ -88,8 +88,10 @@ impl Consensus {
         check(&ClusterView {
             local_id: self.member,
             members: &self.members,
-            active: &Vec::from_iter(others.clone().filter(is_active)),
-            silent: &Vec::from_iter(others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS))),
+            active: &others.clone().filter(is_active).collect::<Vec<_>>(),
+            silent: &others
+                .filter(|id| self.is_silent(*id, SILENT_ELECTIONS))
+                .collect::<Vec<_>>(),
             progress: &self.raft.progress(),
             probe_index: self.probe.index,
             synced_index: self.raft.last_synced(),
@@ -166,7 +168,7 @@ impl Consensus {
         if !self.may_change_members() {
             return;
         }
-        let mut voting = Vec::from_iter(voting);
+        let mut voting: Vec<_> = voting.into_iter().collect();
         voting.sort_by_key(|member| rank(member));
         let id = voting.last().expect("more members than the size").id;
         if self.with_view(now, |view| view.check_remove(id)).is_err()

@@ -230,7 +230,7 @@ impl Joiner {
 
     /// The peer URLs that a round probes in addition to the addresses of `--join`.
     pub fn learned_urls(&self) -> Vec<String> {
-        let urls = BTreeSet::from_iter(self.met.keys().chain(&self.hearsay));
+        let urls: BTreeSet<_> = self.met.keys().chain(&self.hearsay).collect();
         let others = urls
             .into_iter()
             .filter(|url| !self.settings.peer_urls.contains(url));
@@ -478,7 +478,7 @@ impl Joiner {
             let statuses = [local_status]
                 .into_iter()
                 .chain(probes.iter().map(|probe| &probe.status));
-            let mut namesakes = Vec::from_iter(statuses.filter(|status| status.name == label));
+            let mut namesakes: Vec<_> = statuses.filter(|status| status.name == label).collect();
             // Of two servers of one name, all others must choose the same one, and one with data
             // goes first.
             namesakes.sort_by_key(|status| token(status));
@@ -512,7 +512,7 @@ impl Joiner {
             peer_urls: status.peer_urls.clone(),
             ..MemberInfo::default()
         };
-        let mut members = Vec::from_iter(founders.iter().map(member));
+        let mut members: Vec<_> = founders.iter().map(member).collect();
         members.sort_by_key(|member| member.id);
         let forming = Forming {
             founders: members,

@@ -132,7 +132,10 @@ impl RawRaft {
             // this call.
             self.node.on_persist_ready(number);
         }
-        let committed = Vec::from_iter(committed.into_iter().map(|entry| self.commit(entry)));
+        let committed: Vec<_> = committed
+            .into_iter()
+            .map(|entry| self.commit(entry))
+            .collect();
         let out = self.release(at_once, in_order);
         self.widen_windows();
         Some(ReadyOutput {
@@ -241,12 +244,14 @@ impl RawRaft {
         // After a crash, this member would vote with the configuration before a lost entry.
         let entries = entries
             .take_while(|(entry, _)| entry.index <= last && !Command::changes_members(&entry.data));
-        let entries = Vec::from_iter(entries.map(|(entry, _)| Committed {
-            index: entry.index,
-            term: entry.term,
-            data: entry.data.clone(),
-            location: None,
-        }));
+        let entries: Vec<_> = entries
+            .map(|(entry, _)| Committed {
+                index: entry.index,
+                term: entry.term,
+                data: entry.data.clone(),
+                location: None,
+            })
+            .collect();
         self.delivered += entries.len() as u64;
         entries
     }

@@ -34,7 +34,7 @@ fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> Step {
         url: status.peer_urls[0].clone(),
         status: ServerStatus::decode(status.encode().into()).expect("a valid status"),
     });
-    let step = server.decide(Monotonic(now_ms), &Vec::from_iter(probes));
+    let step = server.decide(Monotonic(now_ms), &probes.into_iter().collect::<Vec<_>>());
     if let Step::Record(agreement) = &step {
         server.recorded(agreement.clone());
     }
@@ -67,11 +67,10 @@ fn two_servers_of_one_name_cannot_complete_two_formings() {
     let mut steps = Vec::new();
     for now_ms in 2 * ROUND_MS + 1..2 * ROUND_MS + 4 {
         let statuses = servers.each_ref().map(Joiner::status);
-        steps = Vec::from_iter(
-            servers
-                .iter_mut()
-                .map(|server| round(server, now_ms, &statuses.each_ref())),
-        );
+        steps = servers
+            .iter_mut()
+            .map(|server| round(server, now_ms, &statuses.each_ref()))
+            .collect::<Vec<_>>();
     }
     let [Step::Found(one), Step::Found(other), Step::Found(_)] = &steps[..] else {
         panic!("{steps:?}");

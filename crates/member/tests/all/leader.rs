@@ -61,7 +61,7 @@ fn describe_append(to: u64, frame: Bytes) -> Option<String> {
     let [_, _, index, commit, _] = [(); 5].map(|()| read.varint().expect("an append"));
     let _rejection_and_context = (read.bool(), read.varint(), read.bytes());
     let count = read.varint().expect("an append");
-    let entries = Vec::from_iter(index + 1..=index + count);
+    let entries: Vec<_> = (index + 1..=index + count).collect();
     Some(format!("to {to}: {entries:?}, commit {commit}"))
 }
 

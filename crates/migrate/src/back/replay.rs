@@ -43,7 +43,11 @@ pub(super) async fn run(
         if response.canceled {
             return Err(Stop::retry("the new cluster closed the watch"));
         }
-        let kvs = Vec::from_iter(response.events.into_iter().filter_map(|event| event.kv));
+        let kvs: Vec<_> = response
+            .events
+            .into_iter()
+            .filter_map(|event| event.kv)
+            .collect();
         if kvs.is_empty() && response.header.unwrap_or_default().revision > done {
             return Err(not_repeatable(done + 1));
         }
@@ -91,7 +95,7 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
     let response = match etcd.request(request.clone(), false).await {
         Err(error) if error.reason == Some(Reason::LeaseNotFound) => {
             let ids = writes.iter().map(|kv| kv.lease).filter(|id| *id != 0);
-            for id in BTreeSet::from_iter(ids) {
+            for id in ids.into_iter().collect::<BTreeSet<_>>() {
                 let ttl = ENDED_TTL_S;
                 leases::grant(etcd, Lease { id, ttl }).await?;
             }

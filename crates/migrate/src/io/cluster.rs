@@ -103,7 +103,7 @@ impl Watch for Watcher {
 
 async fn renew(client: &Client, ids: &[i64]) -> Option<Vec<LeaseKeepAliveResponse>> {
     let rpc = async |connection| {
-        let requests = Vec::from_iter(ids.iter().map(|&id| LeaseKeepAliveRequest { id }));
+        let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
         let mut client = LeaseClient::new(connection);
         client.lease_keep_alive(stream::iter(requests)).await
     };

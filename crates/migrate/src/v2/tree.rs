@@ -49,7 +49,12 @@ impl Tree {
         tree.add(&root.json()?["node"]);
         tree.index = root.number("x-etcd-index", 10)?.cast_signed();
         let above = paths.iter().flat_map(|path| hidden_prefixes(path));
-        for path in BTreeSet::from_iter(paths.iter().map(String::as_str).chain(above)) {
+        for path in paths
+            .iter()
+            .map(String::as_str)
+            .chain(above)
+            .collect::<BTreeSet<_>>()
+        {
             let response = get(path, true).await?;
             if !response.is_missing_key() {
                 tree.add(&response.json()?["node"]);
@@ -114,7 +119,7 @@ impl Tree {
 
     /// All nodes in the order of their creation.
     pub(super) fn into_nodes(self) -> Vec<V2Node> {
-        let mut nodes = Vec::from_iter(self.nodes.into_values());
+        let mut nodes: Vec<_> = self.nodes.into_values().collect();
         nodes.sort_by_key(|listed| listed.created);
         nodes.into_iter().map(|listed| listed.node).collect()
     }
@@ -132,14 +137,16 @@ impl Tree {
         };
         let deleted = copy.nodes.keys();
         let deleted = deleted.filter(|path| is_deleted(path) && !ancestors(path).any(is_deleted));
-        let mut writes = Vec::from_iter(deleted.map(|path| V2Write {
-            revision: after + 1,
-            create_revision: 0,
-            node: Some(V2Node {
-                path: path.clone(),
-                ..V2Node::default()
-            }),
-        }));
+        let mut writes: Vec<_> = deleted
+            .map(|path| V2Write {
+                revision: after + 1,
+                create_revision: 0,
+                node: Some(V2Node {
+                    path: path.clone(),
+                    ..V2Node::default()
+                }),
+            })
+            .collect();
         for (path, new) in self
             .nodes
             .iter()
@@ -268,7 +275,7 @@ mod tests {
                 node.expect("a node").path.escape_ascii()
             )
         });
-        Vec::from_iter(writes).join(", ")
+        writes.into_iter().collect::<Vec<_>>().join(", ")
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl FlagFile {
 
     /// Describes this file, which has these authorities.
     pub(super) fn describe_authorities(&self, all: &[Authority]) -> Option<CertificateFile> {
-        let certificates = Vec::from_iter(all.iter().map(|one| one.certificate.clone()));
+        let certificates: Vec<_> = all.iter().map(|one| one.certificate.clone()).collect();
         Some(self.describe(certificate::first_authority_expires_at(&certificates)?))
     }
 

@@ -41,7 +41,9 @@ pub(super) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<C
         }
     }
     let newest = merged.into_iter().rev().take(limit);
-    Vec::from_iter(newest.map(|(event, observers)| with_names(event, observers, members)))
+    newest
+        .map(|(event, observers)| with_names(event, observers, members))
+        .collect()
 }
 
 fn with_names(
@@ -51,7 +53,10 @@ fn with_names(
 ) -> ClusterEvent {
     observers.sort_unstable();
     observers.dedup();
-    event.seen_by = Vec::from_iter(observers.iter().map(|at| members[*at].name.clone()));
+    event.seen_by = observers
+        .iter()
+        .map(|at| members[*at].name.clone())
+        .collect::<Vec<_>>();
     // A member has no name yet when it is added. One that was removed keeps that of the event.
     if let Some(member) = members.iter().find(|member| member.id == event.member_id) {
         event.member_name.clone_from(&member.name);

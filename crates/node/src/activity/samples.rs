@@ -95,7 +95,9 @@ mod tests {
 
     fn histogram(counts: [u64; 3]) -> Vec<Bucket> {
         let buckets = [1_000, 2_000, 0].into_iter().zip(counts);
-        Vec::from_iter(buckets.map(|(bound_us, count)| Bucket { bound_us, count }))
+        buckets
+            .map(|(bound_us, count)| Bucket { bound_us, count })
+            .collect()
     }
 
     #[test]

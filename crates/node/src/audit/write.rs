@@ -320,8 +320,8 @@ mod tests {
     fn txn(success: impl IntoIterator<Item = Op>, failure: impl IntoIterator<Item = Op>) -> Txn {
         Txn {
             compare: Vec::new(),
-            success: Vec::from_iter(success),
-            failure: Vec::from_iter(failure),
+            success: success.into_iter().collect(),
+            failure: failure.into_iter().collect(),
         }
     }
 
@@ -336,7 +336,7 @@ mod tests {
     /// The line of a write that was applied with `reply`, or has timed out.
     fn line(prefixes: &[&str], operation: Operation, reply: Option<Reply>) -> Option<Value> {
         let write = Write::new(Client::new("grpc", &Requester::Anonymous), operation);
-        let prefixes = Vec::from_iter(prefixes.iter().map(ToString::to_string));
+        let prefixes: Vec<_> = prefixes.iter().map(ToString::to_string).collect();
         let verdict = (reply.as_ref()).map_or(Verdict::Unknown("timeout"), |_| Verdict::Done);
         let outcome = reply.map(|reply| Outcome {
             revision: Revision::new(7),

@@ -174,9 +174,11 @@ mod tests {
     #[test]
     fn a_flood_of_one_tenant_from_many_addresses_delays_no_other() {
         let mut queue = Queue::default();
-        let _own = Vec::from_iter((0..40).map(|number| add(&mut queue, "root", 1, number)));
+        let _own: Vec<_> = (0..40)
+            .map(|number| add(&mut queue, "root", 1, number))
+            .collect();
         let flood = |number: u16| add(&mut queue, "x", 200 + (number % 50) as u8, number);
-        let _flood = Vec::from_iter((0..4_000).map(flood));
+        let _flood: Vec<_> = (0..4_000).map(flood).collect();
         for _ in 0..40 {
             assert_eq!([(); 2].map(|()| queue.next().unwrap().tenant), [0, 1]);
         }

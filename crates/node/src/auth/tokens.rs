@@ -70,7 +70,7 @@ impl SimpleTokens {
         }
         if known.tokens.len() >= self.max_tokens {
             let evicted = self.max_tokens / EVICTED_ONE_IN;
-            let mut times = Vec::from_iter(known.tokens.values().map(|token| token.used));
+            let mut times: Vec<_> = known.tokens.values().map(|token| token.used).collect();
             let (_, last_evicted, _) = times.select_nth_unstable(evicted - 1);
             let oldest = known
                 .tokens

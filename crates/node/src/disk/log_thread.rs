@@ -255,7 +255,7 @@ mod tests {
         let done: Vec<Persisted> = reports.iter().flatten().collect();
         assert_eq!(
             done.iter().map(|done| done.ready).collect::<Vec<_>>(),
-            Vec::from_iter(1..=100)
+            (1..=100).collect::<Vec<_>>()
         );
         assert!(stats.syncs.count() > 0);
 

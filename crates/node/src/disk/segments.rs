@@ -382,7 +382,7 @@ impl Reader<'_> {
 
     /// Returns the spans that were refused as [`BytesError::NotResident`], and clears them.
     pub fn take_cold(&self) -> Vec<ValueAt> {
-        Vec::from_iter(self.cold.take())
+        self.cold.take().into_iter().collect()
     }
 }
 

@@ -141,7 +141,9 @@ impl Calls {
 pub(crate) fn buckets<B: Bounds>(histograms: &[Histogram<B>]) -> Vec<Bucket> {
     // A bound of 0 marks the overflow bucket.
     let bounds = B::US.iter().copied().chain([0]);
-    let mut buckets = Vec::from_iter(bounds.map(|bound_us| Bucket { bound_us, count: 0 }));
+    let mut buckets: Vec<_> = bounds
+        .map(|bound_us| Bucket { bound_us, count: 0 })
+        .collect();
     for histogram in histograms {
         for (bucket, count) in buckets.iter_mut().zip(histogram.counts()) {
             bucket.count += count;

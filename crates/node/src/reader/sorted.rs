@@ -49,7 +49,7 @@ pub(super) async fn keys(
         }
         let bytes = ranked.iter().map(|row| row.bytes as usize).sum();
         // This reuses the allocation, which had room for the whole range.
-        let mut keys = Vec::from_iter(ranked.into_iter().map(|row| row.key));
+        let mut keys: Vec<_> = ranked.into_iter().map(|row| row.key).collect();
         keys.shrink_to_fit();
         Ok((keys, bytes))
     });

@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn announced_values_are_loaded_together() {
         let (_directory, state) = cold();
-        let spans = Vec::from_iter((0..2_000).map(|number| at(number * 500, 10)));
+        let spans: Vec<_> = (0..2_000).map(|number| at(number * 500, 10)).collect();
         let (mut tries, mut waits) = (0, Waits::default());
         let reading = poll_fn(|context| {
             waits.poll(context, &state, |_, values| {

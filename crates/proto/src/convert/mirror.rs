@@ -41,10 +41,12 @@ pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> Statu
             .tenant()
             .is_some_and(|tenant| matches!(tenant.phase, Phase::Moved(_))),
         compacted: store.compacted(),
-        leases: Vec::from_iter(leases().map(|lease| Lease {
-            id: lease.id,
-            ttl: lease.ttl_s,
-        })),
+        leases: leases()
+            .map(|lease| Lease {
+                id: lease.id,
+                ttl: lease.ttl_s,
+            })
+            .collect(),
     }
 }
 

@@ -78,7 +78,7 @@ fn check_size(
     cluster_id: u64,
     state: &ReplicatedState,
 ) -> Result<Option<String>, BootError> {
-    let ids = Vec::from_iter(state.members().keys().copied());
+    let ids: Vec<_> = state.members().keys().copied().collect();
     // A cluster that was formed with --join has a random id.
     let is_unconfigured = ids.len() == 1 && cluster_id == handshake::cluster_id(&ids);
     if is_unconfigured && founders > 1 && is_unused(state) {
@@ -108,8 +108,13 @@ fn check_size(
 pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
     let named = compared_setting(config, node.cluster_id())?;
     let has_never_had_leader = node.cluster().has_never_had_leader();
-    let members =
-        |state: &ReplicatedState| Vec::from_iter(state.members().values().map(member_text));
+    let members = |state: &ReplicatedState| {
+        state
+            .members()
+            .values()
+            .map(member_text)
+            .collect::<Vec<_>>()
+    };
     let members = node.view_cluster(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {
         let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));

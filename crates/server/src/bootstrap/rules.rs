@@ -132,7 +132,8 @@ pub(super) fn flags_of(plan: &Plan) -> String {
     }
     let pairs = |one: &MemberInfo| {
         let urls = one.peer_urls.iter();
-        Vec::from_iter(urls.map(|url| format!("{}={url}", one.name)))
+        urls.map(|url| format!("{}={url}", one.name))
+            .collect::<Vec<_>>()
     };
     let mut all: Vec<String> = plan.members.iter().flat_map(pairs).collect();
     all.sort();

@@ -50,15 +50,17 @@ pub(super) fn parse(
     // Reserved variables describe this machine's real member, whose data the demo must not touch.
     let known = GROUPS.iter().flat_map(|(_, flags)| *flags);
     let reserved = known.filter(|flag| is_reserved(flag.name));
-    let reserved = Vec::from_iter(reserved.map(|flag| flags::variable(flag.name)));
-    let mut variables = settings::etcd_variables(Vec::from_iter(env))?;
+    let reserved: Vec<_> = reserved.map(|flag| flags::variable(flag.name)).collect();
+    let mut variables = settings::etcd_variables(env.into_iter().collect::<Vec<_>>())?;
     variables.retain(|(name, _)| !reserved.contains(name) && !name.starts_with("ETCD_BACKUP_"));
     settings.read_variables(&variables)?;
     let console = settings.values.entry("console");
     console.or_insert_with(|| "write".to_owned());
     // Pass variables on as flags: the members start without any ETCD_* variables.
     let values = settings.values.iter();
-    let flags = Vec::from_iter(values.map(|(name, value)| format!("--{name}={value}")));
+    let flags: Vec<_> = values
+        .map(|(name, value)| format!("--{name}={value}"))
+        .collect();
     // Validate here, so that a mistake is reported once and not buried in three logs.
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
     if !config.enable_v2 || !config.enable_grpc_gateway {

@@ -187,7 +187,7 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
         settings.get::<u32>("cluster-size"),
         settings.get("restore-if-empty"),
     );
-    let addresses = Vec::from_iter(urls.iter().map(Url::authority));
+    let addresses: Vec<_> = urls.iter().map(Url::authority).collect();
     if !(1..=MAX_CLUSTER_SIZE).contains(&size) {
         return invalid(format!(
             "--cluster-size must be between 1 and {MAX_CLUSTER_SIZE}"

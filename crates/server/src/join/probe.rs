@@ -76,7 +76,7 @@ impl Round {
             failures: BTreeMap::new(),
         };
         let is_dns_name =
-            JoinSettings::is_dns_name(&Vec::from_iter(join_urls.iter().map(Url::authority)));
+            JoinSettings::is_dns_name(&join_urls.iter().map(Url::authority).collect::<Vec<_>>());
         for (entry, url) in join_urls.iter().enumerate() {
             if is_dns_name {
                 // One name stands for all servers, so each of its addresses is probed separately.

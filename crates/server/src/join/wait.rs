@@ -136,7 +136,7 @@ impl WaitingServer {
             .map(|(url, reason)| format!("{url}: {reason}"));
         (
             self.joiner().decide(self.now(), &probes),
-            Vec::from_iter(failures).join("; "),
+            failures.into_iter().collect::<Vec<_>>().join("; "),
         )
     }
 
@@ -273,7 +273,12 @@ async fn create(
     plan: Plan,
     restore: Option<RestorePoint>,
 ) -> Result<MemberDir, JoinError> {
-    let names = Vec::from_iter(plan.members.iter().map(|member| &member.name[..])).join(",");
+    let names = plan
+        .members
+        .iter()
+        .map(|member| &member.name[..])
+        .collect::<Vec<_>>()
+        .join(",");
     // A running cluster, and a backup of this one, are newer than `--restore-from`.
     let source = config.restore_source.clone();
     let source = source.filter(|_| !plan.joining && restore.is_none());

@@ -40,7 +40,10 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     // A member added later needs the members from earlier runs in its initial cluster.
     let mut cluster = initial_cluster(dir);
     cluster.extend(urls);
-    let cluster = Vec::from_iter(cluster.iter().map(|(name, url)| format!("{name}={url}")));
+    let cluster: Vec<_> = cluster
+        .iter()
+        .map(|(name, url)| format!("{name}={url}"))
+        .collect();
     let cluster = cluster.join(",");
     for subject in subjects {
         if subject.hosts.is_empty() {

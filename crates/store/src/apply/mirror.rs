@@ -94,7 +94,7 @@ impl Store {
             .map_err(|path| Refusal::V2Conflict(String::from_utf8_lossy(path.as_bytes()).into()))?;
         // MIRROR-3. A cancelled return pauses nothing new: its clients have never left.
         let pauses = attempt > 0 && !mirror.is_frozen;
-        for lease in Vec::from_iter(self.lease_times()) {
+        for lease in self.lease_times().collect::<Vec<_>>() {
             // Without a logged end, a lease starts again with its full TTL.
             let is_paused = pauses && !planted!(CopiedLeasesExpire) || lease.is_paused();
             let ends = is_paused.then_some(ClusterTime::NEVER);
@@ -138,7 +138,7 @@ impl Store {
         if self.mirror().is_some() {
             return Err(Refusal::ReadOnly);
         }
-        for id in Vec::from_iter(self.paused_leases()) {
+        for id in self.paused_leases().collect::<Vec<_>>() {
             self.set_lease_end(id, None);
         }
         self.deadlines.append(&mut self.paused_deadlines);
@@ -282,7 +282,7 @@ impl Store {
         let ended = self.leases.iter();
         // STORE-4: a lease with keys stays until their deletion has been repeated, too.
         let ended = ended.filter(|(id, lease)| lease.keys.is_empty() && !leases.contains_key(id));
-        for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
+        for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.take_lease(id);
         }
         for (id, ttl_s) in leases {

@@ -196,7 +196,13 @@ impl Batch {
             .writes
             .chunk_by(|one, next| one.revision == next.revision);
         for writes in revisions.filter(|writes| writes.len() > 1) {
-            if BTreeSet::from_iter(writes.iter().map(|write| &write.key)).len() < writes.len() {
+            if writes
+                .iter()
+                .map(|write| &write.key)
+                .collect::<BTreeSet<_>>()
+                .len()
+                < writes.len()
+            {
                 return Err(Refusal::Invalid("key that is written twice at a revision"));
             }
         }
@@ -247,7 +253,9 @@ impl V2Batch {
 impl V2Tree {
     fn check(&self, after: Revision) -> Result<(), Refusal> {
         let nodes = self.nodes.iter();
-        let is_dir = BTreeMap::from_iter(nodes.map(|node| (node.path.as_bytes(), node.is_dir)));
+        let is_dir: BTreeMap<_, _> = nodes
+            .map(|node| (node.path.as_bytes(), node.is_dir))
+            .collect();
         let is_valid = |path: &&[u8]| {
             !path.is_empty()
                 && !path::ancestors(path).any(|above| is_dir.get(above) == Some(&false))

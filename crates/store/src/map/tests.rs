@@ -232,7 +232,7 @@ fn counts_match_a_scan_at_every_unpurged_revision() {
             if step == steps * 3 / 4 {
                 // Most keys are deleted and purged, so that blocks are merged.
                 oldest = step + 1;
-                for key in Vec::from_iter(map.iter().map(|(key, _)| key.clone())) {
+                for key in map.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                     let slot = map.find(&key).unwrap();
                     if rng.below(10) > 0 {
                         if map.at(slot).is_live() {

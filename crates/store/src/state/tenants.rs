@@ -259,7 +259,7 @@ impl ReplicatedState {
             store.is_none_or(|store| !is_read(**id, store))
         };
         let due = tenants.unpurged.iter().filter(is_free).take(PURGED_STORES);
-        let due = Vec::from_iter(due.copied());
+        let due: Vec<_> = due.copied().collect();
         has_more |= due.len() == PURGED_STORES;
         for id in due {
             tenants.garbage.extend(tenants.deleted.remove(&id));

@@ -441,7 +441,9 @@ impl Tree<'_> {
 
     fn delete_dirs_below(&mut self, path: &[u8], action: Action) {
         let dirs = self.view().entries_below(path);
-        let dirs = Vec::from_iter(dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).times())));
+        let dirs: Vec<_> = dirs
+            .map(|(key, dir)| (key.clone(), DirImage::of(dir).times()))
+            .collect();
         let v2_event = V2Event::covered(action);
         for (key, times) in &dirs {
             self.store.delete_dir(self.batch, key, v2_event, *times);

@@ -180,7 +180,7 @@ fn extreme_integers_in_commands_are_applied_or_refused() {
 fn extreme_integers_in_a_state_are_loaded_or_refused() {
     let mut loaded = 0;
     for file in ["golden_v2/state", "golden_v2/users"] {
-        let valid = Vec::from_iter(golden(file).into_iter().map(|(_, row)| row));
+        let valid: Vec<_> = golden(file).into_iter().map(|(_, row)| row).collect();
         for (position, row) in valid.iter().enumerate() {
             let mut changed = valid.clone();
             for variant in variants(row) {

@@ -77,7 +77,7 @@ fn every_valid_v2_batch_leaves_a_valid_tree() {
             );
             // TREE-1
             let view = View::new(copy.store(), copy.store().revision());
-            let entries = BTreeSet::from_iter(view.entries_below(b"").map(|(path, _)| &path[..]));
+            let entries: BTreeSet<_> = view.entries_below(b"").map(|(path, _)| &path[..]).collect();
             let mut above = entries.iter().flat_map(|path| ancestors(path));
             assert!(above.all(|path| entries.contains(path)), "seed {seed}");
         }
@@ -87,16 +87,18 @@ fn every_valid_v2_batch_leaves_a_valid_tree() {
 
 fn v2_batch(after: Revision, rng: &mut Rng) -> V2Batch {
     let paths = ["/a", "/a-", "/a/a", "/a/b", "/a/b/c", "/b", "/b/a"];
-    let mut writes = Vec::from_iter((0..rng.below(6)).map(|_| V2Write {
-        revision: Revision::new(after.get() + 1 + rng.below(3)),
-        create: Revision::new(rng.below(3)),
-        node: V2Node {
-            path: Path::parse(rng.pick(&paths).into()).expect("a path"),
-            is_dir: rng.one_in(2),
-            value: Blob::new("v".repeat(rng.below(40) as usize).into()),
-            ttl_s: rng.one_in(2).then_some(5),
-        },
-    }));
+    let mut writes: Vec<_> = (0..rng.below(6))
+        .map(|_| V2Write {
+            revision: Revision::new(after.get() + 1 + rng.below(3)),
+            create: Revision::new(rng.below(3)),
+            node: V2Node {
+                path: Path::parse(rng.pick(&paths).into()).expect("a path"),
+                is_dir: rng.one_in(2),
+                value: Blob::new("v".repeat(rng.below(40) as usize).into()),
+                ttl_s: rng.one_in(2).then_some(5),
+            },
+        })
+        .collect();
     writes.sort_by_key(|write| (write.revision, write.node.path.clone()));
     V2Batch {
         after,

@@ -492,7 +492,7 @@ fn rows_of_tenants_that_no_state_has_are_refused() {
         vec![head, last, one, one_head, removed_member],
         vec![head, last, one, one_head, last],
     ] {
-        let rows = Vec::from_iter(rows.into_iter().cloned());
+        let rows: Vec<_> = rows.into_iter().cloned().collect();
         assert!(load(&rows).is_err(), "{rows:?}");
     }
 }

@@ -69,7 +69,7 @@ fn ours(packages: &[Package]) -> Vec<&Package> {
 }
 
 fn expect_none(violations: impl IntoIterator<Item = String>) -> Result<()> {
-    let violations = Vec::from_iter(violations);
+    let violations: Vec<_> = violations.into_iter().collect();
     ensure!(violations.is_empty(), "\n{}", violations.join("\n"));
     Ok(())
 }
@@ -109,14 +109,16 @@ fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
     let table = |profile: &str| {
         let heading = format!("[profile.{profile}.package]");
         let lines = manifest.lines().skip_while(|line| *line != heading).skip(1);
-        Vec::from_iter(lines.take_while(|line| !line.is_empty()))
+        lines
+            .take_while(|line| !line.is_empty())
+            .collect::<Vec<_>>()
     };
     ensure!(
         manifest.matches("[profile.release.").count() == 1,
         "the overrides are in one table"
     );
     let restored = |line: &str| format!("{}.opt-level = 3", line.split('.').next().unwrap_or(line));
-    let mut missing = Vec::from_iter(table("release").into_iter().map(restored));
+    let mut missing: Vec<_> = table("release").into_iter().map(restored).collect();
     missing.retain(|line| !table("dist").contains(&line.as_str()));
     expect_none(
         missing

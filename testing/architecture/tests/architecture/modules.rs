@@ -58,7 +58,7 @@ pub(super) fn large_types(code: &Crate, max: usize) -> Vec<String> {
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    Vec::from_iter(names.into_iter().cloned()).join(", ")
+    names.into_iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the graph of each module that has children.
@@ -82,7 +82,7 @@ fn graphs(code: &Crate) -> BTreeMap<Segments, Graph> {
 /// Returns the items of other modules that a module names.
 fn imports(code: &Crate, path: &Segments, module: &Module) -> BTreeSet<Item> {
     let resolve = |name: &Segments| code.resolve(path, name);
-    let mut items = BTreeSet::from_iter(module.paths.iter().flat_map(resolve));
+    let mut items: BTreeSet<_> = module.paths.iter().flat_map(resolve).collect();
     // Code that calls the methods of a trait names the trait only in its `use`.
     let private = module.imports.iter().filter(|import| import.is_private);
     let is_trait = |item: &Item| code.modules[&item.module].traits.contains(&item.name);

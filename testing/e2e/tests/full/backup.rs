@@ -322,7 +322,10 @@ fn a_backup_catches_up_with_3_200_entries_and_copies_51_200_versions() {
             scope.spawn(move || {
                 for number in 0..100 {
                     let puts = (0..16).map(|key| put(format!("{writer}/{number}/{key}")));
-                    member.call("kv/txn", json!({"success": Vec::from_iter(puts)}));
+                    member.call(
+                        "kv/txn",
+                        json!({"success": puts.into_iter().collect::<Vec<_>>()}),
+                    );
                 }
             });
         }

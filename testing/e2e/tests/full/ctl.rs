@@ -12,9 +12,9 @@ const TIMEOUT: &str = "--command-timeout=80s";
 
 /// Writes a key for each number, in large transactions. The member needs `--max-txn-ops=1000`.
 fn put_many(member: &Member, numbers: Range<usize>, key: impl Fn(usize) -> String) {
-    for chunk in Vec::from_iter(numbers).chunks(1000) {
+    for chunk in numbers.into_iter().collect::<Vec<_>>().chunks(1000) {
         let put = |&number| json!({"request_put": {"key": base64(key(number)), "value": "dg=="}});
-        let puts = Vec::from_iter(chunk.iter().map(put));
+        let puts: Vec<_> = chunk.iter().map(put).collect();
         member.call("kv/txn", json!({"success": puts}));
     }
 }
@@ -46,7 +46,7 @@ fn mirror(member: &Member, flags: &[&str]) -> Process {
 fn endpoint_status_has_the_columns_and_fields_of_etcdctl_3_7() {
     let [member] = cluster(&["--quota-backend-bytes=100000000"]);
     let line = member.ctl(&["endpoint", "status"]).success();
-    let cells = Vec::from_iter(line.trim_end().split(", "));
+    let cells: Vec<_> = line.trim_end().split(", ").collect();
     assert_eq!(cells.len(), 16, "{line}");
     assert_eq!(cells[6..10], ["0%", "100 MB", "true", "false"]);
 
@@ -202,12 +202,15 @@ fn history_reads_a_thousand_versions_from_several_responses() {
         let response: Value = serde_json::from_str(&text.success()).unwrap();
         assert_eq!(response["more"], true);
         let versions = response["versions"].as_array().unwrap().iter();
-        Vec::from_iter(versions.map(|version| version["revision"].as_i64().unwrap()))
+        versions
+            .map(|version| version["revision"].as_i64().unwrap())
+            .into_iter()
+            .collect::<Vec<_>>()
     };
-    assert_eq!(revisions(&[]), Vec::from_iter((993..=1002).rev()));
+    assert_eq!(revisions(&[]), (993..=1002).rev().collect::<Vec<_>>());
     assert_eq!(
         revisions(&["--limit=1000"]),
-        Vec::from_iter((3..=1002).rev())
+        (3..=1002).rev().collect::<Vec<_>>()
     );
 }
 

@@ -7,7 +7,7 @@ use serde_json::json;
 
 /// Renews leases on one stream, and returns their TTLs.
 fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
-    let body = String::from_iter(ids.iter().map(|id| json!({"ID": id}).to_string()));
+    let body: String = ids.iter().map(|id| json!({"ID": id}).to_string()).collect();
     let mut stream = member.stream("lease/keepalive", &body).expect("a stream");
     let ttls = ids.iter().map(|id| {
         let response = stream.message().expect("a response for each request");
@@ -25,7 +25,7 @@ fn time_to_live(member: &Member, id: i64) -> i64 {
 fn late_renewals_share_log_entries_on_leader_and_followers() {
     const TTL_S: i64 = 30;
     let members = cluster::<3>(&[]);
-    let ids = Vec::from_iter(1..=600);
+    let ids: Vec<_> = (1..=600).collect();
     thread::scope(|scope| {
         for (ids, member) in ids.chunks(20).zip(members.iter().cycle()) {
             let grant = |id| drop(member.call("lease/grant", json!({"ID": id, "TTL": TTL_S})));

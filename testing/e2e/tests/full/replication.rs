@@ -35,7 +35,7 @@ fn large_state_is_sent_replicated_reloaded_and_purged() {
     first.wait_ready();
     for start in (0..KEYS).step_by(KEYS_PER_TXN) {
         let put = |key| json!({"request_put": {"key": base64(format!("key/{key}"))}});
-        let puts = Vec::from_iter((start..start + KEYS_PER_TXN).map(put));
+        let puts: Vec<_> = (start..start + KEYS_PER_TXN).map(put).collect();
         first.call("kv/txn", json!({"success": puts}));
     }
     put_large_values(&first, "state/");

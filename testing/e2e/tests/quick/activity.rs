@@ -64,8 +64,12 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
     let watchers = || {
         let text = first.ctl(&["clients"]).success();
         let rows = text.lines().filter(|row| row.ends_with(" 1"));
-        let cells = rows.map(|row| Vec::from_iter(row.split_whitespace().map(str::to_owned)));
-        Vec::from_iter(cells)
+        let cells = rows.map(|row| {
+            row.split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
+        });
+        cells.into_iter().collect::<Vec<_>>()
     };
     let row = wait_for("the watcher", || watchers().pop());
     assert_eq!(row[0], "m1");

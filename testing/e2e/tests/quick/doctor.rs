@@ -82,7 +82,7 @@ fn guests_of_the_v2_api_leave_a_cluster_open() {
     );
 
     let revoke = "--user=root:r role revoke-permission guest / --prefix";
-    member.ctl(&Vec::from_iter(revoke.split(' '))).success();
+    member.ctl(&revoke.split(' ').collect::<Vec<_>>()).success();
     let text = doctor("--user=root:r");
     assert!(
         text.contains("no backup") && !text.contains("security"),

@@ -7,7 +7,7 @@ fn lists(member: &Member, arguments: &[&str]) -> Vec<Vec<String>> {
     let text = member.ctl(&[&["du"], arguments].concat()).success();
     let row = |line: &str| {
         let cells = line.split("  ").map(str::trim);
-        match Vec::from_iter(cells.filter(|cell| !cell.is_empty()))[..] {
+        match cells.filter(|cell| !cell.is_empty()).collect::<Vec<_>>()[..] {
             [_, _, _, count, name] | [count, _, name] => format!("{count} {name}"),
             _ => panic!("{text}"),
         }

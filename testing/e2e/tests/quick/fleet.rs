@@ -81,7 +81,7 @@ fn a_unit_has_its_own_environment_and_a_login_only_on_request() {
     assert!(output.contains(&format!("ETCDCTL_PASSWORD={PASSWORD}\n")));
     assert!(output.contains("ETCDCTL_USER=root\n") && !output.contains("AGENT_ONLY"));
 
-    let mut texts = Vec::from_iter(fleet.processes.iter().map(Process::log));
+    let mut texts: Vec<_> = fleet.processes.iter().map(Process::log).collect();
     for args in [&["status", "client"][..], &["list-units"], &["--help"]] {
         texts.push(fleet.run(args).success());
     }
@@ -149,7 +149,7 @@ fn a_command_that_cannot_start_or_keeps_exiting_is_not_reported_as_running() {
             assert!(text.contains(expected), "{text}");
         }
         let list = fleet.run(&["list-units"]).success();
-        let row = Vec::from_iter(list.lines().last().unwrap().split_whitespace());
+        let row: Vec<_> = list.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(row[..3], ["unit", "1", "0"]);
         fleet.run(&["stop", "unit"]).success();
     }

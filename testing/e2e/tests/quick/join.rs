@@ -22,7 +22,7 @@ pub(crate) fn servers<const N: usize>(flags: &[&str]) -> [Member; N] {
 /// Gives the servers the settings of `--join` for their current ports.
 fn configure(servers: &mut [Member], flags: &[&str]) {
     let address = |server: &Member| format!("127.0.0.1:{}", server.peer.number);
-    let join = Vec::from_iter(servers.iter().map(address)).join(",");
+    let join = servers.iter().map(address).collect::<Vec<_>>().join(",");
     for server in servers {
         fs::write(server.path("secret"), SECRET).expect("a writable directory");
         server.flags = vec![

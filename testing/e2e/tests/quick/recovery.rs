@@ -207,7 +207,7 @@ fn restored_cluster_id_depends_on_state_members_and_bump() {
         bumped("--bump-revision=10"),
         bumped("--bump-revision=11"),
     ];
-    let distinct = std::collections::BTreeSet::from_iter(&ids);
+    let distinct: std::collections::BTreeSet<_> = ids.iter().collect();
     assert_eq!(distinct.len(), ids.len(), "{ids:?}");
 }
 

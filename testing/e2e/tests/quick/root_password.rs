@@ -22,7 +22,9 @@ fn first_anonymous_write(member: &Member) -> u16 {
 fn after(commands: &[&str]) -> Member {
     let mut member = single(&server(), &[CHEAP_HASHES]);
     for command in commands {
-        member.ctl(&Vec::from_iter(command.split(' '))).success();
+        member
+            .ctl(&command.split(' ').collect::<Vec<_>>())
+            .success();
     }
     member.kill();
     start_with_password(&mut member);

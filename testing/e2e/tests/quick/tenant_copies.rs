@@ -32,7 +32,7 @@ fn path(member: &Member, name: &str) -> String {
 
 #[track_caller]
 fn ctl(member: &Member, line: &str) -> Output {
-    member.ctl(&Vec::from_iter(line.split_whitespace()))
+    member.ctl(&line.split_whitespace().collect::<Vec<_>>())
 }
 
 /// Asserts that a command fails with this text.

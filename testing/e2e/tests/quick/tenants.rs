@@ -8,7 +8,7 @@ const LONG_VALUE: &str = "long enough to stay in the log";
 
 #[track_caller]
 fn ctl(member: &Member, line: &str) -> Output {
-    member.ctl(&Vec::from_iter(line.split(' ')))
+    member.ctl(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[track_caller]
@@ -51,7 +51,7 @@ fn tenants_are_created_changed_and_deleted() {
     let shown = ctl(&member, "tenant show a").success();
     let mut lines = shown
         .lines()
-        .map(|line| Vec::from_iter(line.split_whitespace()));
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
     assert!(
         lines.any(|words| words == ["max-keys", "none", "2"]),
         "{shown}"
@@ -72,7 +72,7 @@ fn a_file_of_tenants_is_applied_as_often_as_needed() {
             &format!("tenant apply {}", member.path("tenants").display()),
         )
     };
-    let many = String::from_iter((0..300).map(|number| format!("t{number}\n")));
+    let many: String = (0..300).map(|number| format!("t{number}\n")).collect();
     let first = format!("# Shops\n\na --open --max-keys=5 # small\n{many}");
     assert_eq!(apply(&first).success().matches("created").count(), 301);
     assert_eq!(apply(&first).success(), "");

@@ -127,7 +127,7 @@ impl Test {
 
     /// Repeats a command of quoratectl until it prints `part`.
     fn await_output(&self, words: &str, part: &str) -> Result<()> {
-        let (args, mut text) = (Vec::from_iter(words.split(' ')), String::new());
+        let (args, mut text) = (words.split(' ').collect::<Vec<_>>(), String::new());
         let found = try_wait_for(&format!("{part:?} from {words}"), TIMEOUT, || {
             text = self.members[0].ctl(&args).text;
             Ok(text.contains(part).then_some(()))

@@ -189,7 +189,7 @@ impl<'a> Cluster<'a> {
             "user grant-role ann app",
             "auth enable",
         ] {
-            self.run(&Vec::from_iter(command.split(' ')))?;
+            self.run(&command.split(' ').collect::<Vec<_>>())?;
         }
         Ok(())
     }

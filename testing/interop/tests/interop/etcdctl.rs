@@ -71,7 +71,10 @@ fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> 
                 let words = ["etcdctl member add", "[127.0.0.1]"];
                 Release::V3_4.skips(step) || words.iter().any(|word| step.command.contains(word))
             };
-            let steps = Vec::from_iter(steps.filter(|step| !is_left_out(step)));
+            let steps: Vec<_> = steps
+                .filter(|step| !is_left_out(step))
+                .into_iter()
+                .collect();
             let members = [single(&server(), &[tenant::DOMAIN])];
             let play = || {
                 play(
@@ -127,7 +130,7 @@ fn directory(kind: &str) -> PathBuf {
 
 fn compare_names(kind: &str, tests: &[&str]) -> Result<()> {
     let files = workspace::files(&directory(kind), "txt")?;
-    let mut names = Vec::from_iter(files.iter().map(|file| name_of(file)));
+    let mut names: Vec<_> = files.iter().map(|file| name_of(file)).collect();
     names.sort_unstable();
     ensure!(names == tests, "the scripts in {kind} are {names:?}");
     Ok(())
@@ -166,7 +169,11 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
         vec![single(&server, &[])]
     };
     let search = search_path(&[programs.path()]);
-    let mut steps = Vec::from_iter(script.steps.iter_mut().filter(|step| !release.skips(step)));
+    let mut steps: Vec<_> = script
+        .steps
+        .iter_mut()
+        .filter(|step| !release.skips(step))
+        .collect();
     let outputs = play(&steps, ("127.0.0.1", &members), &search, kind == "v2")?;
 
     let mut differences = 0;

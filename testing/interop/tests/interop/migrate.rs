@@ -54,7 +54,13 @@ fn etcd() -> PathBuf {
 
 /// `quorate migrate` from one cluster to the other.
 fn command([from, to]: [&[Member]; 2], flags: &[&str]) -> Command {
-    let urls = |members: &[Member]| Vec::from_iter(members.iter().map(Member::url)).join(",");
+    let urls = |members: &[Member]| {
+        members
+            .iter()
+            .map(Member::url)
+            .collect::<Vec<_>>()
+            .join(",")
+    };
     let mut command = program("quorate");
     command
         .args(["migrate", "--from", &urls(from), "--to", &urls(to)])

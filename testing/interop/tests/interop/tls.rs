@@ -86,16 +86,20 @@ impl Bench<'_> {
 
     /// Starts a cluster, each member with its own flags, and waits until all are healthy.
     fn start_cluster(&self, flags: &[&[String]]) -> Vec<Secured> {
-        let servers = Vec::from_iter((0..flags.len()).map(|at| self.server(&format!("m{at}"))));
+        let servers: Vec<_> = (0..flags.len())
+            .map(|at| self.server(&format!("m{at}")))
+            .collect();
         let entries = servers
             .iter()
             .map(|server| server.member.initial_cluster.as_str());
-        let initial_cluster = Vec::from_iter(entries).join(",");
+        let initial_cluster = entries.into_iter().collect::<Vec<_>>().join(",");
         let servers = servers.into_iter().zip(flags).map(|(mut server, flags)| {
             server.member.initial_cluster.clone_from(&initial_cluster);
             server.spawn(flags)
         });
-        Vec::from_iter(servers)
+        servers
+            .into_iter()
+            .collect::<Vec<_>>()
             .into_iter()
             .map(Secured::ready)
             .collect()

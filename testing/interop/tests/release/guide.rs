@@ -123,7 +123,10 @@ mod tests {
             ("", "$ true\n"),
         ];
         let found = scripts(block);
-        let found = Vec::from_iter(found.iter().map(|(name, script)| (*name, &**script)));
+        let found: Vec<_> = found
+            .iter()
+            .map(|(name, script)| (*name, &**script))
+            .collect();
         assert_eq!(found, expected);
     }
 }

@@ -78,7 +78,9 @@ impl Site {
 
     /// Starts an empty server for a seat, on a free host.
     fn deploy(&mut self, seat: usize) -> usize {
-        let free = Vec::from_iter((0..HOSTS).filter(|index| self.hosts[*index].server.is_none()));
+        let free: Vec<_> = (0..HOSTS)
+            .filter(|index| self.hosts[*index].server.is_none())
+            .collect();
         let index = *self.rng.pick(&free);
         self.install(index, SimDisk::new(), 0);
         self.hosts[index].server = Some(Server {
@@ -107,8 +109,9 @@ impl Site {
 
     /// The hosts with servers, by their seats.
     fn servers(&self) -> Vec<usize> {
-        let mut hosts =
-            Vec::from_iter((0..HOSTS).filter(|index| self.hosts[*index].server.is_some()));
+        let mut hosts: Vec<_> = (0..HOSTS)
+            .filter(|index| self.hosts[*index].server.is_some())
+            .collect();
         hosts.sort_by_key(|index| self.hosts[*index].server.as_ref().map(|server| server.seat));
         hosts
     }
@@ -290,7 +293,7 @@ impl Site {
             .servers()
             .into_iter()
             .filter(|index| self.hosts[*index].process.is_some());
-        let running = Vec::from_iter(running);
+        let running: Vec<_> = running.into_iter().collect();
         let key = |index: &&usize| {
             let host = &self.hosts[**index];
             (
@@ -309,7 +312,7 @@ impl Site {
                     .iter()
                     .any(|index| self.hosts[*index].member().id == *id)
             };
-            let voters = Vec::from_iter(self.hosts[survivor].state().membership().voters());
+            let voters: Vec<_> = self.hosts[survivor].state().membership().voters().collect();
             assert!(
                 voters.iter().filter(|id| runs(id)).count() <= voters.len() / 2,
                 "JOIN-7: a quorum of disks has survived, but there is no leader\n{}",
@@ -339,7 +342,10 @@ impl Site {
     fn first_recoverable(&mut self, history: u64) -> usize {
         let mut running = self.shuffled_servers();
         running.retain(|index| self.hosts[*index].process.is_some());
-        let statuses = Vec::from_iter(running.iter().map(|index| self.status(*index, None)));
+        let statuses: Vec<_> = running
+            .iter()
+            .map(|index| self.status(*index, None))
+            .collect();
         let mut accepting = running
             .into_iter()
             .zip(&statuses)
@@ -642,11 +648,10 @@ impl Site {
         let is_stopping = |site: &Self, index: usize, life| {
             site.hosts[index].node.life == life && site.hosts[index].is_enabled()
         };
-        let lives = Vec::from_iter(
-            stopping
-                .iter()
-                .map(|index| (*index, self.hosts[*index].node.life)),
-        );
+        let lives: Vec<_> = stopping
+            .iter()
+            .map(|index| (*index, self.hosts[*index].node.life))
+            .collect();
         let end_ms = self.now_ms + HEALING_MS;
         while hosts.iter().any(|index| !self.hosts[*index].is_enabled())
             || lives

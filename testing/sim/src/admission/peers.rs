@@ -164,7 +164,7 @@ impl Site {
 
     /// The hosts of the initial members, in random order.
     fn shuffled(&mut self) -> Vec<usize> {
-        let mut hosts = Vec::from_iter(0..self.size);
+        let mut hosts: Vec<_> = (0..self.size).collect();
         hosts.sort_by_cached_key(|_| self.rng.next());
         hosts
     }
@@ -448,8 +448,11 @@ impl Site {
     fn set_force_flag(&mut self, index: usize, despite_leader: bool) {
         self.kill(index, NEVER);
         let running = (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_some());
-        let running = Vec::from_iter(running);
-        let reads = Vec::from_iter(running.iter().map(|host| (*host, self.hosts[*host].read())));
+        let running: Vec<_> = running.into_iter().collect();
+        let reads: Vec<_> = running
+            .iter()
+            .map(|host| (*host, self.hosts[*host].read()))
+            .collect();
         let confirmed = |site: &Self| -> Vec<String> {
             let reads = reads.iter().filter(|(host, read)| {
                 let process = site.hosts[*host].process.as_ref();

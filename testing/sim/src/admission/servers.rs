@@ -133,7 +133,7 @@ impl Site {
     fn resolve(&mut self) -> Vec<(Option<usize>, usize)> {
         let hosts = self.hosts.iter().enumerate();
         let hosts = hosts.filter_map(|(index, host)| Some((host.server.as_ref()?.seat, index)));
-        let mut hosts = Vec::from_iter(hosts);
+        let mut hosts: Vec<_> = hosts.into_iter().collect();
         if self.deployment.lists_only_founders {
             hosts.retain(|(seat, _)| *seat < self.deployment.founders);
         }
@@ -196,7 +196,7 @@ impl Site {
             let is_cut = self.cuts.contains(&(index.min(*to), index.max(*to)));
             *at_ms <= now_ms && !is_cut && self.hosts[*to].node.paused_ms <= now_ms
         };
-        for (entry, to, _) in Vec::from_iter(requests.extract_if(.., has_arrived)) {
+        for (entry, to, _) in requests.extract_if(.., has_arrived).collect::<Vec<_>>() {
             if self.has_process(to) {
                 self.hear(to, &local_status, None);
                 let (url, status) = (url(to), self.status(to, Some(&local_status)));

@@ -147,7 +147,7 @@ impl Site {
     }
 
     pub(super) fn initial_cluster_id(&self) -> u64 {
-        cluster_id(&Vec::from_iter(1..=self.size as u64))
+        cluster_id(&(1..=self.size as u64).collect::<Vec<_>>())
     }
 
     /// A directory that has only an identity.

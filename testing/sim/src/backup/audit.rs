@@ -141,7 +141,7 @@ impl BackupWorld {
         let skipped = u64::from(self.bucket.borrow().has_clone);
         let periods = periods
             .map(|(first, (last, _))| (revision(*first) + skipped).max(oldest)..=revision(*last));
-        let mut revisions = Vec::from_iter(periods.flatten());
+        let mut revisions: Vec<_> = periods.flatten().collect();
         revisions.sort_unstable();
         revisions.dedup();
         revisions
@@ -162,7 +162,7 @@ impl BackupWorld {
     pub(super) fn audit(&mut self, count: usize) {
         let catalog = self.list();
         let mut revisions = self.promised_revisions();
-        let mut chosen = Vec::from_iter(revisions.pop());
+        let mut chosen: Vec<_> = revisions.pop().into_iter().collect();
         for _ in 0..count.min(revisions.len()) {
             chosen.push(revisions.swap_remove(self.rng.below(revisions.len() as u64) as usize));
         }
@@ -185,7 +185,9 @@ impl BackupWorld {
             let to_ms = next.map_or(*to_ms, |next| next.time_ms.saturating_sub(1).min(*to_ms));
             (*first, *last, from_ms, to_ms)
         });
-        let periods = Vec::from_iter(periods.filter(|(.., from_ms, to_ms)| from_ms <= to_ms));
+        let periods: Vec<_> = periods
+            .filter(|(.., from_ms, to_ms)| from_ms <= to_ms)
+            .collect();
         for _ in 0..count.min(8 * periods.len()) {
             let (first, last, from_ms, to_ms) = *self.rng.pick(&periods);
             let within_ms = from_ms + self.rng.below(to_ms - from_ms + 1);

@@ -103,7 +103,7 @@ impl Bucket {
     /// Applies the delayed writes that are due.
     pub(super) fn advance(&mut self, now: u64) {
         self.now = now;
-        let due = Vec::from_iter(self.delayed.extract_if(.., |(at, ..)| *at <= now));
+        let due: Vec<_> = self.delayed.extract_if(.., |(at, ..)| *at <= now).collect();
         for (_, request, sender) in due {
             self.late_writes += 1;
             // Nobody waits for the response.

@@ -114,7 +114,7 @@ impl BackupWorld {
             Some(_) | None => self.rng.below(self.histories.len() as u64) as usize,
         };
         let members = self.members.iter_mut();
-        let members = Vec::from_iter(members.filter(|member| member.cluster == cluster));
+        let members: Vec<_> = members.filter(|member| member.cluster == cluster).collect();
         let (history, wall) = (
             &mut self.histories[cluster],
             self.rng.pick(&members).wall(self.now),
@@ -133,7 +133,7 @@ impl BackupWorld {
         } else if rng.one_in(3) {
             workload::job_command(rng, model)
         } else {
-            let (store, model) = *rng.pick(&Vec::from_iter(&model.tenants));
+            let (store, model) = *rng.pick(&model.tenants.iter().collect::<Vec<_>>());
             (anonymous, *store, workload::request(rng, model, sizes))
         };
         history.commit_in((requester, store), &operation, self.now, wall);
@@ -174,8 +174,12 @@ impl BackupWorld {
             if round >= 3 && self.has_caught_up() {
                 break;
             }
-            let statuses =
-                || Vec::from_iter(self.members.iter().map(|member| member.status(self.now)));
+            let statuses = || {
+                self.members
+                    .iter()
+                    .map(|member| member.status(self.now))
+                    .collect::<Vec<_>>()
+            };
             assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {:?}", statuses());
         }
         self.is_damage_recent = false;

@@ -122,7 +122,7 @@ impl Cluster {
         for id in self.awake() {
             let was_paused = std::mem::take(&mut self.node(id).paused_ms) > 0;
             let stores = self.ledger.model.stores().filter(|_| was_paused);
-            for store in Vec::from_iter(stores.map(|(store, _)| store)) {
+            for store in stores.map(|(store, _)| store).collect::<Vec<_>>() {
                 for lease in 1..=5 {
                     let sent_ms = self.now_ms;
                     self.renew_now(

@@ -313,7 +313,11 @@ impl Links {
                 .max(cluster.nodes[&message.to.0].paused_ms)
                 <= now_ms
         };
-        for message in Vec::from_iter(self.messages.extract_if(.., has_arrived)) {
+        for message in self
+            .messages
+            .extract_if(.., has_arrived)
+            .collect::<Vec<_>>()
+        {
             let (from, id, number) = (message.from, message.to.0, message.number);
             if !cluster.is_running(message.to) || !cluster.network.is_connected((from, id)) {
                 continue;

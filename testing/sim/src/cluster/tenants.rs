@@ -97,7 +97,7 @@ impl Cluster {
     /// Mostly a store that exists, and sometimes one whose clients do not know of its deletion.
     fn pick_store(&mut self) -> Option<StoreId> {
         let model = &self.ledger.model;
-        let stores = Vec::from_iter(model.tenants.keys().copied());
+        let stores: Vec<_> = model.tenants.keys().copied().collect();
         if stores.is_empty() {
             None
         } else if self.rng.one_in(16) {
@@ -194,7 +194,7 @@ impl Cluster {
     /// Resumes the tenants, and ends their holds and snapshots before the final checks, because
     /// their leases must then expire, and their stores be purged.
     pub(super) fn resume_tenants(&mut self) {
-        for id in Vec::from_iter(self.nodes.keys().copied()) {
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.take_snapshot(id, None);
         }
         while let Some(id) = self.find_hold() {
@@ -212,7 +212,13 @@ impl Cluster {
     }
 
     fn suspend_all(&mut self, at: u64, is_suspended: bool) {
-        for id in Vec::from_iter(self.ledger.model.settings().map(|(_, tenant)| tenant.id)) {
+        for id in self
+            .ledger
+            .model
+            .settings()
+            .map(|(_, tenant)| tenant.id)
+            .collect::<Vec<_>>()
+        {
             let operation =
                 Operation::Tenant(workload::tenant_settings(id, Some(is_suspended), &[]));
             self.propose_as(&Requester::Member, at, StoreId::DEFAULT, &operation);

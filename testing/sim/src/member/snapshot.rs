@@ -60,9 +60,12 @@ fn contents(
     revision: Revision,
     values: &dyn Values,
 ) -> Vec<(Key, Revision, Vec<u8>)> {
-    Vec::from_iter(store.scan(&everything(), revision).map(|row| {
-        let value = row.version.read(row.key, values);
-        let value = value.expect("its segment is kept").into_owned();
-        (row.key.clone(), row.version.revision, value)
-    }))
+    store
+        .scan(&everything(), revision)
+        .map(|row| {
+            let value = row.version.read(row.key, values);
+            let value = value.expect("its segment is kept").into_owned();
+            (row.key.clone(), row.version.revision, value)
+        })
+        .collect()
 }

@@ -131,7 +131,7 @@ fn readable_copy(world: &mut World) {
     if world.plan.has_v3() {
         let expected = world.etcd.history.keys_at(revision);
         assert_eq!(
-            Vec::from_iter(&keys),
+            keys.iter().collect::<Vec<_>>(),
             expected,
             "MIGRATE-5, COPY-1: at revision {revision}"
         );
@@ -143,8 +143,10 @@ fn readable_copy(world: &mut World) {
     let expected = world.etcd.v2.files_at(revision.cast_unsigned()).into_iter();
     let expected = expected.map(|(key, file)| (key, &file.value));
     assert_eq!(
-        Vec::from_iter(keys.filter(|(key, _)| is_listed(key))),
-        Vec::from_iter(expected.filter(|(key, _)| is_listed(key))),
+        keys.filter(|(key, _)| is_listed(key)).collect::<Vec<_>>(),
+        expected
+            .filter(|(key, _)| is_listed(key))
+            .collect::<Vec<_>>(),
         "MIGRATE-5: at index {revision}"
     );
 }

@@ -84,7 +84,7 @@ impl Etcd {
     /// Ends the leases and v2 TTLs that are due.
     pub(super) fn expire(&mut self, now: u64) {
         let due = self.v3.leases.iter().filter(|(_, lease)| lease.ends <= now);
-        for (id, ends) in Vec::from_iter(due.map(|(id, lease)| (*id, lease.ends))) {
+        for (id, ends) in due.map(|(id, lease)| (*id, lease.ends)).collect::<Vec<_>>() {
             if self.apply(Operation::LeaseRevoke { id }, now).is_ok() {
                 self.expired.insert(id, ends);
             }
@@ -255,7 +255,7 @@ impl Etcd {
         };
         pb::AlarmResponse {
             header: None,
-            alarms: Vec::from_iter(self.has_alarm.then_some(alarm)),
+            alarms: self.has_alarm.then_some(alarm).into_iter().collect(),
         }
     }
 

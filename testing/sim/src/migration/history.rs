@@ -93,8 +93,9 @@ impl History {
                 .chunks(chunk_versions)
                 .map(|writes| (writes.to_vec(), 0));
             let chunks = chunks.chain([(Vec::new(), revision)]);
-            let chunks =
-                Vec::from_iter(chunks.map(|(writes, latest)| Ok(Chunk { writes, latest })));
+            let chunks: Vec<_> = chunks
+                .map(|(writes, latest)| Ok(Chunk { writes, latest }))
+                .collect();
             futures_util::StreamExt::boxed_local(stream::iter(chunks))
         };
         Snapshot {

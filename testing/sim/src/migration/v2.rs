@@ -78,7 +78,9 @@ impl Listing {
             depth > 0 && parent == path && !name.starts_with('_')
         };
         let children = self.entries.keys().filter(is_listed);
-        let children = Vec::from_iter(children.map(|child| self.render(child, depth - 1, now)));
+        let children: Vec<_> = children
+            .map(|child| self.render(child, depth - 1, now))
+            .collect();
         if !children.is_empty() {
             node["nodes"] = children.into();
         }

@@ -18,7 +18,7 @@ const LIMITS: [(Limit, u64); 5] = [
 
 /// Returns a random change. It uses the model so that most changes succeed.
 pub(crate) fn tenant_change(rng: &mut Rng, model: &Model) -> Change {
-    let tenants = Vec::from_iter(model.settings().map(|(_, tenant)| tenant));
+    let tenants: Vec<_> = model.settings().map(|(_, tenant)| tenant).collect();
     let any_id = 1 + rng.below(IDS);
     if tenants.is_empty() || rng.below(NAMES.len() as u64 + 2) > tenants.len() as u64 {
         return Change::Create(new_tenant(rng));

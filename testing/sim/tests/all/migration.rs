@@ -9,7 +9,7 @@ use quorate_sim::{Trace, migration};
 #[test]
 fn migrations_keep_their_invariants_on_each_rare_path() {
     let runs = (0..200).map(|seed| migration::run(seed, Trace::Silent));
-    let events = BTreeSet::from_iter(runs.flat_map(|(_, events)| events.into_keys()));
+    let events: BTreeSet<_> = runs.flat_map(|(_, events)| events.into_keys()).collect();
     let missing = [
         "cut-over",
         "cut-over of v2 keys",
@@ -38,7 +38,11 @@ fn migrations_keep_their_invariants_on_each_rare_path() {
     ]
     .into_iter()
     .filter(|event| !events.contains(event));
-    assert_eq!(Vec::from_iter(missing), [""; 0], "no seed reaches these");
+    assert_eq!(
+        missing.into_iter().collect::<Vec<_>>(),
+        [""; 0],
+        "no seed reaches these"
+    );
 }
 
 #[test]

@@ -5,7 +5,9 @@ use quorate_sim::{ClusterStats, KINDS, Trace, backup_with_tenants, tenants};
 /// TENANT-1, TENANT-2, TENANT-3, TENANT-4, PHASE-2, PHASE-3
 #[test]
 fn each_tenant_equals_a_model_that_sees_only_its_requests() {
-    let runs = Vec::from_iter((0..2 * KINDS).map(|seed| tenants(seed, &[], Trace::Silent)));
+    let runs: Vec<_> = (0..2 * KINDS)
+        .map(|seed| tenants(seed, &[], Trace::Silent))
+        .collect();
     let check = |event: &str, count: fn(&ClusterStats) -> u64| {
         assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
     };

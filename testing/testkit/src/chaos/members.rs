@@ -84,7 +84,7 @@ impl Cluster {
         let voters = cluster.size() - cluster.setup.replicas;
         let initial = |cluster: &Self, count| {
             let peers = (0..count).map(|at| format!("m{at}={}", cluster.peer_url(at)));
-            Vec::from_iter(peers).join(",")
+            peers.into_iter().collect::<Vec<_>>().join(",")
         };
         for member in 0..voters {
             cluster.start_first(member, &initial(&cluster, voters), "new");
@@ -105,8 +105,8 @@ impl Cluster {
     /// Allocates ports for all members, without starting any.
     pub async fn prepare(setup: Setup) -> Result<Self> {
         let server = |member| Server::new(&setup.server, &format!("m{member}"));
-        let servers = Vec::from_iter((0..setup.members).map(server));
-        let proxy_ports = Vec::from_iter(servers.iter().map(|_| Port::reserve()));
+        let servers: Vec<_> = (0..setup.members).map(server).collect();
+        let proxy_ports: Vec<_> = servers.iter().map(|_| Port::reserve()).collect();
         let ports = servers
             .iter()
             .zip(&proxy_ports)

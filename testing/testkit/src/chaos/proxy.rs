@@ -98,7 +98,7 @@ impl Proxies {
     fn member_of(&self, stream: &TcpStream) -> Result<Option<Member>> {
         let pids = self.pids.lock().expect("no task panics with it").clone();
         let (from, to) = (stream.peer_addr()?.port(), stream.local_addr()?.port());
-        let running = Vec::from_iter(pids.iter().flatten().copied());
+        let running: Vec<_> = pids.iter().flatten().copied().collect();
         let owner = os::owner_of_connection(&running, from, to)?;
         Ok(owner.and_then(|owner| pids.iter().position(|pid| *pid == Some(owner))))
     }

@@ -98,7 +98,7 @@ impl Response {
     pub(super) fn header(&self, name: &str) -> Option<String> {
         let headers = self.head.lines().filter_map(|line| line.split_once(':'));
         let headers = headers.filter(|(each, _)| each.eq_ignore_ascii_case(name));
-        let values = Vec::from_iter(headers.map(|(_, value)| value.trim()));
+        let values: Vec<_> = headers.map(|(_, value)| value.trim()).collect();
         (!values.is_empty()).then(|| values.join(", "))
     }
 
@@ -121,7 +121,7 @@ impl Response {
             }
         }
         let length = self.buffer.as_slice().skip_until(b'\n')?;
-        let line = Vec::from_iter(self.buffer.drain(..length));
+        let line: Vec<_> = self.buffer.drain(..length).collect();
         if line.is_empty() {
             return Ok(Next::End);
         }

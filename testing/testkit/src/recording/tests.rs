@@ -12,7 +12,11 @@ fn differences(api: Api, steps: Value, responses: &[&str]) -> Vec<String> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = Client::new(listener.local_addr().unwrap().port());
     let base = "HTTP/1.1 200 OK\r\nX-Etcd-Index: 10\r\n\r\n{\"header\":{\"revision\":\"10\"}}";
-    let responses = Vec::from_iter([base].iter().chain(responses).map(|text| text.to_string()));
+    let responses: Vec<_> = [base]
+        .iter()
+        .chain(responses)
+        .map(|text| text.to_string())
+        .collect();
     std::thread::spawn(move || {
         for response in responses {
             let (mut stream, _) = listener.accept().unwrap();
@@ -36,7 +40,7 @@ fn ok(body: &str) -> String {
 
 fn stream(chunks: &[&str]) -> String {
     let encode = |chunk: &&str| format!("{:x}\r\n{chunk}\r\n", chunk.len());
-    let body = String::from_iter(chunks.iter().map(encode));
+    let body: String = chunks.iter().map(encode).collect();
     format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{body}")
 }
 

@@ -76,7 +76,9 @@ impl Context {
             Value::String(query) => target += &format!("?{}", self.fill(query)),
             pairs => target += &format!("?{}", self.encode(pairs)),
         }
-        let mut headers = Vec::from_iter(fields(&step["headers"]).map(|(k, v)| (k, v.to_owned())));
+        let mut headers: Vec<_> = fields(&step["headers"])
+            .map(|(k, v)| (k, v.to_owned()))
+            .collect();
         if let Some(credentials) = step["basic_auth"].as_str() {
             headers.push(("Authorization", format!("Basic {}", base64(credentials))));
         }
@@ -98,10 +100,15 @@ impl Context {
             _ if byte.is_ascii_alphanumeric() || b"_.-~".contains(&byte) => char::from(byte).into(),
             _ => format!("%{byte:02X}"),
         };
-        let escape = |text| String::from_iter(self.fill(string(text)).bytes().map(escape_byte));
+        let escape = |text| {
+            self.fill(string(text))
+                .bytes()
+                .map(escape_byte)
+                .collect::<String>()
+        };
         let pairs = items(pairs).iter();
         let pairs = pairs.map(|pair| format!("{}={}", escape(&pair[0]), escape(&pair[1])));
-        Vec::from_iter(pairs).join("&")
+        pairs.into_iter().collect::<Vec<_>>().join("&")
     }
 
     /// Converts a relative index, `+N` or `-N`, to an absolute one.

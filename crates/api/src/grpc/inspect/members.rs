@@ -18,7 +18,7 @@ impl ClusterApi<'_> {
         let leader = self.node.cluster().status().leader;
         // This is a local read on purpose: operators need it most when there is no quorum.
         let copied = self.node.view_cluster(|state| {
-            let known = Vec::from_iter(state.members().values().cloned());
+            let known: Vec<_> = state.members().values().cloned().collect();
             let size = state.membership().cluster_size();
             let alarms = state.default_store().alarms().clone();
             (known, alarms, size.map_or(0, |size| size.voters))
@@ -48,7 +48,7 @@ impl ClusterApi<'_> {
                 clock_ahead_ms,
             }
         });
-        let members = Vec::from_iter(members);
+        let members: Vec<_> = members.into_iter().collect();
         MembersResponse {
             header: self.api.latest_header(),
             alarms: self::alarms(&alarms, &members),

@@ -161,7 +161,7 @@ impl<T: Default> Sums<T> {
 
     /// Returns the sums, sorted by name.
     fn into_sorted(self) -> Vec<(Bytes, T)> {
-        let mut sums = Vec::from_iter(self.by_name);
+        let mut sums: Vec<_> = self.by_name.into_iter().collect();
         sums.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         sums
     }
@@ -398,7 +398,9 @@ fn changes(store: &Store, at: Position) -> (Vec<(Key, u64)>, Option<Position>) {
     let piece = changes.by_ref().take(PIECE);
     // v2 directories are in the history too, but they are not keys.
     let files = piece.filter(|change| change.kind != KeyKind::Dir);
-    let files = Vec::from_iter(files.map(|change| (change.key.clone(), change.wall.0)));
+    let files: Vec<_> = files
+        .map(|change| (change.key.clone(), change.wall.0))
+        .collect();
     let next = changes.next().map(|change| Position {
         revision: change.revision,
         sub: change.sub,

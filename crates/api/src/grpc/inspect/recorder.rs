@@ -263,7 +263,7 @@ mod tests {
                 backup: None,
             };
             let call = |_| inspect.changes(&Requester::Anonymous, ChangesRequest::default());
-            let mut calls = FuturesUnordered::from_iter((0..100 * MAX_CALLS).map(call));
+            let mut calls: FuturesUnordered<_> = (0..100 * MAX_CALLS).map(call).collect();
             while calls.len() > MAX_CALLS {
                 let result = tokio::time::timeout(Duration::from_secs(60), calls.next()).await;
                 let status = result.expect("too many calls wait").unwrap().unwrap_err();

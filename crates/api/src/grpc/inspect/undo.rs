@@ -205,7 +205,7 @@ async fn preview(
     differences: &[Difference],
     limit: usize,
 ) -> Result<Vec<KeyDifference>, Status> {
-    let mut ordered = Vec::from_iter(differences);
+    let mut ordered: Vec<_> = differences.iter().collect();
     // `false` sorts first, and the sort is stable, so each group stays in key order.
     ordered.sort_by_key(|one| (one.op.is_ok(), one.changed_again.is_none()));
     let (mut preview, mut bytes) = (Vec::new(), 0);

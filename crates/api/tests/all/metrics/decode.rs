@@ -112,7 +112,9 @@ fn long_responses_are_cut_and_long_requests_refused() {
         let member = Member::start_with(|_| {}).await;
         // Each of the 50,000 fields is indented by 200 columns, and has a path of 200 bytes.
         let wide = |value: i32| {
-            let fields = Map::from_iter((0..50_000).map(|at| (format!("é{at}"), value.into())));
+            let fields = (0..50_000)
+                .map(|at| (format!("é{at}"), value.into()))
+                .collect::<Map<_, _>>();
             let (open, close) = (r#"{"a":"#.repeat(100), "}".repeat(100));
             let nested = format!("{open}{}{close}", Value::from(fields));
             object("ConfigMap", Value::Null).replace("null", &nested)

@@ -209,7 +209,7 @@ fn a_flood_of_writes_waits_in_its_lane_and_another_tenant_overtakes_it() {
             nodes[tenant].proposer().propose(&Requester::Anonymous, put)
         };
         // Polls all before the driver, which runs on this thread, takes a turn.
-        let mut writes = Vec::from_iter((0..20_000).map(|_| Box::pin(put(0))));
+        let mut writes: Vec<_> = (0..20_000).map(|_| Box::pin(put(0))).collect();
         writes.retain_mut(|write| match write.as_mut().now_or_never() {
             Some(result) => result.unwrap_err() != Unavailable::TooManyRequests,
             None => true,
@@ -256,7 +256,7 @@ fn few_deletions_of_ranges_are_in_flight_whatever_their_api() {
                 node.proposer()
                     .propose(&Requester::Anonymous, operation.clone())
             };
-            let mut writes = Vec::from_iter((0..1_000).map(delete).map(Box::pin));
+            let mut writes: Vec<_> = (0..1_000).map(delete).map(Box::pin).collect();
             // The driver runs on this thread, and so takes no turn meanwhile.
             writes.retain_mut(|write| write.as_mut().now_or_never().is_none());
             assert_eq!(member.node.proposer().waiting().requests, in_flight);
@@ -299,7 +299,7 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         assert_refused(a.call("KV/Txn", compares).await, "too many values");
         let puts = |flag: &str| {
             let put = |key| json!({"request_put": {"key": base64(&format!("p{key}")), flag: true}});
-            json!({"success": Vec::from_iter((0..20).map(put))})
+            json!({"success": (0..20).map(put).collect::<Vec<_>>()})
         };
         for key in 0..20 {
             let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
@@ -373,7 +373,7 @@ fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
         let puts = |leases: usize| {
             let put =
                 |index| json!({"request_put": {"key": key(index), "lease": 1 + index % leases}});
-            json!({"success": Vec::from_iter((0..120).map(put))})
+            json!({"success": (0..120).map(put).collect::<Vec<_>>()})
         };
         a.ok("KV/Txn", puts(1)).await;
         assert_refused(a.call("KV/Txn", puts(120)).await, "or leases");

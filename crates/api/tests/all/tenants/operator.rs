@@ -130,7 +130,7 @@ fn the_audit_log_names_the_tenant_and_the_operator() {
             ["Put", "root", "a", null],
             ["RoleAdd", "root", "a", null],
         ]);
-        assert_eq!(Value::from_iter(lines), expected, "{text}");
+        assert_eq!(lines.collect::<Value>(), expected, "{text}");
     });
 }
 

@@ -61,7 +61,7 @@ fn requests(descriptor: &MessageDescriptor) -> Vec<DynamicMessage> {
         let variants = variants(descriptor, number, 2);
         // With ones, the request would raise an alarm.
         if number != 1 && variants.len() > 1 {
-            let merged = Vec::from_iter(variants.iter().flat_map(Message::encode_to_vec));
+            let merged: Vec<_> = variants.iter().flat_map(Message::encode_to_vec).collect();
             requests.push(DynamicMessage::decode(descriptor.clone(), &merged[..]).expect("valid"));
         }
         requests.extend(variants);

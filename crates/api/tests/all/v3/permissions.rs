@@ -183,7 +183,7 @@ fn only_the_specified_methods_are_open_to_all_clients_or_all_users() {
     let names = |permission| {
         let methods = Method::ALL.into_iter();
         let methods = methods.filter(|method| Policy::of(*method).permission == permission);
-        Vec::from_iter(methods.map(Method::name)).join(" ")
+        methods.map(Method::name).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names(Permission::Login), "Authenticate");
     assert_eq!(names(Permission::Public), "AuthStatus Check List Watch");

@@ -44,7 +44,7 @@ pub(crate) fn service_methods() -> Vec<MethodDescriptor> {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
     let methods = pool
         .services()
-        .map(|service| Vec::from_iter(service.methods()));
+        .map(|service| service.methods().collect::<Vec<_>>());
     methods.flatten().collect()
 }
 

@@ -32,7 +32,10 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
         let problem = format!("this migration target is incomplete: revision {copied} of {needed}");
         let action =
             "run `quorate migrate` until it is complete; clients must keep using etcd until then";
-        return Vec::from_iter((copied < needed).then(|| finding(problem, action)));
+        return (copied < needed)
+            .then(|| finding(problem, action))
+            .into_iter()
+            .collect::<Vec<_>>();
     }
     let to_tenant = tenant.map_or(String::new(), |name| format!(" --to-tenant {name}"));
     let action = &format!(
@@ -46,7 +49,7 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
         .take(MAX_IDS)
         .map(|id| format!("{id:016x}"));
     let more = (leases > MAX_IDS).then(|| format!("and {} more", leases - MAX_IDS));
-    let ids = Vec::from_iter(ids.chain(more)).join(", ");
+    let ids = ids.chain(more).collect::<Vec<_>>().join(", ");
     let problems = [
         (leases > 0)
             .then(|| format!("{leases} leases from etcd are paused and will not expire: {ids}")),

@@ -29,11 +29,14 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
         }
         Err(_) => return Vec::new(),
     };
-    Vec::from_iter(tenants.iter().filter_map(|tenant| {
-        let (problem, action) = problem(tenant, &jobs)?;
-        let problem = format!("{} {problem}", tenant.name);
-        Some(finding("tenants", problem, action))
-    }))
+    tenants
+        .iter()
+        .filter_map(|tenant| {
+            let (problem, action) = problem(tenant, &jobs)?;
+            let problem = format!("{} {problem}", tenant.name);
+            Some(finding("tenants", problem, action))
+        })
+        .collect()
 }
 
 /// The most urgent problem of a tenant, and what to do about it.

@@ -44,7 +44,10 @@ impl Certificate {
         let members = context.client.read(MemberListRequest::default()).await?;
         let voters = members.members.iter().filter(|member| !member.is_learner);
         let urls = voters.flat_map(|member| &member.client_ur_ls);
-        let urls = Vec::from_iter(urls.filter(|url| url.starts_with("https://")).cloned());
+        let urls: Vec<_> = urls
+            .filter(|url| url.starts_with("https://"))
+            .cloned()
+            .collect();
         if urls.is_empty() {
             let text = "no member advertises an https URL, so client certificates cannot be used: \
                         see the TLS guide";

@@ -192,7 +192,7 @@ fn a_flag_has_an_effect_or_causes_one_warning() {
             let warning = format!("--{} {effect}: {}", flag.name, flag.doc);
             // Each value is the default of some etcd version.
             let expected = (flag.name != "pre-vote").then_some(warning);
-            assert_eq!(warnings, Vec::from_iter(expected));
+            assert_eq!(warnings, expected.into_iter().collect::<Vec<_>>());
             // This one only serves to lock etcd out.
             assert_eq!(config == unset, flag.name != "wal-dir", "{given}");
         }

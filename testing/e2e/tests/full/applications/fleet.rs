@@ -43,7 +43,7 @@ fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
     };
     let units: Vec<_> = (1..=UNITS).map(|number| format!("u{number}")).collect();
     fleet.submit(&units)?;
-    let mut agents = Vec::from_iter((0..AGENTS).map(|at| fleet.agent(at)));
+    let mut agents: Vec<_> = (0..AGENTS).map(|at| fleet.agent(at)).collect();
     try_wait_for("all agents", SETTLE_TIMEOUT, || {
         Ok((fleet.say(&["list-machines"])?.lines().count() > AGENTS).then_some(()))
     })?;
@@ -117,7 +117,12 @@ fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
         Ok((fleet.running()? == requested).then_some(()))
     });
     let running = fleet.running()?;
-    let wrong = || Vec::from_iter(running.symmetric_difference(&requested));
+    let wrong = || {
+        running
+            .symmetric_difference(&requested)
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
     runs.with_context(|| format!("wrong: {:?}", wrong()))?;
     let twice = fs::read_to_string(fleet.dir.join("locks.twice")).unwrap_or_default();
     ensure!(twice.is_empty(), "ran twice at once: {twice}");

@@ -16,7 +16,7 @@ fn events(member: &Member, last: &str) -> Vec<Value> {
         let lines = log
             .lines()
             .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let events = Vec::from_iter(lines.filter(|line| line["outcome"].is_string()));
+        let events: Vec<_> = lines.filter(|line| line["outcome"].is_string()).collect();
         events
             .iter()
             .any(|event| event["call"] == last)
@@ -86,7 +86,10 @@ fn each_security_event_has_one_line_with_user_address_and_outcome() {
     let expected = r#"name="guest" perm.permType=READWRITE perm.key=/app/ perm.range_end=/app0"#;
     assert_eq!(grant["request"], expected);
     assert_eq!(
-        Vec::from_iter(events[SETUP_EVENTS..].iter().map(summary)),
+        events[SETUP_EVENTS..]
+            .iter()
+            .map(summary)
+            .collect::<Vec<_>>(),
         [
             "gateway AuthEnable anonymous ok",
             "gateway Authenticate root refused",

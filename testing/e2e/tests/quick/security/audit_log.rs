@@ -25,7 +25,9 @@ fn lines(path: &Path) -> Vec<Value> {
     let complete = text
         .split_inclusive('\n')
         .filter(|line| line.ends_with('\n'));
-    Vec::from_iter(complete.map(|line| serde_json::from_str(line).expect(line)))
+    complete
+        .map(|line| serde_json::from_str(line).expect(line))
+        .collect()
 }
 
 /// Stops a member, and returns the lines of its log.
@@ -45,7 +47,7 @@ fn summary(line: &Value) -> String {
     let keys = line["keys"].as_array().into_iter().flatten();
     let keys = keys.map(|key| format!("{}:{}", key["op"], key["key"]).replace('"', ""));
     let fields = ["api", "call", "user", "outcome"].map(field).into_iter();
-    Vec::from_iter(fields.chain(keys)).join(" ")
+    fields.chain(keys).collect::<Vec<_>>().join(" ")
 }
 
 fn put(key: &str) -> Value {
@@ -79,7 +81,7 @@ fn each_write_has_one_line_through_every_api() {
 
     let lines = stop(member, &path);
     assert_eq!(
-        Vec::from_iter(lines.iter().map(summary)),
+        lines.iter().map(summary).collect::<Vec<_>>(),
         [
             "grpc Put anonymous ok put:/a",
             "gateway Put anonymous ok put:/b",
@@ -130,7 +132,7 @@ fn administrative_calls_are_logged_whatever_the_prefixes() {
 
     let lines = stop(member, &path);
     assert_eq!(
-        Vec::from_iter(lines.iter().map(summary)),
+        lines.iter().map(summary).collect::<Vec<_>>(),
         [
             "gateway Put anonymous ok put:/app/a",
             "gateway Txn anonymous ok delete:/app/a",
@@ -184,7 +186,7 @@ fn denied_writes_are_logged_in_both_api_versions() {
     let enabled = lines.iter().position(|line| line["call"] == "AuthEnable");
     let lines = &lines[enabled.unwrap() + 1..];
     assert_eq!(
-        Vec::from_iter(lines.iter().map(summary)),
+        lines.iter().map(summary).collect::<Vec<_>>(),
         [
             "gateway Put anonymous refused put:/app/a",
             "gateway Put anonymous refused",
@@ -247,7 +249,7 @@ fn auditlog_3_a_write_is_logged_after_its_client_has_left_and_at_a_stop() {
 fn puts(prefix: &str, count: usize, lease: i64) -> Value {
     let put = |number| json!({"key": base64(format!("{prefix}{number}")), "lease": lease});
     let ops = (0..count).map(|number| json!({"request_put": put(number)}));
-    json!({"success": Vec::from_iter(ops)})
+    json!({"success": ops.into_iter().collect::<Vec<_>>()})
 }
 
 #[test]

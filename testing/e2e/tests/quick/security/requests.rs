@@ -176,7 +176,9 @@ fn inspect_calls_limit_their_parameters_and_their_responses() {
     );
     let letters = |page: &Value| {
         let names = page["names"].as_array().unwrap().iter();
-        String::from_iter(names.map(|name| char::from(bytes(name)[1])))
+        names
+            .map(|name| char::from(bytes(name)[1]))
+            .collect::<String>()
     };
     assert_eq!([letters(&first), letters(&rest)], ["abc", "de"]);
     let undo = json!({"to_revision": 1, "key": base64("/"), "range_end": base64("0")});
@@ -241,7 +243,10 @@ fn a_txn_cannot_repeat_work_or_its_own_values_without_limit() {
     let put = |key: &str, value: &str| json!({"request_put": {"key": base64(key), "value": base64(value)}});
     for batch in 0..12 {
         let puts = (0..125).map(|number| put(&format!("/{batch}/{number}"), ""));
-        member.call("kv/txn", json!({"success": Vec::from_iter(puts)}));
+        member.call(
+            "kv/txn",
+            json!({"success": puts.into_iter().collect::<Vec<_>>()}),
+        );
     }
     let value = "x".repeat(400_000);
     let revision = member.put("long", &value);
@@ -256,7 +261,7 @@ fn a_txn_cannot_repeat_work_or_its_own_values_without_limit() {
         (None, &compare, "the txn is too expensive"),
         (Some(put("new", &value)), &read, "would exceed 256 MiB"),
     ] {
-        let ops = Vec::from_iter(first.into_iter().chain(repeated(op)));
+        let ops: Vec<_> = first.into_iter().chain(repeated(op)).collect();
         let result = member.try_call("kv/txn", json!({"success": ops}));
         let error = result.map(drop).unwrap_err();
         assert!(error.contains(expected), "{error}");

@@ -84,7 +84,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     let messages = text
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok());
-    let mut seen = Vec::from_iter(messages.flat_map(|message| revisions(&message)));
+    let mut seen: Vec<_> = messages.flat_map(|message| revisions(&message)).collect();
     let (mut watch, last) = (
         target.watch(seen.last().map_or(first, |revision| revision + 1)),
         target.revision(),
@@ -94,7 +94,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
         assert!(message["result"]["canceled"].is_null(), "{message}");
         seen.extend(revisions(&message));
     }
-    assert_eq!(seen, Vec::from_iter(first..=last));
+    assert_eq!(seen, (first..=last).collect::<Vec<_>>());
     assert_eq!(target.id(), id);
     assert!(ctl(&new, "tenant show a").success().contains("7777"));
     assert!(ctl(&new, "--tenant a role list").success().contains("late"));

@@ -27,7 +27,7 @@ impl Pair {
     }
 
     fn command(&self, flags: &str) -> Command {
-        let flags = Vec::from_iter(flags.split_whitespace());
+        let flags: Vec<_> = flags.split_whitespace().collect();
         command(self.members.each_ref().map(from_ref), &flags)
     }
 

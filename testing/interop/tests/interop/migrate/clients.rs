@@ -173,8 +173,9 @@ impl Clients {
                     .await?;
                 }
                 _ => {
-                    let mut puts =
-                        Vec::from_iter((first..first + count).map(|name| put(name, lease, chance)));
+                    let mut puts: Vec<_> = (first..first + count)
+                        .map(|name| put(name, lease, chance))
+                        .collect();
                     chance.shuffle(&mut puts);
                     let txn = grpc::txn(puts.iter().cloned().map(Op::RequestPut));
                     let header = kv.txn(txn).await?.into_inner().header.context("a header")?;

@@ -23,7 +23,7 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
          helm install app ~/parent --wait"
     ));
     let keys = node.run("kubectl exec app-etcd-0 -- etcdctl get --prefix /parent --keys-only");
-    let keys = Vec::from_iter(keys.split_whitespace());
+    let keys: Vec<_> = keys.split_whitespace().collect();
     assert_eq!(
         keys,
         [

@@ -116,7 +116,9 @@ impl<'a> Release<'a> {
         let (pods, members) = (self.pods(), self.members());
         let list = members["members"].as_array().unwrap();
         let voters = list.iter().filter(|member| member["isLearner"] != true);
-        let voters = BTreeSet::from_iter(voters.filter_map(|member| member["name"].as_str()));
+        let voters: BTreeSet<_> = voters
+            .filter_map(|member| member["name"].as_str())
+            .collect();
         assert_eq!(
             voters,
             pods.iter().map(|pod| &*pod.name).collect(),
@@ -138,7 +140,7 @@ impl<'a> Release<'a> {
     pub(super) fn lose_volumes(&self, ordinals: &[usize]) {
         let names = |prefix| {
             let names = ordinals.iter().map(|ordinal| format!("{prefix}-{ordinal}"));
-            Vec::from_iter(names).join(" ")
+            names.into_iter().collect::<Vec<_>>().join(" ")
         };
         // Kubernetes keeps a claim until its pod is gone.
         self.0.run(&format!(

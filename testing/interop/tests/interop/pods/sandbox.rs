@@ -52,7 +52,10 @@ impl Sandbox {
             ["usr/bin", "usr/sbin", "usr/lib/cni"].map(|dir| containerd.join(dir));
         let path = search_path(&[programs, &[&bin, &sbin, &server().with_file_name("")]].concat());
         let home = dir.path().display();
-        let mut env = Vec::from_iter(env.iter().map(|(name, value)| (*name, (*value).to_owned())));
+        let mut env: Vec<_> = env
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
         env.extend([
             ("PATH", path),
             ("HOME", home.to_string()),
@@ -141,7 +144,11 @@ impl Sandbox {
     /// Types the commands of a page of the guide in the repository's root.
     #[track_caller]
     pub(super) fn check_page(&self, page: &str) {
-        let env = Vec::from_iter(self.env.iter().map(|(name, value)| (*name, &**value)));
+        let env: Vec<_> = self
+            .env
+            .iter()
+            .map(|(name, value)| (*name, &**value))
+            .collect();
         let shell = Shell {
             group: &ProcessGroup::default(),
             dir: root(),

@@ -109,7 +109,10 @@ impl Writers {
         let acknowledged = self.shared.record.lock().unwrap().acknowledged.clone();
         let stored = self.with_retries(Session::keys);
         let count = acknowledged.len();
-        let lost = Vec::from_iter(acknowledged.into_iter().filter(|key| !stored.contains(key)));
+        let lost: Vec<_> = acknowledged
+            .into_iter()
+            .filter(|key| !stored.contains(key))
+            .collect();
         assert!(
             count > 0 && lost.is_empty(),
             "of {count} writes, these are lost: {lost:?}"

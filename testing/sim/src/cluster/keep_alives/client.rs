@@ -102,7 +102,7 @@ impl Client {
             self.receive(response, stats);
             window -= 1;
         }
-        let batches = Vec::from_iter(std::iter::from_fn(|| self.next_batch()));
+        let batches: Vec<_> = std::iter::from_fn(|| self.next_batch()).collect();
         // An invalid request takes no memory.
         let pending = self.pending.iter().flatten().count();
         let max = self.limits.leases * self.limits.batches;

@@ -187,20 +187,22 @@ fn large_batches_get_segments_without_written_zeros_and_survive_every_crash() {
     let config = Config {
         segment_bytes: 4 << 20,
     };
-    let steps = Vec::from_iter((1..=9).flat_map(|index| {
-        let hard = Some(HardState {
-            term: 1,
-            vote: 1,
-            commit: 0,
-        });
-        let (entries, commit) = (vec![entry(index, 1, 1 << 20)], 0);
-        let append = Step::Append {
-            hard,
-            entries,
-            commit,
-        };
-        [append, Step::Sync]
-    }));
+    let steps: Vec<_> = (1..=9)
+        .flat_map(|index| {
+            let hard = Some(HardState {
+                term: 1,
+                vote: 1,
+                commit: 0,
+            });
+            let (entries, commit) = (vec![entry(index, 1, 1 << 20)], 0);
+            let append = Step::Append {
+                hard,
+                entries,
+                commit,
+            };
+            [append, Step::Sync]
+        })
+        .collect();
     let effects = |steps| {
         let disk = SimDisk::new();
         run(&disk, config, steps);

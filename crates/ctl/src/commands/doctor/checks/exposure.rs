@@ -107,7 +107,9 @@ mod tests {
                 is_for_peers,
                 requires_certificate,
             });
-            let checks = Vec::from_iter(super::check(&cluster).map(|finding| finding.check));
+            let checks: Vec<_> = super::check(&cluster)
+                .map(|finding| finding.check)
+                .collect();
             assert_eq!(checks, expected, "{settings:?}");
         }
     }
@@ -116,7 +118,7 @@ mod tests {
     fn exposure_of_etcd_is_derived_from_its_advertised_urls() {
         let mut cluster = healthy();
         cluster.inspected = MembersResponse::default();
-        let findings = Vec::from_iter(super::check(&cluster));
+        let findings: Vec<_> = super::check(&cluster).collect();
         assert_eq!(findings.len(), 1);
         assert!(findings[0].problem.contains("http://10.0.0.1:2379"));
         cluster.has_users = None;

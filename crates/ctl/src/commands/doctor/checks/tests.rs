@@ -260,7 +260,10 @@ fn removing_a_running_member_is_not_advised_before_the_first_election() {
         inspected.is_reachable = inspected.id == 1;
     }
     let findings = cluster.check();
-    let problems = Vec::from_iter(findings.iter().map(|finding| &finding.problem[..]));
+    let problems: Vec<_> = findings
+        .iter()
+        .map(|finding| &finding.problem[..])
+        .collect();
     let expected = [
         "there is no leader",
         "the member at http://10.0.0.2:2380 has not started or is unreachable",

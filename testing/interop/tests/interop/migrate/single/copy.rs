@@ -85,9 +85,9 @@ fn a_round_trip_handles_a_hundred_times_each_batch_size() {
     let txn = |ops: Vec<Value>| pair.old.call("kv/txn", json!({"success": ops}));
     let value = "x".repeat(900);
     for group in 0..100 {
-        txn(Vec::from_iter(
-            (0..10).map(|key| put_op(&format!("k/{group:02}/{key}"), &value)),
-        ));
+        txn((0..10)
+            .map(|key| put_op(&format!("k/{group:02}/{key}"), &value))
+            .collect::<Vec<_>>());
     }
     pair.copy("--divide-limits=1000");
     // The second copy lists all names to find the deleted keys.
@@ -104,7 +104,9 @@ fn a_round_trip_handles_a_hundred_times_each_batch_size() {
         700
     );
 
-    let puts = Vec::from_iter((0..3_200).map(|key| put_op(&format!("n/{key}"), "")));
+    let puts: Vec<_> = (0..3_200)
+        .map(|key| put_op(&format!("n/{key}"), ""))
+        .collect();
     pair.new.call("kv/txn", json!({"success": puts}));
     migrate("--back --cut-over");
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));

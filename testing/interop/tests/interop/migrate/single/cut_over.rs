@@ -167,7 +167,7 @@ fn abort_never_leaves_both_clusters_writable() {
 #[test]
 fn abort_releases_etcd_only_for_the_right_tenant() {
     let pair = Pair::start(&[], &[]);
-    let ctl = |line: &str| pair.new.ctl(&Vec::from_iter(line.split(' '))).success();
+    let ctl = |line: &str| pair.new.ctl(&line.split(' ').collect::<Vec<_>>()).success();
     ctl("tenant create a");
     ctl("tenant create b");
     ctl("tenant set b --suspended");
@@ -222,7 +222,7 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     unused.new.ctl(&["--tenant=a", "put", "k", "v"]).failure();
     assert!(is_writable(&unused.old));
 
-    let ctl = |line: &str| unused.new.ctl(&Vec::from_iter(line.split(' ')));
+    let ctl = |line: &str| unused.new.ctl(&line.split(' ').collect::<Vec<_>>());
     ctl("tenant delete a --force").success();
     let restore = format!("tenant restore a --from-backup {backup}");
     assert_contains(&ctl(&restore).failure(), "migrated back to etcd");
