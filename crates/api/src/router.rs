@@ -253,7 +253,6 @@ impl Handler for Router {
                 }
             }
         };
-        // Only tenants are metered.
         if let Some(scope) = target.metered_scope() {
             let format = Format::of(&request, is_grpc(&request));
             let respond = |request| async move {

@@ -253,7 +253,6 @@ impl<H: Handler> Serving<H> {
             let read = Pin::new(&mut self.stream).poll_read(context, &mut buffer);
             self.awaits_input = read.is_pending();
             ready!(read)?;
-            // No new bytes means end of file.
             if buffer.filled().len() == partial {
                 return Poll::Ready(Ok(()));
             }

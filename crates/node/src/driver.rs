@@ -284,8 +284,8 @@ impl EventLoop {
         let commands = batch.iter().filter(|entry| !entry.data.is_empty());
         for ((id, outcome), entry) in outcomes.into_iter().zip(commands) {
             metrics.add(&entry.data, &id, &outcome, share);
-            // Every member stores the token, and does so before responding, so the client can use
-            // it immediately.
+            // Every member stores the token when it applies the login. This one does so before
+            // responding, so the client can use the token here immediately.
             if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result
                 && let Some(scope) = self.state.scopes.get(Command::store_of(&entry.data))
             {

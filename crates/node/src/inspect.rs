@@ -229,7 +229,6 @@ impl Inspector {
         let tenants: Vec<_> = tenants.filter(|tenant| tenant.is_listed()).collect();
         let capacity = |total, used, limit| {
             let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
-            // Without tenants, there is no capacity to report.
             let limit_sum = limits.reduce(u64::saturating_add)?;
             Some(Capacity {
                 total,

@@ -147,7 +147,7 @@ impl Logins {
         };
         let token = match &self.identities.tokens {
             Tokens::None | Tokens::Operator(..) => return Err(failed),
-            // Any member can verify a JWT, so this login needs no log entry.
+            // A JWT is verified by its signature, so this login needs no log entry.
             Tokens::Jwt(jwt) => {
                 let tenant = (self.identities.tenant, self.identities.instance);
                 return jwt.make(&name, revision, tenant).ok_or(failed);

@@ -31,7 +31,6 @@ impl SharedMember {
             is_stalled: AtomicBool::default(),
             _not_in_closures: PhantomData,
         };
-        // Initializes the atomics from the member.
         this.with(|_| ());
         this
     }

@@ -218,7 +218,6 @@ impl Node {
     /// [`Self::view_cluster`].
     pub fn for_tenant(&self, store: StoreId, access: Access) -> Option<StoreHandle> {
         let scope = self.state().scopes.get(store)?;
-        // The default store is not a tenant.
         scope.tenant_id()?;
         Some(self.for_scope(scope, access))
     }

@@ -290,8 +290,8 @@ impl Scopes {
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
     pub(crate) fn follow_tenants(&self, state: &ReplicatedState) {
         self.default.follow_logins(state.default_store());
-        // Once tenants exist, their clients can reach this port, so the default store is no longer
-        // open.
+        // Once tenants exist, their clients share the client port, so the default store is no
+        // longer open.
         (self.default.identities).set_open(state.tenant_count() == 0);
         let mut scopes = self.tenants.lock();
         // Delete first: a store with a new owner keeps its ID, but needs a new scope.

@@ -112,7 +112,6 @@ impl Tracer {
         });
         let span = SpanBuilder::from_name(name).with_kind(SpanKind::Server);
         let mut span = self.0.build_with_context(span, &context);
-        // Build the attributes only for sampled requests.
         span.is_recording().then(|| {
             span.set_attributes(attributes());
             RequestSpan(context.with_span(span))

@@ -168,7 +168,8 @@ impl Cluster {
         };
         let ports = free_ports(match cluster.ports_lock {
             Some(_) => PORTS,
-            // Another demo has the usual ports. Port 0 lets the system choose.
+            // Without the lock, another demo may have the usual ports. Port 0 lets the system
+            // choose.
             None => Default::default(),
         })?;
         let names = (1..).map(|number| format!("m{number}"));

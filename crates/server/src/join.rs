@@ -45,13 +45,13 @@ pub(crate) async fn search(node: &Node) -> Infallible {
             pause = FIRST_PAUSE;
         }
         if node.cluster().status().leader.is_some() {
+            // Reset the flag too, so that the advice is logged once per outage.
             (had_leader, has_advised) = (Instant::now(), false);
         } else if !has_advised
             && had_leader.elapsed() > ADVICE_AFTER_ELECTIONS * config.election_timeout
         {
             has_advised = true;
-            // Run the command's checks first, so that the log never advises a command that would
-            // fail.
+            // Run the command's checks first, so that the log advises it only if they pass now.
             match recovery::check(node).await {
                 Ok(()) => tracing::error!("the cluster has no quorum. {RECOVERY_ADVICE}"),
                 Err(refusal) => tracing::error!("this member has no leader: {refusal}"),

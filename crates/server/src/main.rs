@@ -31,6 +31,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Restore(command)) => util::finish(restore::run(&command)),
         Ok(Invocation::Demo(settings)) => util::finish(demo(&settings.flags)),
         Err(error) => {
+            // Usage errors quote arguments, which may contain credentials.
             let _ = write!(io::stderr(), "{}", quorate_net::redact(&error.to_string()));
             ExitCode::from(error.exit_code())
         }

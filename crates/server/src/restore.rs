@@ -165,16 +165,20 @@ pub(crate) fn restore_founder(
     let cluster = write(plan, path, |journal| {
         let restored = quorate_backup::restore_index(&location.generation(source), index, journal)?;
         let revision = restored.head.revision.get();
+        // The lost cluster may have served revisions that never reached the backup, so the new one
+        // starts above the restored revision.
         let first = founding.insert(location.plan_founding(plan.cluster_id, revision)?);
         let options = Options {
             // If another founder has restored another moment, the registration fails.
             bump_revision: first.revision.saturating_sub(revision),
+            // Watchers that resume from an old revision must fail instead of missing the rollback.
             mark_compacted: true,
             without_auth: false,
         };
         Ok((restored, options))
     })?;
     let founding = founding.expect("the restore has succeeded");
+    // Register last, because the cluster ID depends on the restored state.
     location.register(founding, cluster.id)?;
     for note in &cluster.notes {
         tracing::warn!("{note}");
@@ -295,6 +299,7 @@ fn write(
     restore: impl FnOnce(&mut Journal<FsDisk>) -> Result<(Restored, Options), RestoreError>,
 ) -> Result<NewCluster, RestoreError> {
     let (disk, config) = (FsDisk::open(path)?, JournalConfig::default());
+    // This cluster ID is provisional, and is replaced below.
     let mut identity = Identity::create(&disk, config, random(), plan.cluster_id, plan.member_id)?;
     let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None)?;
     let (restored, options) = restore(&mut journal)?;

@@ -66,6 +66,7 @@ impl RootPassword {
     /// users yet.
     pub(crate) async fn establish(&self, node: &Node) {
         let mut logged = None;
+        // This is a local read, so a member that already has users does not wait for a quorum.
         while next_step(node).await.is_some() {
             let error = match self.advance(node).await {
                 // Another member was faster.
@@ -130,6 +131,7 @@ impl RootPassword {
         };
         let is_last = change == Change::Enable;
         let operation = Operation::Auth(change);
+        // Propose as the member, since there is no client whose permissions could be checked.
         let outcome = node
             .proposer()
             .propose(&Requester::Member, operation)

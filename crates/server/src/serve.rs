@@ -154,6 +154,7 @@ async fn serve<'a>(
     let mut config = config.clone();
     join::fill_defaults(&mut config).await?;
     let threads = ClientThreads::start(config.client_threads, memory::return_unused);
+    // Keep the provider alive across in-process restarts.
     let _traces = config.traces.as_ref().map(Provider::start).transpose()?;
     let mut server = Server {
         data_dir: config.member.data_dir.clone(),
@@ -198,10 +199,11 @@ impl Server<'_> {
                 joined = join::wait(&server, &self.config, &tls, dir) => joined,
                 () = &mut self.stop => return Ok(End::Stopped),
             };
-            // The waiting server's handlers own the sockets, so close them and bind again for the
-            // member.
+            // The waiting server's accept tasks own the sockets, so close them and bind again for
+            // the member.
             ports.close().await;
             (dir, listeners) = (joined?, Listeners::bind(&self.config)?);
+            // The member's files exist now, so a restart no longer needs the agreement.
             Agreement::remove(dir.disk()).map_err(JoinError::from)?;
         }
         settings.force_new_cluster |= is_recovery;
@@ -232,6 +234,7 @@ impl Server<'_> {
         takeover: &mut Takeover,
         running: &Running,
     ) -> Result<Option<End>, ServeError> {
+        // Publishing commits an entry, which proves that the imported data is usable.
         if takeover.is_import() {
             tokio::select! {
                 biased;
@@ -271,7 +274,7 @@ impl Server<'_> {
                 tracing::warn!("no leader yet; serving only requests that do not need a quorum");
             }
             let opening = async {
-                // Enable authentication before the first client connection is accepted.
+                // Create the root user, if needed, before accepting any client connection (ROOT-1).
                 if let Some(password) = &self.root_password {
                     password.establish(&node).await;
                 }
@@ -280,6 +283,7 @@ impl Server<'_> {
                 listeners.clients.iter().for_each(log_client_urls);
                 ports.listen_member(Role::Client, listeners.clients, &grpc);
                 systemd::notify_ready();
+                // The callback runs only once, even if the member restarts within this process.
                 self.ready.take().into_iter().for_each(|ready| ready(&node));
                 Ok(())
             };
@@ -290,6 +294,7 @@ impl Server<'_> {
                     publishing.await
                 }
             };
+            // Run both concurrently, so that the client port does not wait for publishing.
             tokio::try_join!(opening, publishing)?;
             if let Some(password) = &self.root_password {
                 password.warn_if_different(&node).await;
@@ -359,6 +364,7 @@ async fn wait_for_quorum(node: &Node, limit: Duration) {
             "delaying shutdown: this member is needed for quorum until another one returns; send \
              a second signal to stop now"
         );
+        // This branch only logs, and must not end the wait.
         std::future::pending().await
     };
     tokio::select! {

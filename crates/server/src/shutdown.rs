@@ -67,6 +67,7 @@ pub fn start_watchdog(config: &Config) -> io::Result<impl Future<Output = ()> + 
                 () = wait_for_deadline(quorum_wait, limit) => 1,
             }
         });
+        // `process::exit` does not wait for queued log lines.
         logging::flush();
         process::exit(exit_code)
     };
@@ -119,6 +120,7 @@ async fn handle_signals(mut signals: Signals) -> i32 {
     tracing::info!("received {name}: stopping");
     enter(Phase::Signalled);
     let mut name = signals.next_after_duplicates().await;
+    // During the quorum wait, a second signal only ends the wait. A third forces the exit.
     if is_in(Phase::WaitingForQuorum) {
         tracing::info!("received {name}: no longer waiting for quorum");
         enter(Phase::Stopping);

@@ -40,7 +40,6 @@ impl Api {
         certificate: Option<&ClientCertificate>,
     ) -> Result<Admitted, Status> {
         let (node, policy) = (&self.node, Policy::of(method));
-        // Trusted clients of the default store need none of the tenant checks.
         if self.is_untrusted || !matches!(self.selection, Selection::Default) {
             self.admit_beside_tenants(method)?;
         }

@@ -43,7 +43,6 @@ fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let status = node.cluster().status();
     let state = raft_state(node, status.leader);
     let (started, uptime) = node.process().started();
-    // Clamped, so that the subtraction below cannot underflow.
     let known_for = node.cluster().leader_known_for().min(uptime);
     let found_ms = u64::try_from((uptime - known_for).as_millis()).unwrap_or(0);
     let found = json::rfc3339(UnixMs(started.0 + found_ms));

@@ -85,7 +85,6 @@ impl Form {
                 wrong = Some(FormError::Semicolon);
                 continue;
             }
-            // A name without `=` has an empty value.
             let equals = pair
                 .iter()
                 .position(|&byte| byte == b'=')

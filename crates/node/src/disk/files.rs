@@ -114,7 +114,7 @@ impl SegmentFiles for Files {
         match &job {
             FileJob::Prepare(..) => {}
             FileJob::Recycle(freed) if freed.is_empty() => return,
-            // Unmap first: recycling reuses the files, and readers may still hold slices of them.
+            // Recycling reuses the files, so unmap them first. That waits for current readers.
             FileJob::Recycle(freed) => self.segments.unmap(freed),
             FileJob::Reserve(_) => self.filled = Instant::now(),
         }

@@ -31,7 +31,6 @@ fn adds_member(entry: &Entry) -> bool {
     }
     let operation = Command::decode(&entry.data).map(|command| command.operation);
     let Ok(Operation::Member { change, .. }) = operation else {
-        // When in doubt, sync.
         return true;
     };
     match change {

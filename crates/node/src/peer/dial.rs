@@ -39,7 +39,8 @@ impl Peers {
         if purpose == Purpose::Link
             && let Some(reason) = self.stop_reason(&dial, url, &error).await
         {
-            // Otherwise the peer runs etcd, which says nothing about this member's data.
+            // Only a rejection expels this member. A peer that runs etcd says nothing about its
+            // data.
             if matches!(error, LinkError::Refused { .. }) {
                 admission.expel(reason);
             } else {

@@ -54,6 +54,7 @@ fn check_only_member(
     };
     let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
     let member = member_text(local_member);
+    // The flags may have been updated ahead of `member add`.
     let may_grow =
         config.initial_cluster_state == ClusterState::Existing && contains(named, local_member);
     if is_unused(state) && !may_grow {
@@ -132,6 +133,7 @@ fn compared_setting(config: &Config, cluster_id: u64) -> Option<&PeerUrls> {
     let InitialCluster::Static(named) = &config.initial_cluster else {
         return None;
     };
+    // The cluster ID is derived from the flags, so an equal ID means that they created this data.
     let planned = rules::new_cluster(&config.member.name, named, &config.initial_cluster_token);
     let is_same = planned.is_ok_and(|plan| plan.cluster_id == cluster_id);
     let is_ignored = config.member.force_new_cluster || config.join.is_some();

@@ -143,6 +143,7 @@ impl<R: Registry> Session<R> {
         let size = self.retry("size", || self.registry.size()).await?;
         let (entries, _) = self.list().await?;
         if !entries.iter().any(|entry| entry.id == self.local_id) {
+            // Check before registering, so that a latecomer leaves no entry under the token.
             if entries.len() >= size {
                 return Err(DiscoveryError::Full(members(&entries[..size])?));
             }
@@ -150,6 +151,7 @@ impl<R: Registry> Session<R> {
             let id = &self.local_id;
             tracing::info!(id, "registered this member with the discovery service");
         } else if !is_retry {
+            // The member that registered this ID may have voted, and its data is not here.
             return Err(DiscoveryError::DuplicateId);
         }
         loop {

@@ -184,8 +184,8 @@ async fn match_members(
     let local_member =
         local_member.expect("the lists have equal lengths, and each member is in both");
     let id = local_member.id;
-    // The member has run before and lost its data. Reusing its ID could let it vote twice in one
-    // term.
+    // The member has run before, but its data is not here. Reusing its ID could let it vote twice
+    // in one term.
     if is_started(local_member) {
         let url = url.clone();
         return Err(BootError::Bootstrapped { id, url });

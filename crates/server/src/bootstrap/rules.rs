@@ -38,6 +38,7 @@ pub(super) fn new_cluster(name: &str, members: &PeerUrls, token: &str) -> Result
         })
         .collect();
     planned.sort_by_key(|member| member.id);
+    // IDs are truncated hashes, so distinct URLs do not rule out a collision.
     if let Some(pair) = planned.windows(2).find(|pair| pair[0].id == pair[1].id) {
         let [one, other] = [&pair[0].name, &pair[1].name];
         return settings(format!(
@@ -123,7 +124,6 @@ fn settings<T>(text: String) -> Result<T, BootError> {
 /// See [`import_flags`](super::import_flags).
 pub(super) fn flags_of(plan: &Plan) -> String {
     let member = local_member(plan);
-    // These are the defaults, so no flags are needed.
     if plan.members.len() == 1
         && member.name == "default"
         && member.peer_urls == ["http://localhost:2380"]

@@ -64,7 +64,7 @@ async fn search(
         }
     }
     let name = &config.member.name;
-    // Most domains have only one of the two services, so a single failed query is not an error.
+    // A domain may have only one of the two services, so a single failed query is not an error.
     if search.members.is_empty() {
         return Err(BootError::Srv(failures.join("; ")));
     }
@@ -109,6 +109,7 @@ impl Search<'_> {
                     continue;
                 }
             };
+            // Match by address: the record and the advertised URL may use different host names.
             let name = match self.local_urls.get(&address) {
                 Some(url) if url.scheme != scheme => {
                     tracing::warn!(
@@ -167,6 +168,7 @@ async fn targets(resolver: &StubResolver, record: &str) -> Result<Vec<(String, u
         let srv = record.data();
         targets.push((srv.target().to_string(), srv.port()));
     }
+    // DNS servers may rotate the records. Sorting keeps the placeholder names stable.
     targets.sort();
     if targets.is_empty() {
         Err(QueryError::NoRecords)
@@ -189,6 +191,7 @@ async fn local_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, 
 
 /// The first address of a host.
 async fn address(host: &str, port: u16) -> io::Result<SocketAddr> {
+    // URLs put IPv6 addresses in brackets, which are not part of the address.
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let addresses = dns::lookup(bare, port).await?;
     let missing = || io::Error::new(io::ErrorKind::NotFound, "no addresses found");

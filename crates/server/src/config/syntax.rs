@@ -52,6 +52,7 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
             .ok()
             .and_then(|float| float.to_string().parse().ok()),
     };
+    // Rust's parsers accept a sign too, which would let `--1` and `-+1` through.
     let magnitude = magnitude.filter(|_| digits.starts_with(|c: char| c.is_ascii_digit()));
     let number = magnitude.and_then(|magnitude| T::try_from(sign * magnitude).ok());
     number.map_or_else(|| invalid(PARSE_ERROR), Ok)

@@ -147,6 +147,7 @@ fn find(section: &str, key: &str) -> Option<&'static Flag> {
             table::find(&tls_name).or_else(|| table::find(&format!("client-{tls_name}")))
         }),
         "socket-options" => table::find(&format!("socket-{key}")),
+        // Only the discovery sections are left.
         _ if key == "username" => table::find("discovery-user"),
         _ => table::find(&format!("discovery-{key}")),
     }
@@ -168,6 +169,7 @@ fn set(
     let value = match (flag.kind, text.to_ascii_lowercase().as_str()) {
         // The default, as in etcd, which refuses it only as a flag.
         (Kind::Choice(_), "") => return Ok(()),
+        // YAML 1.1 has these booleans, but the flag syntax does not.
         (Kind::Bool, "y" | "yes" | "on") => "true".to_owned(),
         (Kind::Bool, "n" | "no" | "off") => "false".to_owned(),
         (Kind::Duration, _) => integer::<i64>(&text).map_or(text.clone(), |ns| format!("{ns}ns")),
@@ -189,6 +191,7 @@ fn scalar<'a>(node: &'a Yaml<'_>, key: &str) -> Result<&'a str, SettingError> {
 fn is_null(node: &Yaml<'_>) -> bool {
     match node {
         Yaml::Representation(text, ScalarStyle::Plain, None) => {
+            // Only an unquoted, untagged scalar can be null: `"null"` is a string.
             matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL")
         }
         _ => false,

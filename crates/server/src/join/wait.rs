@@ -144,6 +144,7 @@ impl WaitingServer {
         let body = application.encode().into();
         let response = probe::post(&Client(tls.clone()), url, APPLY, body, APPLY_TIMEOUT).await;
         let verdict = response.and_then(|body| Verdict::decode(body).map_err(PostError::invalid));
+        // Treat a failed request as a rejection, so that it does not stop the server.
         let verdict = verdict.unwrap_or_else(|reason| Verdict::Refused(format!("{url}: {reason}")));
         self.joiner().applied(application, verdict)
     }
@@ -239,6 +240,7 @@ pub(crate) async fn wait(
                     member,
                     members,
                 } => {
+                    // Joining a running cluster supersedes any agreement to form a new one.
                     Agreement::remove(dir.disk())?;
                     let plan = Plan {
                         cluster_id: cluster,
@@ -295,8 +297,10 @@ async fn create(
     );
     let config = config.member.clone();
     let created = blocking(move || {
+        // An expelled member's files may still be here. They are moved aside, not deleted.
         dir.make_room_for(&config, &plan)?;
         if let Some(source) = source {
+            // Release the lock, which `data_dir::create` takes itself.
             drop(dir);
             let summary = data_dir::create(&config.data_dir, |path| {
                 restore::restore_source(&source, &plan, path)
@@ -307,6 +311,7 @@ async fn create(
         }
         let Some((point, backup)) = restore.zip(config.backup.as_ref()) else {
             if restore.is_some() {
+                // Otherwise every restart would fail on the same agreement.
                 Agreement::remove(dir.disk())?;
                 let reason = "--backup-to was unset after the servers agreed to restore it";
                 return Err(JoinError::Unrestorable(reason.into()));
@@ -319,6 +324,7 @@ async fn create(
         let summary = data_dir::create(&config.data_dir, |path| {
             restore::restore_founder(&backup.location, point.generation, point.index, &plan, path)
         });
+        // Reopen before checking the result: a failure may have to remove the agreement.
         let dir = MemberDir::open(&config)?;
         match summary {
             Ok(summary) => tracing::info!("restored {summary}"),

@@ -120,6 +120,7 @@ pub(super) fn recover(contents: Contents) -> Vec<Step> {
         Data::Provisional if has_log => vec![Step::DiscardImport],
         // etcd's log is installed and etcd may have run since, so finish the revert.
         Data::Exported if has_log => vec![Step::RemoveExport, Step::Retire],
+        // etcd's log was never installed, so Quorate's files are still current. Roll back.
         Data::Live | Data::Exported if contents.has_export && !has_log => {
             vec![Step::CancelRevert, Step::RemoveExport]
         }
@@ -143,6 +144,7 @@ pub(super) fn start(contents: Contents, may_import: bool) -> Result<Start, Confl
             before_serving: lock_out(contents),
         }),
         Data::Absent if is_of_etcd => Err(Conflict::NoLog),
+        // `recover` has resolved both states unless etcd's log is missing.
         Data::Provisional | Data::Exported => Err(Conflict::NoLog),
         Data::Absent | Data::Live => Ok(Start {
             before_opening: Vec::new(),
@@ -163,6 +165,7 @@ pub(super) fn revert(contents: Contents) -> Result<Vec<Step>, Conflict> {
             steps.extend([
                 Step::Export,
                 Step::InstallDatabase,
+                // Flag first: live data next to an etcd log would still count as Quorate's.
                 Step::FlagExported,
                 Step::InstallLog,
                 Step::RemoveExport,

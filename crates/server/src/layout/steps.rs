@@ -63,6 +63,7 @@ impl LockedDir {
         let logs = paths::logs(&self.root)?;
         if !logs.is_empty() && self.path(DATABASE).exists() {
             let file = File::open(self.path(DATABASE))?;
+            // A shared lock is enough to conflict with etcd's exclusive one.
             match file.try_lock_shared() {
                 Ok(()) => self.locks.push(file),
                 Err(TryLockError::WouldBlock) => return Err(Cause::EtcdRuns),
@@ -74,6 +75,7 @@ impl LockedDir {
             let file = File::open(newest)?;
             match fcntl_lock(&file, FlockOperation::NonBlockingLockShared) {
                 Ok(()) => self.locks.push(file),
+                // POSIX allows either error for a conflicting lock.
                 Err(Errno::AGAIN | Errno::ACCESS) => return Err(Cause::EtcdRuns),
                 Err(error) => return Err(Cause::Io(error.into())),
             }
@@ -150,6 +152,7 @@ impl LockedDir {
         self.write(&self.files.join(PROVISIONAL), "")?;
         let disk = FsDisk::open(&self.files)?;
         let journal = JournalConfig::default();
+        // Keep etcd's IDs, so that clients see the same cluster and member.
         let mut identity = Identity::create(&disk, journal, random(), cluster.id, id)?;
         let target = Target {
             disk: disk.clone(),
@@ -238,11 +241,13 @@ impl LockedDir {
         if self.path(RETIRED).exists() {
             self.keep(RETIRED, "quorate")?;
         }
+        // Remove the flag last, so that recovery finishes an interrupted move.
         self.remove_flag(EXPORTED)
     }
 
     /// Gives the directory with a program's earlier files its final name.
     fn keep(&mut self, moving: &str, program: &str) -> io::Result<()> {
+        // Earlier imports and reverts may have left directories, which must be kept (SWAP-3).
         let mut paths =
             (1..u32::MAX).map(|number| self.path(&format!("member/{program}-{number}")));
         let path = paths.find(|path| !path.exists()).unwrap_or_default();
@@ -295,6 +300,7 @@ impl LockedDir {
         self.create_dir(dir)?;
         for path in paths {
             fs::rename(path, dir.join(path.file_name().unwrap_or_default()))?;
+            // A rename changes two directories, and both must be durable.
             self.sync(dir)?;
             self.sync(parent(path))?;
         }

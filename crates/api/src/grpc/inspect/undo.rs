@@ -260,8 +260,8 @@ fn explain_lease(status: Status) -> Status {
 
 /// The error for a transaction whose comparisons failed.
 fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
-    // The reply does not say which comparison failed. No key is found if it has since been deleted
-    // again.
+    // The reply does not say which comparison failed, so search for the key. The search misses a
+    // key that was created and has since been deleted again.
     let changed = differences.iter().find(|one| {
         let now = store.live_version(&one.key).map(|now| now.revision);
         one.op.is_ok() && now != one.now

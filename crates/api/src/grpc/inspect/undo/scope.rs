@@ -111,7 +111,6 @@ impl Scope {
                 .take_while(|change| change.revision == undone)
             {
                 let key = &change.key;
-                // Yield the lock. The next step resumes at `next`.
                 if !pace.admit(key) {
                     return Ok(true);
                 }
