@@ -138,6 +138,14 @@ fn disk_stalled(cluster: &Cluster, to: Option<u64>) {
 /// Reports that members have different states. `members` are those in the minority; their state is
 /// rebuilt. If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
 fn diverged(members: &[u64], index: u64) {
+    if members.is_empty() {
+        tracing::error!(
+            index,
+            "members have different states at the same index and no majority agrees; the CORRUPT \
+             alarm blocks all writes. Run `quoratectl doctor` for next steps"
+        );
+        return;
+    }
     let named: Vec<String> = members.iter().map(|id| format!("{id:x}")).collect();
     tracing::error!(
         members = named.join(","),
