@@ -72,7 +72,7 @@ function Range({ watch }) {
   if (!end) return shown;
   if (end === "\0") return key.replace(/^\0$/, "") ? html`from ${shown} onward` : "all keys";
   if (end === prefixEnd(key)) return html`prefix ${shown}`;
-  return html`from ${shown} up to (excluding) <span class="key"><${Bytes} bytes=${end} /></span>`;
+  return html`from ${shown} up to but not including <span class="key"><${Bytes} bytes=${end} /></span>`;
 }
 
 const WATCH_COLUMNS = [

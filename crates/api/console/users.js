@@ -26,7 +26,7 @@ function Keys({ permission }) {
   if (!end) return shown;
   if (end === "\0" && key.replace("\0", "") === "") return "all keys";
   if (end === prefixEnd(key)) return html`prefix ${shown}`;
-  return html`from ${shown} up to (excluding) <span class="key"><${Bytes} bytes=${end} /></span>`;
+  return html`from ${shown} up to but not including <span class="key"><${Bytes} bytes=${end} /></span>`;
 }
 
 /** The forms of this page: title, button, fields and call. */

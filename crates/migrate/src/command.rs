@@ -20,15 +20,14 @@ const NOT_WITH_VERIFY: [&str; 8] = [
     "with_v2",
 ];
 
-/// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
+/// Copy a running etcd cluster and keep the copy in sync until clients switch.
 ///
-/// Start a new, empty cluster of Quorate first. The copy has all revisions, versions and leases of
-/// etcd, the history that is not compacted, and its users, roles and passwords. Members and alarms
-/// are not copied.
+/// Start an empty Quorate cluster first. Keys keep their revisions, versions, leases and
+/// uncompacted history. Users, roles and passwords are copied too; members and alarms are not.
 ///
-/// Until the end, write only to etcd: the new cluster refuses writes, and also reads until the copy
-/// is complete. Stop this command at any time, and repeat it to continue. It needs space for a
-/// snapshot of etcd in $TMPDIR.
+/// Keep writing to etcd until the cut-over: the new cluster rejects writes until then, and rejects
+/// reads until the initial copy is complete. You can interrupt this command at any time and rerun
+/// it to resume. $TMPDIR needs enough space for an etcd snapshot.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(
     name = "quorate migrate",
@@ -36,77 +35,77 @@ const NOT_WITH_VERIFY: [&str; 8] = [
     disable_version_flag = true
 )]
 pub struct Migrate {
-    /// Client URLs of the running etcd, separated by commas.
+    /// Comma-separated client URLs of the etcd cluster.
     #[arg(long, value_name = "URLS", required_unless_present = "confirm_switch")]
     from: Option<String>,
     /// Client URLs of the new cluster.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
     pub(crate) to: String,
-    /// Copy into this tenant of the new cluster, which must exist and be empty.
+    /// Copy into this tenant, which must exist and be empty.
     #[arg(long, value_name = "NAME", conflicts_with = "with_v2")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) to_tenant: Option<String>,
-    /// Move this tenant of the Quorate at --from to the one at --to, with its id, settings and
-    /// users.
+    /// Move this tenant between Quorate clusters, keeping its ID, settings and users.
     ///
-    /// --cut-over closes the connections of its clients, and the old cluster never serves it again.
+    /// --cut-over disconnects the tenant's clients, and the old cluster never serves it again.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = [
         "to_tenant", "prefix", "back", "confirm_switch", "without_auth", "with_v2", "without_v2",
     ])]
     pub(crate) from_tenant: Option<String>,
-    /// Copy only the v3 keys with this prefix, and their leases, but no users.
+    /// Copy only the v3 keys under this prefix and their leases (no users).
     ///
-    /// etcd is not changed, because others use it: stop the clients of the prefix before
+    /// etcd stays writable for its other clients, so stop the clients that use the prefix before
     /// --cut-over.
     #[arg(long, conflicts_with_all = ["back", "abort", "with_v2"])]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) prefix: Option<String>,
-    /// Keep comparing the copy with etcd, and print a report. Only reads from etcd.
+    /// Continuously compare the copy with etcd and print a report. Never writes to etcd.
     ///
-    /// Compares checksums, ranges and watches until you stop it. Exits with 1 after a difference.
+    /// Compares checksums, ranges and watches until interrupted. Exits with 1 if a difference was
+    /// found.
     #[arg(long, conflicts_with_all = NOT_WITH_VERIFY)]
     pub verify: bool,
-    /// Limit the comparisons to this many bytes read from etcd per second, on average.
+    /// Limit the average rate at which --verify reads from etcd, in bytes per second.
     #[arg(long, value_name = "BYTES", default_value_t = 3_000_000)]
     #[arg(requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) verify_rate: u64,
-    /// Print the values that differ. They may be secrets.
+    /// Print the values that differ (may reveal secrets).
     #[arg(long, requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
     pub(crate) show_values: bool,
-    /// Serve the metrics of --verify at this address.
+    /// Serve --verify metrics at this address.
     #[arg(long, value_name = "IP:PORT")]
     #[arg(requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
     pub(crate) listen_metrics: Option<SocketAddr>,
-    /// Make etcd refuse writes, compare both clusters, and let clients write to the new one.
+    /// Make etcd read-only, compare the clusters, and make the new cluster writable.
     ///
-    /// Otherwise, this command runs until you stop it. Afterwards, change the URLs of the clients.
-    /// Then use --confirm-switch.
+    /// Without this flag, the command runs until interrupted. After the cut-over, point clients at
+    /// the new cluster, then run with --confirm-switch.
     #[arg(long)]
     pub cut_over: bool,
-    /// After the cut-over, repeat the writes of the new cluster in etcd, so that clients can
-    /// return.
+    /// After the cut-over, replicate writes back to etcd so that clients can switch back.
     ///
-    /// Keep --from and --to as they were. Start this only when no client uses etcd any more,
-    /// because etcd accepts writes meanwhile. With --cut-over: make the new cluster refuse writes,
-    /// compare both clusters, and let clients return to etcd.
+    /// Do not swap --from and --to. etcd is writable while this runs, so wait until all clients
+    /// have stopped using it. Add --cut-over to make the new cluster read-only, compare the
+    /// clusters, and let clients switch back to etcd.
     #[arg(long)]
     pub back: bool,
-    /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may
-    /// have switched.
+    /// Make etcd writable again after --cut-over. Use only if no client has switched.
     ///
-    /// Makes the new cluster refuse writes first, and fails if it cannot. With --from-tenant: give
-    /// up the move, and delete the copy.
+    /// Also works after an interrupted cut-over. Makes the new cluster read-only first, and fails
+    /// if it cannot. With --from-tenant, cancels the move and deletes the copy.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
     pub abort: bool,
-    /// With --abort, do not contact the new cluster. First stop it for good, or delete the tenant.
+    /// With --abort, do not contact the new cluster. Permanently shut it down (or delete the
+    /// tenant) first.
     #[arg(long, requires = "abort", conflicts_with = "from_tenant")]
     pub force: bool,
-    /// Confirm that no client uses etcd any more, so that copied leases and v2 TTLs can expire.
+    /// Confirm that all clients have switched, so that copied leases and v2 TTLs can expire.
     ///
-    /// Until then, they expire only after a client has renewed them in the new cluster, because
-    /// their holders may still renew them in etcd. Stop etcd first, unless you keep it for --back.
+    /// Until you confirm, they expire only if they have been renewed in the new cluster, since
+    /// their holders may still be renewing them in etcd. Stop etcd first, unless you need it for
+    /// --back.
     #[arg(long, conflicts_with_all = ["cut_over", "back", "abort"])]
     pub confirm_switch: bool,
     /// Cancel --cut-over if it makes no progress for this many seconds.
@@ -120,12 +119,12 @@ pub struct Migrate {
     /// Do not copy users and roles.
     #[arg(long)]
     pub without_auth: bool,
-    /// Copy the keys, directories and TTLs of the v2 API: at the cut-over if etcd also has v3 keys,
-    /// otherwise all the time.
+    /// Copy v2 keys, directories and TTLs.
+    ///
+    /// They are copied at the cut-over if etcd also has v3 keys, and continuously otherwise.
     #[arg(long, conflicts_with_all = ["without_v2", "back"])]
     pub with_v2: bool,
-    /// Also copy these hidden v2 paths, separated by commas. etcd does not list names that begin
-    /// with `_`.
+    /// Comma-separated hidden v2 paths to copy (etcd does not list names that start with `_`).
     #[arg(
         long,
         value_name = "PATHS",
@@ -133,32 +132,33 @@ pub struct Migrate {
         requires = "with_v2"
     )]
     pub v2_hidden: Vec<String>,
-    /// Do not copy the keys of the v2 API.
+    /// Do not copy v2 keys.
     #[arg(long)]
     pub without_v2: bool,
-    /// A user of etcd with the role root, as NAME:PASSWORD.
+    /// etcd user with the root role, as NAME:PASSWORD.
     #[arg(long, value_name = "USER")]
     pub(crate) from_user: Option<String>,
-    /// A file of CA certificates for etcd.
+    /// CA bundle for etcd.
     #[arg(long, value_name = "FILE")]
     pub(crate) from_cacert: Option<PathBuf>,
-    /// The client certificate for etcd.
+    /// Client certificate for etcd.
     #[arg(long, value_name = "FILE", requires = "from_key")]
     pub(crate) from_cert: Option<PathBuf>,
-    /// The key of --from-cert.
+    /// Private key for --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub(crate) from_key: Option<PathBuf>,
-    /// Like --from-user, for the new cluster. By default the same, because users are copied. For
-    /// a tenant: the root of the cluster.
+    /// User for the new cluster [default: --from-user, since users are copied].
+    ///
+    /// When migrating to a tenant, use the cluster's root user.
     #[arg(long, value_name = "USER")]
     pub(crate) to_user: Option<String>,
-    /// Like --from-cacert, for the new cluster.
+    /// CA bundle for the new cluster.
     #[arg(long, value_name = "FILE")]
     pub(crate) to_cacert: Option<PathBuf>,
-    /// Like --from-cert, for the new cluster.
+    /// Client certificate for the new cluster.
     #[arg(long, value_name = "FILE", requires = "to_key")]
     pub(crate) to_cert: Option<PathBuf>,
-    /// The key of --to-cert.
+    /// Private key for --to-cert.
     #[arg(long, value_name = "FILE", requires = "to_cert")]
     pub(crate) to_key: Option<PathBuf>,
 }

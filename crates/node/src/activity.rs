@@ -43,10 +43,10 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum NoAnswer {
     /// It is down or slow, or it is not a member. It may have received the request.
-    #[error("did not answer")]
+    #[error("did not respond")]
     Unreachable,
     /// It does not know the request.
-    #[error("runs an older version that does not support this")]
+    #[error("is running an older version that does not support this request")]
     OlderVersion,
 }
 

@@ -79,7 +79,7 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
                 // The wait for the next tick would count as a part of the pause.
                 ticks.reset_immediately();
             }
-            b'w' if !cluster.wipe()? => _ = print("cannot wipe: two members must be ready")?,
+            b'w' if !cluster.wipe()? => _ = print("cannot wipe until two members are ready")?,
             b'r' => cluster.restart()?,
             b'q' => return Ok(true),
             _ => {}

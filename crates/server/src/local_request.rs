@@ -31,7 +31,7 @@ pub(crate) const IGNORE_BACKUP: &str = "ignore-backup";
 pub(crate) const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
     command: "reset-root-password",
     file: "reset-root-password",
-    success: "root now has the password of --root-password-file",
+    success: "root password reset from --root-password-file",
     no_response: "This command requires a member that was started with --root-password-file",
     no_server: "start it first",
 };

@@ -598,7 +598,7 @@ def test_a_refused_write_comes_before_everything_else(page):
         route.fulfill(response=response, json=content)
 
     try:
-        expect(page.get_by_role("heading", name="Writes are blocked: a client has raised the NOSPACE alarm")).to_be_visible()
+        expect(page.get_by_role("heading", name="Writes are blocked: a client raised the NOSPACE alarm")).to_be_visible()
         page.route("**/ui/v3/inspect/members", fill_disk)
         expect(page.get_by_role("heading", name="Writes are blocked: m3 is out of disk space")).to_be_visible()
         problems = page.get_by_role("list", name="Needs attention").get_by_role("listitem")
@@ -894,7 +894,7 @@ def test_the_leader_is_lost(page):
     expect(leader_page.get_by_role("heading", name="2 of 3 members are up")).to_be_visible()
     go(page, "Events")
     events = page.get_by_role("table", name="Events")
-    expect(page.get_by_role("main")).to_contain_text("did not answer")
+    expect(page.get_by_role("main")).to_contain_text("did not respond")
     expect(events).to_contain_text("became unreachable")
     term = call("maintenance/status", url=other)["raftTerm"]
     page.get_by_role("button", name="Elections").click()

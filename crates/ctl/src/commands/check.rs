@@ -32,7 +32,7 @@ pub(crate) enum Check {
     ///
     /// The loads are 150 (s), 1,000 (m), 8,000 (l) and 15,000 (xl) writes per second.
     Perf(Options),
-    /// Measure the first endpoint's memory usage for a number of keys.
+    /// Measure the first endpoint's memory usage after writing test keys.
     ///
     /// The loads are 10,000 (s), 100,000 (m), 1 million (l) and 3 million (xl) keys of 1 KiB each.
     Datascale(Options),

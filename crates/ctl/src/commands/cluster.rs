@@ -30,7 +30,7 @@ pub(crate) enum Cluster {
     Resize {
         /// Number of voters, from 1 to 15.
         ///
-        /// Prefer an odd number: the next even number tolerates no more failures.
+        /// Prefer an odd number: 4 voters tolerate no more failures than 3.
         size: u32,
         /// Set the size without waiting.
         #[arg(long)]

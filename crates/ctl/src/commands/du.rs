@@ -21,10 +21,10 @@ use crate::print::{Format, key, size};
 pub(crate) struct Du {
     /// Only keys with this prefix.
     prefix: Option<OsString>,
-    /// Grouping.
+    /// How to group the keys.
     #[arg(long)]
     by: Option<By>,
-    /// Key segments after the prefix to group by.
+    /// Grouping depth below the prefix, in segments.
     #[arg(long, default_value_t = 1)]
     depth: i64,
     /// Key segment separator.

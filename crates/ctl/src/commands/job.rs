@@ -38,8 +38,8 @@ pub(crate) enum Job {
     },
     /// Finish a move after the other cluster has been permanently lost.
     ///
-    /// On the new cluster, this starts serving the prepared copy. On the old cluster, it discards
-    /// the undelivered outcome.
+    /// On the new cluster, this starts serving the prepared copy. On the old cluster, it gives up
+    /// on reporting the move's outcome to the new cluster.
     Finish {
         #[arg(value_parser = parse_id)]
         id: u64,

@@ -70,7 +70,7 @@ pub(crate) struct Recover {
         requires = "namespace"
     )]
     release: Option<String>,
-    /// Use the state at this point in time, deleted or not.
+    /// Recover objects as of this time, even if not deleted.
     #[arg(long, value_name = MOMENT, value_parser = moment)]
     at: Option<inspect::Moment>,
     /// Only objects deleted since this point in time.

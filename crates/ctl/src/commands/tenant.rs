@@ -36,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) enum Tenant {
     /// Create a tenant.
     Create {
-        /// Tenant name (lowercase letters, digits and hyphens), also used in its hostname.
+        /// Tenant name (lowercase letters, digits and hyphens), also used in its host name.
         name: String,
         #[command(flatten)]
         settings: Settings,

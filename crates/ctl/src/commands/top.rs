@@ -17,7 +17,7 @@ use crate::print::{Format, columns, key, size};
 /// Number of clients of each member whose rates are calculated.
 const CLIENTS: u32 = 10_000;
 
-/// Show live request rates, the busiest clients and the most written prefixes.
+/// Show live request rates, the busiest clients and the most-written prefixes.
 #[derive(clap::Args)]
 pub(crate) struct Top {
     /// Print one update and exit.
@@ -29,7 +29,7 @@ pub(crate) struct Top {
     /// Maximum clients and prefixes to show.
     #[arg(long, default_value_t = 10)]
     limit: usize,
-    /// Key segments to group by.
+    /// Number of key segments to group by.
     #[arg(long, default_value_t = 1)]
     depth: i64,
 }
@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn a_member_without_two_samples_of_one_run_has_no_rates() {
         let down = MemberActivity {
-            error: "did not answer".to_owned(),
+            error: "did not respond".to_owned(),
             ..MemberActivity::default()
         };
         let (older, now) = (member(9_000, 1, 0), member(1_000, 50, 0));

@@ -148,7 +148,7 @@ fn unique(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
 fn start(member: u64, storage: StorageId) -> ClusterEvent {
     let text = match storage.incarnation {
         0 | 1 => "started for the first time".to_owned(),
-        number => format!("restarted (start number {number})"),
+        number => format!("restarted (start #{number})"),
     };
     unique("restart", member, &text)
 }
@@ -194,9 +194,9 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
             AlarmKind::Corrupt => "CORRUPT",
         };
         if now.alarms.contains(alarm) {
-            problem("alarm", alarm.member, &format!("has the alarm {name}"))
+            problem("alarm", alarm.member, &format!("has a {name} alarm"))
         } else {
-            let text = format!("no longer has the alarm {name}");
+            let text = format!("no longer has a {name} alarm");
             event("alarm", alarm.member, &text)
         }
     });
@@ -206,7 +206,7 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let mut found = Vec::new();
     if now.disk_stalls > last.disk_stalls {
-        let text = "had a disk stall while leading";
+        let text = "had a disk stall while it was the leader";
         found.push(problem("election", now.member, text));
     }
     if let Some((leader, term)) = now.leader.filter(|_| now.leader != last.leader) {
@@ -299,7 +299,7 @@ mod tests {
                 ..Observation::default()
             };
             let mut observer = Self(EventLog::default(), first);
-            observer.expect(|_| (), &["m1 restarted (start number 2)"]);
+            observer.expect(|_| (), &["m1 restarted (start #2)"]);
             observer
         }
 
@@ -339,7 +339,7 @@ mod tests {
         let expected = [
             "m3 was added to the cluster",
             "m3 started for the first time",
-            "m2 has the alarm NOSPACE!",
+            "m2 has a NOSPACE alarm!",
         ];
         Observer::caught_up().expect(replay, &expected);
     }
@@ -359,7 +359,7 @@ mod tests {
         let expected = [
             "m2 became a replica",
             "m2 moved to http://b",
-            "m2 restarted (start number 5)",
+            "m2 restarted (start #5)",
         ];
         observer.expect(|now| drop(now.members.insert(2, changed)), &expected);
         let expected = ["m2 was removed from the cluster"];
@@ -373,7 +373,7 @@ mod tests {
         observer.expect(|now| now.leader = Some((2, 4)), &expected);
         observer.expect(|now| now.leader = None, &[]);
         observer.expect(|now| now.is_leader_lost = true, &["m1 has no leader!"]);
-        let expected = ["m1 had a disk stall while leading!"];
+        let expected = ["m1 had a disk stall while it was the leader!"];
         observer.expect(|now| now.disk_stalls = 1, &expected);
         let expected = ["m1 repaired 3 corrupt values from another member!"];
         observer.expect(|now| now.values_repaired = 3, &expected);

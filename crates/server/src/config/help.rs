@@ -31,9 +31,9 @@ Set up:
   quorate util secret FILE           Generate a join secret, root password or backup key
   quorate util completion SHELL      Print a shell completion script
 
-Move from or to etcd:
-  quorate migrate --from URLS        Copy a running etcd and keep in sync until clients switch
-  quorate util import FILE           Import the data directory of a stopped etcd
+Migrate to or from etcd:
+  quorate migrate --from URLS        Replicate a running etcd cluster until clients switch
+  quorate util import FILE           Import the data directory of a stopped etcd member
   quorate util export DIR FILE       Export a data directory as an etcd snapshot
   quorate util revert                Convert a data directory back to etcd's format, in place
 

@@ -262,8 +262,8 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
             "How long a simple token stays valid after its last use, in seconds."),
         flag("root-password-file", File, "",
             "If the cluster has no users, create the root user with the password in this file and \
-             enable authentication before serving clients. To apply the file to an existing root \
-             user, run `quorate util reset-root-password`."),
+             enable authentication before serving clients. To reset an existing root password from \
+             it, run `quorate util reset-root-password`."),
         flag("bcrypt-cost", Uint, "10",
             "bcrypt cost for new passwords, 4 to 31. Each increment doubles the hashing time."),
     ]),
@@ -335,8 +335,8 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
         flag("logger", Choice(&["zap", "capnslog"]), "zap",
             "Accepted for compatibility; both values select the same logger."),
         flag("audit-log", File, "",
-            "Log every write and administrative call that this member receives to this file, as \
-             JSON lines."),
+            "Audit log file. Records every write and administrative call to this member, as JSON \
+             lines."),
         flag("audit-log-prefixes", List, "",
             "Comma-separated key prefixes whose writes are audited. Default: all writes."),
         flag("audit-log-max-bytes", Uint, "104857600",

@@ -67,7 +67,7 @@ pub enum UtilCommand {
     /// Inspect a snapshot file. To restore one, use `quorate restore`.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Import the data directory of a stopped etcd 3, or a snapshot.
+    /// Import the data directory of a stopped etcd 3 member, or a snapshot.
     ///
     /// Keys keep their revisions, history and leases. Importing a data directory replays its
     /// write-ahead log, so no acknowledged write is lost even if etcd crashed. It also imports v2
@@ -85,8 +85,8 @@ pub enum UtilCommand {
     },
     /// Convert a data directory back to etcd's format, in place.
     ///
-    /// The server must be stopped, and be its cluster's only member. etcd can then start with all
-    /// keys, revisions, leases and users, and the same IDs. Quorate's files are kept in
+    /// The server must be stopped and must be its cluster's only member. etcd can then start with
+    /// all keys, revisions, leases and users, and the same IDs. Quorate's files are kept in
     /// member/quorate-N. If the command is interrupted, run it again.
     Revert {
         /// The server's --data-dir.
@@ -98,7 +98,7 @@ pub enum UtilCommand {
         )]
         data_dir: PathBuf,
     },
-    /// Create TLS certificates for members and clients, and member settings.
+    /// Create member and client TLS certificates, plus each member's settings.
     ///
     /// The first run creates a certificate authority in DIRECTORY, and later runs reuse it. To use
     /// your own CA, put its certificate and key there as ca.crt and ca.key.
@@ -287,7 +287,7 @@ pub struct Restore {
         hide_env_values = true
     )]
     pub initial_advertise_peer_urls: Option<String>,
-    /// Increase the revision by this amount, so clients never see one twice.
+    /// Increase the revision by this amount, so clients never see a revision reused.
     #[arg(
         long,
         value_name = "NUMBER",

@@ -41,17 +41,17 @@ fn the_loss_of_a_leader_and_its_restart_are_listed_once() {
     let alarm =
         |action| json!({"action": action, "memberID": status["leader"], "alarm": "NOSPACE"});
     second.call("maintenance/alarm", alarm("ACTIVATE"));
-    expect_event(second, &format!("m{at} has the alarm NOSPACE"), 3);
+    expect_event(second, &format!("m{at} has a NOSPACE alarm"), 3);
     second.call("maintenance/alarm", alarm("DEACTIVATE"));
-    expect_event(second, &format!("m{at} no longer has the alarm"), 3);
+    expect_event(second, &format!("m{at} no longer has a NOSPACE alarm"), 3);
 
     leader.kill();
     expect_event(third, &format!("m{at} became unreachable"), 1);
     leader.restart();
     leader.wait_ready();
-    expect_event(leader, &format!("m{at} restarted (start number 2)"), 3);
+    expect_event(leader, &format!("m{at} restarted (start #2)"), 3);
     // It has forgotten this, but the others have not.
-    expect_event(leader, &format!("m{at} has the alarm NOSPACE"), 2);
+    expect_event(leader, &format!("m{at} has a NOSPACE alarm"), 2);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
     let row = wait_for("the watcher", || watchers().pop());
     assert_eq!(row[0], "m1");
     let text = first.ctl(&["clients"]).text;
-    assert!(text.contains("m2 did not answer"), "{text}");
+    assert!(text.contains("m2 did not respond"), "{text}");
 
     wait_for("requests to the second member", || {
         let top = std::thread::scope(|scope| {
@@ -85,7 +85,7 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
             top.join().unwrap().success()
         });
         let top: Value = serde_json::from_str(&top).unwrap();
-        let missing = json!({"member": "m2", "reason": "did not answer"});
+        let missing = json!({"member": "m2", "reason": "did not respond"});
         assert!(top["missing"].as_array()?.contains(&missing), "{top}");
         let busiest = &top["requests"][0];
         (busiest["member"] == "m1" && busiest["method"] == "Status").then_some(())
@@ -93,7 +93,11 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
 
     let close = |flags: &[&str]| first.ctl(&[&["clients", "close", &row[1]], flags].concat());
     assert!(close(&[]).failure().contains("use --member"));
-    assert!(close(&["--member=m2"]).failure().contains("did not answer"));
+    assert!(
+        close(&["--member=m2"])
+            .failure()
+            .contains("did not respond")
+    );
     close(&["--member=m1"]).success();
     assert!(close(&["--member=m1"]).failure().contains("has no client"));
     wait_for("the end of the watch", || {

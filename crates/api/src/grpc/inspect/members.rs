@@ -175,7 +175,7 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
     // The alarm does not record which resource ran out, but the member's status does.
     match (by, status) {
         (AlarmBy::Client, _) => (
-            "a client has raised this alarm, so writes that need space are rejected",
+            "a client raised this alarm, so writes that need space are rejected",
             "run `quoratectl alarm disarm` to allow writes again",
         ),
         (AlarmBy::Member, Some(status)) if status.is_disk_short => (

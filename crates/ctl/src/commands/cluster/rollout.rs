@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Guard or repair a rollout (used by the Helm chart's Jobs).
 #[derive(clap::Subcommand)]
 pub(crate) enum Rollout {
-    /// Wait until a rollout would not stop a ready pod while another is down.
+    /// Wait until a rollout can proceed without stopping a ready pod while another is down.
     Guard {
         #[command(flatten)]
         target: Target,

@@ -211,9 +211,8 @@ impl Cluster {
     fn wrong_size(&self) -> Option<Finding> {
         let (count, size) = (self.voters(), self.inspected.size as usize);
         (size > 0 && count != size).then(|| {
-            let problem = format!(
-                "the cluster has {count} voting members, but its configured size is {size}"
-            );
+            let problem =
+                format!("the cluster has {count} voters, but its configured size is {size}");
             finding("members", problem, "run `quoratectl status` for next steps")
         })
     }
@@ -222,10 +221,9 @@ impl Cluster {
         let count = self.voters();
         (count > 0 && count.is_multiple_of(2)).then(|| {
             let (tolerated, less) = ((count - 1) / 2, count - 1);
-            let problem = format!(
-                "{count} voting members tolerate no more failures than {less} would ({tolerated})"
-            );
-            let action = "add or remove a voting member to get an odd number";
+            let problem =
+                format!("{count} voters tolerate no more failures than {less} would ({tolerated})");
+            let action = "add or remove a voter to get an odd number";
             finding("members", problem, action)
         })
     }

@@ -24,7 +24,7 @@ const UNITS: [(&str, u64); 9] = [
 pub(crate) struct Settings {
     /// Allow access without a login.
     ///
-    /// Anyone who knows the tenant's hostname can connect until authentication is enabled. Turn
+    /// Anyone who knows the tenant's host name can connect until authentication is enabled. Turn
     /// this off with --open=false.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_name = "BOOL", hide_possible_values = true)]
@@ -111,7 +111,7 @@ fn help(limit: Limit) -> &'static str {
         Limit::KeysPerWrite => "Keys touched per write, and keys per lease",
         Limit::Watches => "Watches per member",
         Limit::Connections => "Connections per member",
-        Limit::MemoryBytes => "Memory for data, and again for connections",
+        Limit::MemoryBytes => "Memory limit (data and connections each)",
         Limit::LogBytesPerSecond => "Average log write rate",
     }
 }

@@ -73,7 +73,7 @@ fn no_backup(cluster: &Cluster) -> Option<Finding> {
     let statuses = || cluster.inspected.members.iter().flat_map(|one| &one.status);
     let is_on_network = statuses().any(|status| !status.network_listeners.is_empty());
     (is_on_network && statuses().all(|status| status.backup.is_none())).then(|| {
-        let problem = "there is no backup: no member has --backup-to".to_owned();
+        let problem = "there is no backup: --backup-to is not set on any member".to_owned();
         let action = "start all members with --backup-to; if you take snapshots some other way, \
                       run `doctor --skip backups`";
         finding("backups", problem, action)

@@ -117,7 +117,7 @@ fn each_problem_is_detected_independently() {
         (
             |c| c.members[1].member.is_learner = true,
             "members",
-            "2 voting members",
+            "2 voters",
         ),
         (
             |c| {

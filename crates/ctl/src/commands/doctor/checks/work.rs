@@ -11,7 +11,7 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         "log" => (
             format!("writing the log on {name}"),
             "its disk is stalled, so the cluster tolerates one fewer failure: check the volume, \
-             and do not stop another member. If it does not recover, replace the member",
+             and do not stop any other member. If it does not recover, replace the member",
         ),
         "read-log" => (
             format!("reading the log on {name}"),
