@@ -38,35 +38,38 @@ pub struct Migrate {
     /// Comma-separated client URLs of the etcd cluster.
     #[arg(long, value_name = "URLS", required_unless_present = "confirm_switch")]
     from: Option<String>,
-    /// Client URLs of the new cluster.
+    /// New cluster's client URLs.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
     pub(crate) to: String,
     /// Copy into this tenant, which must exist and be empty.
     #[arg(long, value_name = "NAME", conflicts_with = "with_v2")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) to_tenant: Option<String>,
-    /// Move this tenant between Quorate clusters, keeping its ID, settings and users.
+    /// Move this tenant between Quorate clusters.
     ///
-    /// --cut-over disconnects the tenant's clients, and the old cluster never serves it again.
+    /// The tenant keeps its ID, settings and users. --cut-over disconnects the tenant's clients,
+    /// and the old cluster never serves it again.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = [
         "to_tenant", "prefix", "back", "confirm_switch", "without_auth", "with_v2", "without_v2",
     ])]
     pub(crate) from_tenant: Option<String>,
-    /// Copy only the v3 keys under this prefix and their leases (no users).
+    /// Copy only the v3 keys under this prefix.
     ///
-    /// etcd stays writable for its other clients, so stop the clients that use the prefix before
-    /// --cut-over.
+    /// Their leases are copied too, but users are not. etcd stays writable for its other clients,
+    /// so stop the clients that use the prefix before --cut-over.
     #[arg(long, conflicts_with_all = ["back", "abort", "with_v2"])]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) prefix: Option<String>,
-    /// Continuously compare the copy with etcd and print a report. Never writes to etcd.
+    /// Continuously compare the copy with etcd and print a report.
     ///
-    /// Compares checksums, ranges and watches until interrupted. Exits with 1 if a difference was
-    /// found.
+    /// Never writes to etcd. Compares checksums, ranges and watches until interrupted. Exits with 1
+    /// if a difference was found.
     #[arg(long, conflicts_with_all = NOT_WITH_VERIFY)]
     pub verify: bool,
-    /// Limit the average rate at which --verify reads from etcd, in bytes per second.
+    /// Bytes per second that --verify may read.
+    ///
+    /// Limits the average rate of reads from etcd.
     #[arg(long, value_name = "BYTES", default_value_t = 3_000_000)]
     #[arg(requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -78,37 +81,40 @@ pub struct Migrate {
     #[arg(long, value_name = "IP:PORT")]
     #[arg(requires = "verify", conflicts_with_all = NOT_WITH_VERIFY)]
     pub(crate) listen_metrics: Option<SocketAddr>,
-    /// Make etcd read-only, compare the clusters, and make the new cluster writable.
+    /// Switch writes from etcd to the new cluster.
     ///
-    /// Without this flag, the command runs until interrupted. After the cut-over, point clients at
-    /// the new cluster, then run with --confirm-switch.
+    /// Makes etcd read-only, compares the clusters, and makes the new cluster writable. Without
+    /// this flag, the command runs until interrupted. After the cut-over, point clients at the new
+    /// cluster, then run with --confirm-switch.
     #[arg(long)]
     pub cut_over: bool,
-    /// After the cut-over, replicate writes back to etcd so that clients can switch back.
+    /// After the cut-over, replicate writes back to etcd.
     ///
     /// Do not swap --from and --to. etcd is writable while this runs, so wait until all clients
     /// have stopped using it. Add --cut-over to make the new cluster read-only, compare the
     /// clusters, and let clients switch back to etcd.
     #[arg(long)]
     pub back: bool,
-    /// Make etcd writable again after --cut-over. Use only if no client has switched.
+    /// Undo --cut-over (only if no client has switched).
     ///
-    /// Also works after an interrupted cut-over. Makes the new cluster read-only first, and fails
-    /// if it cannot. With --from-tenant, cancels the move and deletes the copy.
+    /// Makes etcd writable again. Also works after an interrupted cut-over. Makes the new cluster
+    /// read-only first, and fails if it cannot. With --from-tenant, cancels the move and deletes
+    /// the copy.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
     pub abort: bool,
-    /// With --abort, do not contact the new cluster. Permanently shut it down (or delete the
-    /// tenant) first.
+    /// With --abort, do not contact the new cluster.
+    ///
+    /// Permanently shut it down (or delete the tenant) first.
     #[arg(long, requires = "abort", conflicts_with = "from_tenant")]
     pub force: bool,
-    /// Confirm that all clients have switched, so that copied leases and v2 TTLs can expire.
+    /// Confirm that all clients have switched.
     ///
-    /// Until you confirm, they expire only if they have been renewed in the new cluster, since
-    /// their holders may still be renewing them in etcd. Stop etcd first, unless you need it for
-    /// --back.
+    /// Allows copied leases and v2 TTLs to expire. Until you confirm, they expire only if they have
+    /// been renewed in the new cluster, since their holders may still be renewing them in etcd.
+    /// Stop etcd first, unless you need it for --back.
     #[arg(long, conflicts_with_all = ["cut_over", "back", "abort"])]
     pub confirm_switch: bool,
-    /// Cancel --cut-over if it makes no progress for this many seconds.
+    /// Cancel --cut-over if it stalls for this long.
     #[arg(long, value_name = "SECONDS", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) stall_timeout: u32,
@@ -124,7 +130,9 @@ pub struct Migrate {
     /// They are copied at the cut-over if etcd also has v3 keys, and continuously otherwise.
     #[arg(long, conflicts_with_all = ["without_v2", "back"])]
     pub with_v2: bool,
-    /// Comma-separated hidden v2 paths to copy (etcd does not list names that start with `_`).
+    /// Comma-separated hidden v2 paths to copy.
+    ///
+    /// etcd does not list names that start with `_`.
     #[arg(
         long,
         value_name = "PATHS",
@@ -147,7 +155,7 @@ pub struct Migrate {
     /// Private key for --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub(crate) from_key: Option<PathBuf>,
-    /// User for the new cluster [default: --from-user, since users are copied].
+    /// User for the new cluster [default: --from-user].
     ///
     /// When migrating to a tenant, use the cluster's root user.
     #[arg(long, value_name = "USER")]
