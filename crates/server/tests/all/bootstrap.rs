@@ -315,7 +315,7 @@ fn only_a_cluster_created_with_the_token_admits_late_members() {
         let late = bootstrap::plan(&late, false, &Tls::anonymous()).await;
         let text = late.expect_err("refused").to_string();
         let reason =
-            "refuses this member as a learner: the cluster was not created with this token";
+            "rejected this member as a learner: the cluster was not created with this token";
         assert!(text.contains(reason), "{text}");
     });
 }

@@ -26,7 +26,7 @@ fn members_of_quorate_and_etcd_use_the_tokens_of_a_quorate_server() -> Result<()
     let written = http::form(late.client.number, "PUT", "/v2/keys/k", "value=late")?;
     let key = http::read(ours[0].client.number, "/v2/keys/k")?;
     ensure!(key.contains("\"value\":\"late\""), "{written:?} {key}");
-    let refusal = "refuses this member as a learner: too many learners";
+    let refusal = "rejected this member as a learner: too many learners";
     assert_fails(discover(&token, server, "five", &[]), refusal);
     cluster(&new_token()?, &etcd);
     Ok(())
