@@ -332,7 +332,7 @@ impl Operator {
 }
 
 /// Log message of a member that receives a snapshot.
-const STATE: &str = "receiving the state, ";
+const STATE: &str = "receiving the state from";
 
 fn client(port: u16) -> Result<ClusterClient<Channel>> {
     Ok(ClusterClient::new(grpc::channel(port)?))
