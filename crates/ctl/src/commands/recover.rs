@@ -216,7 +216,7 @@ impl Recover {
         let advice = match (self.at, self.backup.location()) {
             (Some(_), _) => "check --at and --etcd-prefix",
             (None, Some(_)) => "to search more of the backup, use --since",
-            (None, None) => "if the deletion is compacted, use --from-backup",
+            (None, None) => "if the deletion has been compacted, use --from-backup",
         };
         let errors = response.notes.iter().filter(|note| note.is_error).count();
         match (response.objects, errors) {

@@ -103,7 +103,7 @@ pub fn consider(
     };
     if *cluster != handshake.ids().0 {
         return Ok(Verdict::Refused(
-            "another cluster has taken the address".to_owned(),
+            "the address now belongs to another cluster".to_owned(),
         ));
     }
     match membership.members().get(token) {
@@ -140,11 +140,11 @@ pub fn consider(
         }
         Err(refusal @ Refusal::ClusterFull(size)) => format!(
             "{refusal}. To add it, run `quoratectl cluster resize {}`; to replace a lost member, \
-             `quoratectl member remove`",
+             run `quoratectl member remove`",
             size.saturating_add(1)
         ),
         Err(Refusal::MemberExists) => format!(
-            "a member that is not a replica has the name {name}. Choose another --name, or run \
+            "the name {name} is taken by a non-replica member. Choose another --name, or run \
              `quoratectl member remove` for that member"
         ),
         Err(refusal) => refusal.to_string(),
