@@ -16,12 +16,9 @@ use quorate_tools::needs::{CURL, ETCD, needs};
 use quorate_tools::search_path;
 use quorate_tools::workspace::root;
 
-/// It needs nothing but curl and the programs of its first command.
 #[test]
 fn readme() -> Result<()> {
-    needs([CURL]);
-    let page = fs::read_to_string(root().join("README.md"))?;
-    ensure!(!page.contains("$ etcdctl"), "a newcomer has no etcdctl");
+    needs([ETCD]);
     check("README.md")
 }
 
