@@ -74,7 +74,7 @@ pub enum BackupError {
     #[error("the backup no longer contains the state at log index {0}")]
     IndexNotCovered(u64),
     /// There is nothing to restore from.
-    #[error("there is no complete full copy at this location")]
+    #[error("there is no restorable backup at this location")]
     NoCopy,
     /// The moment is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]

@@ -421,7 +421,7 @@ fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
     let case = Case::new();
     let database = case.file(&[(buckets::AUTH_ROLES, roles), (buckets::AUTH_USERS, users)]);
     let error = crate::History::new(&database).map(drop).unwrap_err();
-    assert!(error.to_string().contains("over 256 MiB"), "{error}");
+    assert!(error.to_string().contains("exceed 256 MiB"), "{error}");
 }
 
 #[test]

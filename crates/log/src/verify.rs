@@ -233,7 +233,7 @@ impl fmt::Display for Report {
         match &self.identity {
             Some(identity) => writeln!(
                 f,
-                "identity: cluster {:x}, member {:x}, opened {} times",
+                "identity: cluster {:x}, member {:x}, start count {}",
                 identity.cluster, identity.member, identity.incarnation
             )?,
             None => writeln!(f, "identity: none")?,
@@ -259,9 +259,9 @@ impl fmt::Display for Report {
             writeln!(f, "CORRUPT: {corrupt}")?;
         }
         let verdict = if self.is_sound() {
-            "sound"
+            "no corruption found"
         } else {
-            "NOT SOUND"
+            "CORRUPTION FOUND"
         };
         writeln!(f, "{verdict}")
     }

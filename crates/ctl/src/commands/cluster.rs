@@ -38,8 +38,8 @@ pub(crate) enum Cluster {
         /// Run as a hook before scaling, as the Helm chart does.
         ///
         /// `ETCD_CLUSTER_SIZE` must hold the current number of servers. The command waits or fails
-        /// only when scaling down, so a cluster that is down can still get new settings or its
-        /// missing servers. A rejected login is always an error.
+        /// only when scaling down, so a cluster that is down can still be reconfigured or scaled
+        /// up. A rejected login is always an error.
         #[arg(long, conflicts_with = "no_wait")]
         before_scaling: bool,
         /// How long to wait.

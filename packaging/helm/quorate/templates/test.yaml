@@ -14,7 +14,7 @@ spec:
   containers:
     - name: test
       {{- include "quorate.jobContainer" . | nindent 6 }}
-      command: [quoratectl, cluster, status]
+      command: [quoratectl, status]
       envFrom:
         - configMapRef: {name: "{{ include "quorate.fullname" . }}-members"}
       env:

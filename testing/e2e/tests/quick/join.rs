@@ -637,7 +637,7 @@ fn a_removed_server_does_not_run_as_a_member_after_a_restart() {
     wait_for_reason(removed, "has removed the member of this name");
     voters.iter_mut().for_each(Member::kill);
     removed.restart();
-    wait_for_reason(removed, "no member");
+    wait_for_reason(removed, "not a member");
     recover(removed).failure();
 }
 

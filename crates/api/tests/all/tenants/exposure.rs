@@ -143,7 +143,7 @@ fn no_tenant_is_created_while_the_peer_port_is_open_to_the_network() {
         let expect_refusal = async |token: &str| {
             let request = r#"POST /v3/inspect/tenant/change {"action":"CREATE","name":"a"}"#;
             let response = send(&local, request, token).await;
-            assert!(response.contains("reaches http://0.0.0.0:2"), "{response}");
+            assert!(response.contains("reach http://0.0.0.0:2"), "{response}");
         };
         expect_refusal("").await;
         // Neither users nor an earlier tenant protect that port.

@@ -92,7 +92,7 @@ fn deep_directories_count_as_memory_which_is_free_again_after_their_deletion() {
         for number in 200..220 {
             create(number).await;
         }
-        assert!(create(999).await.2.contains("limit memory-bytes"));
+        assert!(create(999).await.2.contains("memory-bytes limit"));
         assert!((1 << 20..9 << 18).contains(&balance(&operator, "state_memory_bytes").await));
         b.put("1").await.unwrap();
         // One revision then has more tombstones than fit, and cannot be compacted away.

@@ -359,7 +359,7 @@ fn errors_name_the_key() {
             "name must be a string, a number, a boolean or a list of these",
         ),
         ("- name", "the file must be a mapping"),
-        ("[a]: b", "the file has a key that is not text"),
+        ("[a]: b", "the file has a key that is not a string"),
         ("name: a\nname: b", "duplicated key"),
         ("name: a\n---\nname: b", "more than one YAML document"),
         ("name: [", "q.yaml: "),

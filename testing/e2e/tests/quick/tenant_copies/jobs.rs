@@ -307,7 +307,7 @@ fn a_prepared_copy_ends_only_on_the_verdict_of_its_source() {
     let (source, target) = (Client(&old, "a"), Client(&new, "a"));
     source.put("k", "first");
     let id = prepare_move(&old, &new, false);
-    assert_fails(ctl(&new, &format!("job cancel {id}")), "verdict");
+    assert_fails(ctl(&new, &format!("job cancel {id}")), "fetch the outcome");
     assert_fails(ctl(&new, "doctor"), &format!("job finish {id} --force"));
     let wrong_source = run(&mut migrate([&other, &new], "--from-tenant=a --cut-over"));
     assert_fails(wrong_source, "check --from");
