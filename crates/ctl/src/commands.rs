@@ -95,8 +95,8 @@ pub(crate) enum Command {
     Job(job::Job),
     /// Check whether the cluster is OK, and print what to do if not.
     ///
-    /// Exits with 1 if a voter is missing or not responding, or if any other action is needed. For
-    /// a full check, including alarms, disks and backups, run `doctor`.
+    /// Exits with 1 if a voter is down, an alarm is active, or any other action is needed. For a
+    /// full check, including disks and backups, run `doctor`.
     Status,
     Doctor(doctor::Doctor),
     Top(top::Top),

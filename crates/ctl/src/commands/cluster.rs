@@ -79,14 +79,15 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
             Some(Reason::LoginTimedOut | Reason::NoLeader)
         ) {
             failure.text += ". Logging in requires a quorum: see the member's log for what to do";
+        } else if failure.reason == Some(Reason::NoUser) {
+            failure.text += ". Log in with --user";
         }
         failure
     })?;
     context
         .print
         .response(&status, |out| out.line(describe(&status)))?;
-    status
-        .advice
+    problems(&status)
         .is_empty()
         .then_some(())
         .ok_or(Failure::exit(1))
@@ -196,11 +197,52 @@ fn describe(status: &MembersResponse) -> String {
         0 => format!("{} voters (static membership)", voters(status)),
         size => format!("voters: {} of {size}", voters(status)),
     }];
+    if responding_voters(status) < voters(status) {
+        lines[0] += &format!(", only {} responding", responding_voters(status));
+    }
     let mut members: Vec<_> = status.members.iter().collect();
     members.sort_by_key(|member| (member.name.len(), &member.name));
     lines.extend(members.into_iter().map(line));
-    lines.extend(Some(status.advice.clone()).filter(|advice| !advice.is_empty()));
+    lines.extend(problems(status));
     lines.join("\n")
+}
+
+/// Everything that needs the operator's attention, with what to do about it.
+fn problems(status: &MembersResponse) -> Vec<String> {
+    let (count, up) = (voters(status), responding_voters(status));
+    let mut lines = Vec::new();
+    // The server only gives advice for clusters that use --join.
+    let mut advice = "";
+    if up <= count / 2 {
+        lines.push("No quorum: the cluster cannot accept writes.".to_owned());
+        advice = "Start the missing members. If their data is lost, restart one survivor with \
+                  --force-new-cluster; writes that never reached it are lost.";
+    } else if !status.members.iter().any(|member| member.is_leader) {
+        lines.push("No leader. If this persists, run `quoratectl doctor`.".to_owned());
+    } else if up < count {
+        advice = "Start the missing members. To replace a member that lost its data, run \
+                  `quoratectl member remove` and `quoratectl member add`.";
+    }
+    if status.size > 0 {
+        advice = &status.advice;
+    }
+    if !advice.is_empty() {
+        lines.push(advice.to_owned());
+    }
+    for alarm in &status.alarms {
+        lines.push(format!(
+            "{} alarm: {}\n  {}",
+            alarm.name, alarm.cause, alarm.action
+        ));
+    }
+    lines
+}
+
+fn responding_voters(status: &MembersResponse) -> usize {
+    let members = status.members.iter();
+    members
+        .filter(|member| !member.is_learner && member.is_reachable)
+        .count()
 }
 
 fn line(member: &Member) -> String {

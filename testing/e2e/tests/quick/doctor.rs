@@ -28,6 +28,28 @@ fn status_also_works_under_its_old_name() {
 }
 
 #[test]
+fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
+    let [first, mut second, mut third] = cluster(&[]);
+    let expect = |text: &str| {
+        wait_until(text, || {
+            let output = first.ctl(&["status"]);
+            output.code == Some(1) && output.text.contains(text)
+        });
+    };
+    third.kill();
+    expect("only 2 responding");
+    expect("member remove");
+    first.call(
+        "maintenance/alarm",
+        serde_json::json!({"action": "ACTIVATE", "alarm": "CORRUPT"}),
+    );
+    expect("CORRUPT alarm");
+    second.kill();
+    expect("No quorum");
+    expect("--force-new-cluster");
+}
+
+#[test]
 fn upgrade_check_warns_that_0_1_0_cannot_read_the_backup() {
     let backup = tempfile::tempdir().unwrap();
     let [member] = cluster(&[&format!("--backup-to={}", backup.path().display())]);
