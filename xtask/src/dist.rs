@@ -11,8 +11,6 @@ use anyhow::{Context, Result, ensure};
 use quorate_tools::needs::{CARGO_CYCLONEDX, PACKERS, ZIG};
 use quorate_tools::{self as tools, cargo, git, search_path, workspace};
 
-use crate::pgo;
-
 /// The version of the workspace.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest glibc with which the programs run.
@@ -70,9 +68,44 @@ pub(crate) fn programs() -> Result<PathBuf> {
 /// directory.
 fn build() -> Result<PathBuf> {
     let remap = |mapping| format!("--remap-path-prefix={mapping}");
-    let flags = path_mappings()?.into_iter().map(remap).chain(pgo::flag()?);
+    let flags = path_mappings()?
+        .into_iter()
+        .map(remap)
+        .chain(profile_flag()?);
     tools::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
     programs()
+}
+
+/// The profile of `cargo xtask pgo`. It applies to one version and target, because cargo derives
+/// symbol names from both.
+pub(crate) fn profile_archive() -> Result<PathBuf> {
+    let name = format!("packaging/pgo/{VERSION}-{}.profdata.xz", tools::host()?);
+    Ok(workspace::root().join(name))
+}
+
+/// Unpacks the profile, and returns the compiler flag that uses it; `None` if there is no profile.
+fn profile_flag() -> Result<Option<String>> {
+    let archive = profile_archive()?;
+    if !archive.exists() {
+        println!("building without a profile; `cargo xtask pgo` records one");
+        return Ok(None);
+    }
+    let unpacked = Command::new("xz")
+        .arg("-dc")
+        .arg(&archive)
+        .output()
+        .context("cannot start xz")?;
+    ensure!(
+        unpacked.status.success(),
+        "cannot unpack {}",
+        archive.display()
+    );
+    let profile = workspace::target().join("server.profdata");
+    // A newer file would rebuild every crate.
+    if !fs::read(&profile).is_ok_and(|bytes| bytes == unpacked.stdout) {
+        fs::write(&profile, unpacked.stdout)?;
+    }
+    Ok(Some(format!("-Cprofile-use={}", profile.display())))
 }
 
 /// `FROM=TO` for each directory whose path would otherwise end up in panic messages.

@@ -8,21 +8,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use quorate_tools::needs::LLVM_PROFDATA;
 use quorate_tools::{self as tools, cargo, workspace};
 
-use crate::dist::{self, VERSION};
+use crate::dist;
 
-/// The committed profile. It applies to one version and target, because cargo derives symbol names
-/// from both.
-pub(crate) fn archive() -> Result<PathBuf> {
-    let name = format!("packaging/pgo/{VERSION}-{}.profdata.xz", tools::host()?);
-    Ok(workspace::root().join(name))
-}
-
-/// Builds an instrumented server, runs the training load, and writes [`archive`].
+/// Builds an instrumented server, runs the training load, and writes [`dist::profile_archive`].
 pub(crate) fn train() -> Result<()> {
     let profdata = profdata()?;
     // zig cannot link the library that writes the counters.
@@ -34,37 +27,12 @@ pub(crate) fn train() -> Result<()> {
         .args(["--train", "--server"])
         .arg(dist::programs()?.join("quorate"));
     tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
-    let profile = archive()?.with_extension("");
+    let profile = dist::profile_archive()?.with_extension("");
     fs::create_dir_all(profile.with_file_name(""))?;
     let mut merge = Command::new(profdata);
     merge.arg("merge").arg("-o").arg(&profile);
     tools::run(merge.args(workspace::files(&counts, "profraw")?))?;
     tools::run(Command::new("xz").args(["-9", "--force"]).arg(profile))
-}
-
-/// Unpacks the profile, and returns the compiler flag that uses it; `None` if there is no profile.
-pub(crate) fn flag() -> Result<Option<String>> {
-    let archive = archive()?;
-    if !archive.exists() {
-        println!("building without a profile; `cargo xtask pgo` records one");
-        return Ok(None);
-    }
-    let unpacked = Command::new("xz")
-        .arg("-dc")
-        .arg(&archive)
-        .output()
-        .context("cannot start xz")?;
-    ensure!(
-        unpacked.status.success(),
-        "cannot unpack {}",
-        archive.display()
-    );
-    let profile = workspace::target().join("server.profdata");
-    // A newer file would rebuild every crate.
-    if !fs::read(&profile).is_ok_and(|bytes| bytes == unpacked.stdout) {
-        fs::write(&profile, unpacked.stdout)?;
-    }
-    Ok(Some(format!("-Cprofile-use={}", profile.display())))
 }
 
 /// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU

@@ -9,7 +9,7 @@ use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};
 use crate::setup::{self, Setup};
 use crate::soak::Soak;
-use crate::{pgo, tiers};
+use crate::tiers;
 
 /// What the test target `release` needs.
 pub(crate) const NEEDS: [Need; 4] = [CONTAINERS, IP, PACKERS, RELEASE];
@@ -47,7 +47,7 @@ impl Release {
             return self.steps.iter().try_for_each(|step| step.run());
         }
         ensure!(
-            pgo::archive()?.exists(),
+            dist::profile_archive()?.exists(),
             "{VERSION} has no profile: run `cargo xtask pgo`, and commit the result"
         );
         Step::value_variants()
