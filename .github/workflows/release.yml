@@ -37,11 +37,11 @@ jobs:
           init-shell: none
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$PWD"
+      - name: Check that the tag matches the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       # The other steps precede the tag. They need more time and disk space than a hosted runner
       # has, and version 1 of control groups.
       - run: cargo xtask release ${{ matrix.steps }}
-      - name: Check that the tag is the version of the packages
-        run: ls target/packages/quorate-"${GITHUB_REF_NAME#v}"-linux-*.tar.gz
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ runner.arch }}
@@ -76,10 +76,6 @@ jobs:
       - uses: actions/attest-build-provenance@v3
         with:
           subject-path: release/*
-      - name: Create the draft
-        env:
-          GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." release/*
       - name: Publish the images for both architectures
         id: images
         if: vars.IMAGE != ''
@@ -109,3 +105,8 @@ jobs:
         with:
           subject-name: ${{ env.ETCD_IMAGE }}
           subject-digest: ${{ steps.images.outputs.etcd }}
+      # Last, so that the job can be repeated after any failure.
+      - name: Create the draft
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." release/*
