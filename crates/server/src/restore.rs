@@ -126,9 +126,9 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     let summary = cluster.summary();
     cluster.notes.into_iter().for_each(note);
     print(format!(
-        "{} holds {summary}; {}. Use {backup_to}",
+        "Created {} at {summary}.\n{}\nUse {backup_to}.",
         directory.display(),
-        command.member.next_step(name)
+        command.member.next_step(name, plan.first_members().count())
     ))
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn restore_founder(
     }
     let (summary, next) = (cluster.summary(), founding.generation);
     Ok(format!(
-        "{source} of the backup as {summary}, which will write {next}"
+        "{source} of the backup at {summary}; the new cluster will write {next}"
     ))
 }
 
@@ -219,7 +219,7 @@ pub(crate) fn restore_source(
     for note in &cluster.notes {
         tracing::warn!("{note}");
     }
-    Ok(format!("--restore-from as {}", cluster.summary()))
+    Ok(format!("--restore-from at {}", cluster.summary()))
 }
 
 /// Whether a time is after the backup's last write, and not yet `delay` in the past.
@@ -246,7 +246,7 @@ pub(crate) fn begin_generation(
 impl NewCluster {
     fn summary(&self) -> String {
         let Self { id, revision, .. } = self;
-        format!("revision {revision}, for the new cluster {id:x}")
+        format!("revision {revision} (cluster ID {id:x})")
     }
 }
 
@@ -442,8 +442,9 @@ fn restore_tenants(
     let count = heads.filter(|(_, tenant, _)| tenant.is_listed()).count();
     if count > 0 {
         notes.push(format!(
-            "restored {count} tenants. Delete any that have moved to another cluster since the \
-             restore point"
+            "restored {}. Delete any that have moved to another cluster since the \
+             restore point",
+            crate::util::count(count, "tenant")
         ));
     }
     Ok(())

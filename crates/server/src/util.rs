@@ -173,7 +173,6 @@ fn restore(
     let (imported, cluster) = layout::create(directory, write)?;
     let Imported {
         keys,
-        versions,
         leases,
         revision,
         compacted,
@@ -184,15 +183,22 @@ fn restore(
         self::note(note);
     }
     let compacted = match compacted {
-        -1 => "never compacted".to_owned(),
-        compacted => format!("compacted at {compacted}"),
+        -1 => String::new(),
+        compacted => format!(" History is compacted up to revision {compacted}."),
     };
     print(format!(
-        "{} holds {keys} keys in {versions} versions and {leases} leases, at revision {revision}, \
-         {compacted}, for the new cluster {cluster:x}; {}",
+        "Created {} at revision {revision} (cluster ID {cluster:x}).\n\
+         It contains {} (including any deleted keys still in history) and {}.{compacted}\n{}",
         directory.display(),
-        command.next_step(&config.member.name)
+        count(keys, "key"),
+        count(leases, "lease"),
+        command.next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// Formats a number with a noun that has a regular plural.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Names the new data directory in errors of its disk, and the source in all others.

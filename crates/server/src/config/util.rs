@@ -330,12 +330,19 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// What the operator does next with the member of this name.
-    pub fn next_step(&self, name: &str) -> String {
-        if self.alone {
-            "start all servers, then run `quoratectl cluster resize` here".to_owned()
+    /// What the operator does next with member `name` of a new cluster of `size` members.
+    pub fn next_step(&self, name: &str, size: usize) -> String {
+        let scope = if size == 1 {
+            "This is a single-member cluster. Do not repeat this command on other machines: each \
+             would\nbecome a separate cluster (split brain)."
+                .to_owned()
         } else {
-            format!("start the server with --name={name} and the same peer URLs")
+            format!("Create the data directories of all {size} members from the same data.")
+        };
+        if self.alone {
+            format!("{scope}\nNext, start all servers, then run `quoratectl cluster resize` here.")
+        } else {
+            format!("{scope}\nNext, start the server with --name={name} and the same peer URLs.")
         }
     }
 

@@ -162,3 +162,9 @@ fn restore_rejects_a_missing_source_and_flags_that_do_not_apply() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn only_a_count_of_one_is_singular() {
+    let texts = [0, 1, 2].map(|number| count(number, "key"));
+    assert_eq!(texts, ["0 keys", "1 key", "2 keys"]);
+}

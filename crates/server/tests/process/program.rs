@@ -267,3 +267,24 @@ fn force_new_cluster_points_to_the_flag_if_the_server_runs_without_join() {
     );
     assert_eq!(force("recover"), text, "the old name is an alias");
 }
+
+#[test]
+fn restore_and_import_announce_a_single_member_cluster() {
+    let snapshot = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../etcd-files/testdata/etcd-3.4.23.snapshot"
+    );
+    let two = "--initial-cluster=default=http://localhost:2380,b=http://b:2380";
+    for command in [["restore", "--from"], ["util", "import"]] {
+        for (flag, is_single) in [("--name=default", true), (two, false)] {
+            let parent = tempfile::tempdir().expect("a directory");
+            let text = run(quorate()
+                .args(command)
+                .args([snapshot, flag, "--data-dir"])
+                .arg(parent.path().join("data")))
+            .success();
+            let warning = "single-member cluster. Do not repeat";
+            assert_eq!(text.contains(warning), is_single, "{text}");
+        }
+    }
+}

@@ -25,8 +25,8 @@ fn save(member: &Member, name: &str) -> PathBuf {
 fn rebuild(member: &Member, args: &[&str]) -> String {
     let _ = fs::remove_dir_all(member.data_dir());
     let output = run(program("quorate").args(args).args(member.identity_flags())).success();
-    let (_, rest) = output.split_once("for the new cluster ").expect(&output);
-    rest.split(';').next().expect("an id").to_owned()
+    let (_, rest) = output.split_once("(cluster ID ").expect(&output);
+    rest.split(')').next().expect("an id").to_owned()
 }
 
 fn restore(member: &Member, file: &Path) -> String {
