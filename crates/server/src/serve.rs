@@ -327,6 +327,7 @@ impl Server<'_> {
                 error => Err(error),
             },
             () = recovery::requested(config, &node), if has_join => Ok(End::Recover),
+            never = recovery::reject_requests(config), if !has_join => match never {},
             never = serve_resets(&node, config.root_password_file.as_deref()) => match never {},
             never = join::search(&node), if has_join => match never {},
         };

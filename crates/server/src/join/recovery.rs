@@ -4,6 +4,7 @@
 //! back. If that crash came after the member took a new cluster id, it has no quorum until the
 //! command is repeated.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::fs;
 use std::time::Duration;
@@ -26,6 +27,15 @@ use crate::restore;
 const OLD_CLUSTER: &str = "recover.cluster";
 /// Timeout for reading the backup's list. The command withdraws its request after 15 s.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Rejects every request, on a server that runs without `--join`.
+pub(crate) async fn reject_requests(config: &Config) -> Infallible {
+    let reason = "this server runs without --join: restart it once with --force-new-cluster";
+    loop {
+        FORCE_NEW_CLUSTER.receive(&config.member.data_dir).await;
+        refuse(config, reason);
+    }
+}
 
 /// Waits for a request that may act, and accepts it.
 pub(crate) async fn requested(config: &Config, node: &Node) {

@@ -255,6 +255,7 @@ fn force_new_cluster_points_to_the_flag_if_the_server_runs_without_join() {
     let data_dir = member.data_dir().to_path_buf();
     let force = |name: &str| errors_of(quorate().args(["util", name, "--data-dir"]).arg(&data_dir));
     let text = force("force-new-cluster");
+    assert!(text.contains("request rejected"), "{text}");
     assert!(
         text.contains("restart it once with --force-new-cluster"),
         "{text}"
