@@ -31,3 +31,17 @@ pub fn without_hidden(mut error: clap::Error, root: &Command) -> clap::Error {
     }
     error
 }
+
+/// Replaces the suggestions for an unknown `restore` command: similar names do unrelated things.
+pub fn with_restore_tip(mut error: clap::Error) -> clap::Error {
+    let name = error.get(ContextKind::InvalidSubcommand);
+    if matches!(name, Some(ContextValue::String(name)) if name == "restore") {
+        let tip = "to restore a snapshot or continuous backup, run `quorate restore`";
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
+    }
+    error
+}

@@ -9,7 +9,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 use quorate_cli::failure::Failure;
 use quorate_cli::flags::{flags_from_variables, with_global_flags};
-use quorate_cli::suggestions::without_hidden;
+use quorate_cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_client::Client;
 use quorate_kubernetes::View;
 
@@ -74,7 +74,7 @@ pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
     let line = flags_after_command(&command, line);
     let mut command = extra_arguments::accept(command, "");
     let matches = command.try_get_matches_from_mut(&line);
-    let matches = matches.map_err(|error| without_hidden(error, &command))?;
+    let matches = matches.map_err(|error| with_restore_tip(without_hidden(error, &command)))?;
     Ok(Cli {
         failure: extra_arguments::check(&matches, &line).err(),
         ..Cli::from_arg_matches(&matches)?

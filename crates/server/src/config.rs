@@ -37,6 +37,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_cli::suggestions::{with_restore_tip, without_hidden};
 use settings::{Query, Settings};
 
 pub use backup::{RestoreBackup, RestoreSource};
@@ -97,6 +98,7 @@ pub fn parse(
                 "Quorate has no command '{command}'"
             )));
         }
+        Some(word) if !word.starts_with('-') => return Err(unknown_command(word)),
         _ => {}
     }
 
@@ -127,6 +129,20 @@ pub fn parse(
     settings.read_defaults(&env)?;
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
     Ok(Invocation::Serve(Box::new(config), settings.warnings))
+}
+
+/// Returns etcd's error for a stray argument, followed by the command that was probably meant.
+fn unknown_command(word: &str) -> UsageError {
+    let mut error = UsageError::config(format!("'{word}' is not a valid flag"));
+    let root = command_line();
+    let mut names = root.get_subcommands().map(clap::Command::get_name);
+    if let Some(name) = names.find(|name| strsim::osa_distance(word, name) <= name.len() / 3) {
+        error.text += &format!("Did you mean 'quorate {name}'? ");
+    } else if word == "status" {
+        error.text += "Did you mean 'quoratectl status'? ";
+    }
+    error.text += "Run 'quorate help' for a list of commands.\n";
+    error
 }
 
 /// Translates the arguments of `quorate help` to the equivalent command line with a help flag.
@@ -194,7 +210,7 @@ fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>
             }))
         }
         Err(error) => Err(UsageError {
-            text: error.to_string(),
+            text: with_restore_tip(without_hidden(error, &C::command())).to_string(),
             exit_code: 2,
         }),
     }

@@ -104,3 +104,10 @@ fn short_help_fits_on_one_screen() {
     }
     assert!(oversized.is_empty(), "{oversized}");
 }
+
+#[test]
+fn restore_points_to_the_server_command() {
+    let text = output("restore");
+    assert!(text.contains("`quorate restore`"), "{text}");
+    assert!(!text.contains("recover"), "{text}");
+}

@@ -104,7 +104,10 @@ fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
         _ if text == "latest" => Ok(RecoveryTarget::Latest),
         (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
         (_, Some(time)) => Ok(RecoveryTarget::Time(UnixMs(time))),
-        _ => Err("expected a positive revision or an RFC 3339 time, such as 2026-12-24T18:30:00Z"),
+        _ => Err(
+            "expected a positive revision or an RFC 3339 time, such as 2026-12-24T18:30:00Z. \
+             Relative times are not accepted because all members must restore the same point",
+        ),
     }
 }
 

@@ -330,10 +330,38 @@ fn a_variable_with_a_misspelt_prefix_gets_a_suggestion() {
 }
 
 #[test]
+fn unknown_commands_get_a_hint_after_etcds_error() {
+    for (word, hint) in [
+        ("foo", ""),
+        ("restor", "Did you mean 'quorate restore'? "),
+        ("status", "Did you mean 'quoratectl status'? "),
+    ] {
+        let expected = format!(
+            "error verifying flags, '{word}' is not a valid flag. See 'quorate --help'.\n\
+             {hint}Run 'quorate help' for a list of commands.\n"
+        );
+        assert_eq!(refusal(&[word], &[]), (expected, 1));
+    }
+}
+
+#[test]
+fn util_does_not_suggest_hidden_aliases() {
+    for (word, hint) in [("restore", "`quorate restore`"), ("recove", "'revert'")] {
+        let (text, _) = refusal(&["util", word], &[]);
+        assert!(text.contains(hint) && !text.contains("recover"), "{text}");
+    }
+}
+
+#[test]
+fn restore_explains_why_it_rejects_a_relative_time() {
+    let (text, _) = refusal(&["restore", "--from=backup", "--at=10m"], &[]);
+    assert!(text.contains("must restore the same point"), "{text}");
+}
+
+#[test]
 fn other_arguments_have_etcds_errors() {
     for args in [
-        &["foo"][..],
-        &["--", "foo"],
+        &["--", "foo"][..],
         &["--enable-v2", "foo"],
         &["--name", "a", "foo"],
     ] {
