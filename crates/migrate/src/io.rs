@@ -120,9 +120,10 @@ impl Process {
         {
             self.note(&format!(
                 "warning: only the default store was moved back to etcd. The new cluster still \
-                 serves {} tenants: keep it running, or save each with `quoratectl --tenant NAME \
+                 serves {} tenant{}: keep it running, or save each with `quoratectl --tenant NAME \
                  snapshot save`",
-                response.tenants.len()
+                response.tenants.len(),
+                if response.tenants.len() == 1 { "" } else { "s" }
             ));
         }
     }

@@ -26,7 +26,7 @@ pub(crate) enum Job {
         #[arg(value_parser = parse_id)]
         id: u64,
     },
-    /// Roll back a job: delete its copy, or resume the tenant it is holding.
+    /// Roll back a job: delete its copy, or resume the tenant it paused.
     Cancel {
         #[arg(value_parser = parse_id)]
         id: u64,

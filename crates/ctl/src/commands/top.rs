@@ -249,9 +249,10 @@ impl Rates {
         let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
         let missing: String = missing.into_iter().collect();
         format!(
-            "{} requests/s, {} clients, revision {}\n{missing}\n{requests}\n{clients}\n{writes}",
+            "{} requests/s, {} client{}, revision {}\n{missing}\n{requests}\n{clients}\n{writes}",
             rate(total),
             self.clients,
+            if self.clients == 1 { "" } else { "s" },
             self.revision,
         )
     }

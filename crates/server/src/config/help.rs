@@ -39,7 +39,7 @@ Migrate to or from etcd:
 
 Restore and repair:
   quorate restore --from FILE|URL    Create a data directory from a snapshot or continuous backup
-  quorate util force-new-cluster     Continue with this member after permanent quorum loss
+  quorate util force-new-cluster     Form a new cluster from this member after quorum loss
   quorate util reset-root-password   Reset the root password from --root-password-file
   quorate util verify DIR            Check a data directory for corruption
   quorate util snapshot status FILE  Print a snapshot's hash, revision, key count and size

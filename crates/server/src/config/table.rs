@@ -419,7 +419,7 @@ pub(super) const INERT: &[Flag] = &[
     inert("discovery-keepalive-time", Duration, "2s", DISCOVERY),
     inert("discovery-keepalive-timeout", Duration, "6s", DISCOVERY),
     inert("pre-vote", Bool, "true", "pre-vote is always on"),
-    inert("v2-deprecation", Text, "", "Quorate does not deprecate v2; see --enable-v2"),
+    inert("v2-deprecation", Text, "", "the v2 API remains supported; see --enable-v2"),
     inert("snapshot-catchup-entries", Uint, "5000", BEHIND).renamed_from("experimental-snapshot-catchup-entries"),
     inert("downgrade-check-time", Duration, "5s", DOWNGRADE).renamed_from("experimental-downgrade-check-time"),
     inert("next-cluster-version-compatible", Bool, "false", DOWNGRADE),

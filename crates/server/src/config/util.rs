@@ -28,7 +28,7 @@ pub enum UtilCommand {
         /// The server's --data-dir.
         data_dir: PathBuf,
     },
-    /// Continue with this member after permanent quorum loss.
+    /// Form a new cluster from this member after quorum loss.
     ///
     /// Run this on the member's host while the server is running. The server restarts as a new
     /// single-member cluster, which empty servers then join. Writes that never reached this member

@@ -44,9 +44,9 @@ pub(crate) struct Restore {
     origin: Origin,
     /// Override the safety checks (risk of split brain).
     ///
-    /// Allows restoring another tenant's snapshot, a backup that may be missing recent writes, a
-    /// point in time when another cluster served the tenant, an empty state into an empty tenant,
-    /// or a deleted tenant that may be live elsewhere.
+    /// Restore even if the snapshot belongs to another tenant, the backup may be missing recent
+    /// writes, or another cluster was serving the tenant at the restore point. Also proceed if both
+    /// the source and the tenant are empty, or if the tenant was deleted and may be live elsewhere.
     #[arg(long)]
     force: bool,
 }

@@ -139,5 +139,5 @@ fn a_return_of_the_default_store_says_that_tenants_stay() {
     pair.migrate("--cut-over").success();
     pair.new.ctl(&["tenant", "create", "a"]).success();
     let output = pair.migrate("--back --cut-over").success();
-    assert!(output.contains("still serves 1 tenants"), "{output}");
+    assert!(output.contains("still serves 1 tenant:"), "{output}");
 }
