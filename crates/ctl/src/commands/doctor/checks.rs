@@ -156,6 +156,15 @@ impl Cluster {
             return unreachable_url(member, error).filter(|_| !self.is_local_only(member));
         }
         (!member.member.name.is_empty()).then(|| {
+            if self.is_local_only(member) {
+                // Its URL leads to this machine, so the error is about another server.
+                let problem = format!("{} is not responding to its peers", member.name());
+                return finding(
+                    "members",
+                    problem,
+                    "check that it is running, and read its log",
+                );
+            }
             let problem = format!("{} is not responding: {error}", member.name());
             let action = "check that it is running and that its --advertise-client-urls are \
                           reachable from here";

@@ -222,6 +222,9 @@ fn with_join_local_urls_are_fine_and_missing_voters_are_not() {
     assert_eq!(cluster.check().len(), 4);
     cluster.inspected.size = 3;
     assert_eq!(cluster.check().len(), 0);
+    cluster.inspected.members[1].is_reachable = false;
+    assert!(cluster.check()[0].problem.ends_with("to its peers"));
+    cluster.inspected.members[1].is_reachable = true;
     cluster.inspected.size = 5;
     assert!(
         cluster.check()[0]
