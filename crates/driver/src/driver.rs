@@ -186,7 +186,7 @@ impl Driver {
         let settings = self.peers.settings;
         for id in self.peers.connections.tick(host, &settings) {
             let silent_ms = settings.silence_ticks() * settings.tick_ms;
-            self.close(host, id, format!("nothing arrived for {silent_ms} ms"));
+            self.close(host, id, format!("no data received for {silent_ms} ms"));
         }
         self.peers.links.tick();
         self.outgoing.tick(&mut self.peers.context(host));

@@ -126,10 +126,10 @@ impl Links {
             let incarnation = other.peer.filter(|_| other_id != id)?.incarnation;
             if is_accepted && other.url.is_none() {
                 // Frames of two connections could be read out of order.
-                Some((other_id, "the peer has opened a new connection"))
+                Some((other_id, "the peer opened a new connection"))
             } else if incarnation < peer.incarnation {
                 // If a machine is lost, nobody closes its connections.
-                Some((other_id, "the peer has restarted"))
+                Some((other_id, "the peer restarted"))
             } else {
                 None
             }

@@ -127,7 +127,7 @@ impl Outgoing {
     ) {
         if response != DONE {
             let reason = String::from_utf8_lossy(response);
-            return self.abort(context, id, format!("the receiver refused it: {reason}"));
+            return self.abort(context, id, format!("the receiver rejected it: {reason}"));
         }
         let Some(peer) = self.peer_on(id) else {
             return;
@@ -257,9 +257,9 @@ impl Incoming {
         let current = context.connections.get(self.connection);
         let silent_ticks = current.map_or(0, |connection| connection.silence.ticks);
         if peer == self.peer || silent_ticks >= context.settings.silence_ticks() / 3 {
-            self.abort(context, "a newer transfer has replaced it".into());
+            self.abort(context, "superseded by a newer transfer".into());
         }
-        context.respond(id, b"another state is being received");
+        context.respond(id, b"another transfer is in progress");
     }
 
     /// Closes the connection, and cancels the job unless the state is complete.

@@ -95,7 +95,7 @@ pub enum TransferError {
 
 fn describe(error: &LogError) -> String {
     if let LogError::Full(error) = error {
-        return format!("the receiver's disk has no space for the state ({error}): enlarge it");
+        return format!("the receiver's disk has no space for the state ({error}): expand it");
     }
     error.to_string()
 }

@@ -35,7 +35,7 @@ pub enum ExportError {
     HasTenants,
     /// Only for a revert: writes may be missing.
     #[error(
-        "its log is damaged ({0}): restore a backup, or salvage the remaining data with `quorate \
+        "its log is corrupt ({0}): restore a backup, or salvage the remaining data with `quorate \
          util export`"
     )]
     Damaged(Corrupt),

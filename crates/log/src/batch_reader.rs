@@ -44,7 +44,7 @@ impl Batch {
         let what = match bad {
             BadRecord::Malformed => "malformed record in a batch with a valid checksum".into(),
             BadRecord::Term(term) => format!(
-                "term {term} cannot result from elections: a forged message reached the peer \
+                "term {term} is impossibly high: a forged message reached the peer \
                     port"
             ),
             // An unknown kind of record also means a later file format.

@@ -160,7 +160,7 @@ pub enum NotDone {
     )]
     NotUnderstood = 5,
     /// A server cannot replace the member of its name, which was heard from recently.
-    #[error("a member of this name was heard from within the last three election timeouts")]
+    #[error("a member with this name was active within the last three election timeouts")]
     NameInUse = 6,
     /// Servers join one at a time.
     #[error("another member is joining")]

@@ -31,7 +31,7 @@ impl HoldPurpose {
             Self::Transfer => "a state transfer",
             Self::FullCopy => "a full copy for the backup",
             Self::Snapshot(_) => "a snapshot",
-            Self::Relocation => "a copy within the log",
+            Self::Relocation => "value relocation",
         }
     }
 

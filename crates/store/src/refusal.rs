@@ -110,20 +110,20 @@ pub enum Refusal {
     #[error("the last voting member cannot be removed")]
     LastVoter,
     /// The member started with another data directory before.
-    #[error("member is known by another data directory")]
+    #[error("member previously used another data directory")]
     MemberOtherDirectory,
     /// The cluster has recorded a later start of this data directory, so it is a copy or was rolled
     /// back.
-    #[error("member's data directory is older than what is known of it")]
+    #[error("member's data directory is older than the last one it used")]
     MemberOutdated,
     /// No member was started with `--join`.
-    #[error("the cluster has no size: start its members with --join first")]
+    #[error("the cluster size is not set: start the members with --join first")]
     NoClusterSize,
     /// A server cannot join, because the cluster has reached its size.
-    #[error("the cluster has all {0} members of its size, and none of this name")]
+    #[error("the cluster is full (size {0}) and has no member with this name")]
     ClusterFull(u32),
     /// A server cannot join, because a member of its name was removed.
-    #[error("an operator or a resize has removed the member of this name")]
+    #[error("the member with this name was removed by an operator or a resize")]
     NameRemoved,
     /// The user lacks a permission, or a change of users and roles is invalid.
     #[error(transparent)]

@@ -28,7 +28,7 @@ pub enum WaitReason {
     )]
     OtherSize { name: String, size: u32 },
     #[error(
-        "two of the first addresses lead to a server named {0}: give each server its own --name \
+        "two of the first addresses point to a server named {0}: give each server its own --name \
          and list it only once in --join"
     )]
     DuplicateName(String),

@@ -174,7 +174,7 @@ impl Meter {
         );
         report.extend((count > 0).then(|| LimitRefusals {
             tenant: tenant.name.clone(),
-            limit: "unread responses and connections without a login, so some were closed".into(),
+            limit: "unread responses and unauthenticated connections, so some were closed".into(),
             count,
             ..LimitRefusals::default()
         }));

@@ -24,7 +24,7 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    const WORK: Self = Self::BuiltIn("the work of one request");
+    const WORK: Self = Self::BuiltIn("work per request");
 
     /// `None` if the error has another cause than a limit.
     pub(crate) fn of_error(error: Unavailable) -> Option<Self> {
@@ -33,9 +33,7 @@ impl Cause {
         } else if error == Unavailable::TooManyRequests {
             Some(Self::BuiltIn("requests in flight"))
         } else if error == Unavailable::BuffersFull {
-            Some(Self::BuiltIn(
-                "the memory of connections (see --memory-bytes)",
-            ))
+            Some(Self::BuiltIn("connection memory (see --memory-bytes)"))
         } else if error == Unavailable::ShareUsed {
             Some(Self::BuiltIn("its share of a nearly full disk or memory"))
         } else {
@@ -54,7 +52,7 @@ impl Cause {
         } else if matches!(refusal, Refusal::TooManyUsers | Refusal::TooManyAlarms) {
             Some(Self::BuiltIn("users, roles and alarms"))
         } else if matches!(refusal, Refusal::KeyTooLong) {
-            Some(Self::BuiltIn("the length of keys"))
+            Some(Self::BuiltIn("key length"))
         } else {
             matches!(refusal, Refusal::ReadsTooMuch).then_some(Self::WORK)
         }

@@ -73,10 +73,10 @@ pub enum AuthTreeRefusal {
     #[error("no root user")]
     RootMissing,
     /// Without root, auth could not be disabled again.
-    #[error("root cannot be deleted while users are enabled")]
+    #[error("root cannot be deleted while authentication is enabled")]
     RootNeeded,
     /// The role root cannot be changed.
-    #[error("the role root cannot be changed")]
+    #[error("the root role cannot be changed")]
     RootRole,
     /// A new user needs a password.
     #[error("user {0} has no password")]

@@ -147,7 +147,7 @@ fn members_replace_connections_that_a_firewall_has_forgotten() -> Result<()> {
     members.iter_mut().for_each(Member::wait_ready);
     forgotten.store(relay.connections.load(SeqCst), SeqCst);
     for member in &mut members {
-        member.process().wait_for_log("nothing arrived for");
+        member.process().wait_for_log("no data received for");
     }
     let put = json!({"key": base64("key")});
     wait_until("a write", || {
@@ -173,7 +173,7 @@ fn a_silent_state_transfer_is_replaced() -> Result<()> {
         .lines()
         .filter(|line| line.contains("could not send the state"));
     assert!(
-        failures.any(|line| line.contains("nothing arrived for")),
+        failures.any(|line| line.contains("no data received for")),
         "{log}"
     );
     wait_for_rest([&first, &second])
@@ -190,7 +190,7 @@ fn slow_connections_that_make_progress_are_kept() -> Result<()> {
     wait_until("the entry", || {
         second.metric("etcd_debugging_mvcc_current_revision") == Some(revision)
     });
-    assert!(!first.log().contains("nothing arrived"), "{}", first.log());
+    assert!(!first.log().contains("no data received"), "{}", first.log());
     assert_eq!(relay.transfers.load(SeqCst), 1);
     wait_for_rest([&first, &second])
 }

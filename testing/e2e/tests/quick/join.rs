@@ -351,14 +351,14 @@ fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
         leader.is_some_and(|leader| leader.ctl(&["move-leader", &last]).code == Some(0))
     });
     servers[3].ctl(&["cluster", "resize", "3"]).success();
-    wait_for_reason(&servers[3], "has removed the member of this name");
+    wait_for_reason(&servers[3], "the member with this name was removed");
     // `cluster resize` decides by this header.
     wait_until("the reason MEMBER_REMOVED", || {
         let response = servers[3].http("GET", "/readyz", &[], "");
         response.head.contains("MEMBER_REMOVED")
     });
     servers[3].restart();
-    wait_for_reason(&servers[3], "has removed the member of this name");
+    wait_for_reason(&servers[3], "the member with this name was removed");
     assert_eq!(moved_directories(&servers[3]), 0);
 
     servers[0].ctl(&["cluster", "resize", "4"]).success();
@@ -634,7 +634,7 @@ fn a_removed_server_does_not_run_as_a_member_after_a_restart() {
     let mut servers = form::<3>(&[]);
     let [voters @ .., removed] = &mut servers;
     voters[0].ctl(&["cluster", "resize", "2"]).success();
-    wait_for_reason(removed, "has removed the member of this name");
+    wait_for_reason(removed, "the member with this name was removed");
     voters.iter_mut().for_each(Member::kill);
     removed.restart();
     wait_for_reason(removed, "not a member");
