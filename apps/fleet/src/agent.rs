@@ -54,7 +54,7 @@ pub(crate) struct Flags {
     labels: Vec<(String, String)>,
     #[command(flatten)]
     launch: launch::Flags,
-    /// Seconds before this machine's work is rescheduled if it fails.
+    /// Seconds until a failed machine's work is rescheduled.
     #[arg(long = "ttl", default_value_t = 10, value_name = "TTL", value_parser = clap::value_parser!(i64).range(2..))]
     ttl_s: i64,
 }

@@ -48,7 +48,7 @@ struct Cli {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Assign work to machines. Run several: one is active, and another takes over if it fails.
+    /// Assign work to machines. Run several for failover; only one is active.
     Engine,
     /// Run the work assigned to this machine.
     Agent(agent::Flags),

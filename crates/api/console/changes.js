@@ -75,7 +75,7 @@ function List({ filter }) {
       empty=${data.more || data.gaps.length ? "No changes found so far." : "No changes in this time range."} />
     <div class="toolbar">
       <button disabled=${isBusy || isSearching} onClick=${more}>${data.more ? "Load more" : "Check for new changes"}</button>
-      ${data.renewals > 0 && html`<span class="quiet">Hidden: ${plural(data.renewals, "Lease renewal")}.</span>`}
+      ${data.renewals > 0 && html`<span class="quiet">${plural(data.renewals, "Lease renewal")} hidden.</span>`}
     </div>`;
 }
 

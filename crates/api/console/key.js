@@ -33,7 +33,7 @@ const Facts = ({ row, lease }) => html`
     ${lease && html`
       <div>
         <dt>Expires</dt>
-        <dd>in ${duration(lease.TTL)}, with <a href="#/leases/${id(row.lease)}">lease ${id(row.lease)}</a></dd>
+        <dd>in ${duration(lease.TTL)} (<a href="#/leases/${id(row.lease)}">lease ${id(row.lease)}</a>)</dd>
       </div>`}
   </dl>`;
 

@@ -58,7 +58,7 @@ const RISKS = {
     "If the API server cannot decode the value, all list requests for this kind will fail.",
   ],
   create: [
-    "Kubernetes identifies an object by its metadata.name. A copy under another key shadows the original, whose pods are then deleted.",
+    "Kubernetes identifies an object by its metadata.name. A copy under another key shadows the original, causing the original's pods to be deleted.",
     "If the API server cannot decode the value, all list requests for this kind will fail.",
   ],
   delete: [

@@ -61,7 +61,7 @@ function Manifests({ values, backup }) {
     <${Notes} notes=${data.notes} />
     ${!manifests && !needsKeys(data) && !data.notes?.some(({ is_error: isError }) => !isError) && html`
       <p class="empty">
-        Nothing to recover in the searched history.${!values.at && !values.revision && " For an object that still exists, enter a time or a revision."}
+        Nothing to recover in this time range.${!values.at && !values.revision && " For an object that still exists, enter a time or a revision."}
         ${backup ? " For older deletions, set “Deleted since” to an earlier time." : html` For older deletions, use <code>quoratectl recover --from-backup</code>.`}
       </p>`}
     ${(manifests || values.deleted || needsKeys(data)) && html`
@@ -72,7 +72,7 @@ function Manifests({ values, backup }) {
         <p>${plural(objects, "object")}. Apply with <code>kubectl apply -f ${FILE}</code>.${others}</p>
         <button class="primary" onClick=${() => save(new Blob([manifests]), FILE)}>Download manifests</button>
       </div>
-      ${(values.at || values.revision) && html`<p class="quiet">Applying keeps any fields that were added later. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
+      ${(values.at || values.revision) && html`<p class="quiet">Applying the manifests keeps any fields that were added later. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
       ${manifests.length > MAX_LENGTH && html`<p class="notice">Preview truncated. The download includes all manifests.</p>`}
       <${Yaml} text=${manifests} />`}`;
 }

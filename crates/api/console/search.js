@@ -61,7 +61,7 @@ function Gap({ gap: { first_revision: first, last_revision: last }, backup }) {
 export const Coverage = ({ data, isSearching }) => html`
   ${data?.is_stale && html`
     <p class="notice">
-      Recent writes may be missing because this member has not caught up with a quorum. Try again, or open the console on another member.
+      Recent writes may be missing because this member has not caught up with the rest of the cluster. Try again, or open the console on another member.
     </p>`}
   <${BackupProblems} problems=${data?.backup?.problems} />
   ${isSearching ? html`<${Searching} />` : data?.gaps?.map((gap) => html`<${Gap} gap=${gap} backup=${data.backup} />`)}`;

@@ -265,7 +265,7 @@ export function Comparison({ older, newer, revision }) {
       ${previous && html`<p class="empty">These versions cannot be compared field by field. Showing the newer version:</p>`}
       <${Value} bytes=${value} revision=${revision} />`;
   }
-  const same = value === previous ? "These versions are identical." : "Only managedFields or the encoding differ.";
+  const same = value === previous ? "These versions are identical." : "These versions differ only in managedFields or encoding.";
   return html`
     <${ViewOptions} ...${state} />
     ${decoded.is_cut && CUT}

@@ -93,7 +93,7 @@ pub(crate) enum Command {
     Tenant(tenant::Tenant),
     #[command(subcommand)]
     Job(job::Job),
-    /// Check whether the cluster is OK, and print what to do if not.
+    /// Check cluster health and suggest next steps.
     ///
     /// Exits with 1 if a voter is down, an alarm is active, or any other action is needed. For a
     /// full check, including disks and backups, run `doctor`.

@@ -413,7 +413,7 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
     page.get_by_role("button", name="Load more").click()
     expect(rows).to_have_count(133)
     expect(rows.last).to_contain_text("spec.replicas 3 → 0")
-    expect(page.get_by_text("Hidden: 2 Lease renewals")).to_be_visible()
+    expect(page.get_by_text("2 Lease renewals hidden")).to_be_visible()
     put("/listed/late", "1")
     page.get_by_role("button", name="Check for new changes").click()
     expect(rows).to_have_count(134)

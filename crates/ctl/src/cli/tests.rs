@@ -98,7 +98,10 @@ fn short_help_fits_on_one_screen() {
         if help.lines().count() > 40 || help.lines().any(|line| line.chars().count() > 100) {
             oversized += &help;
         }
-        for child in command.get_subcommands() {
+        for child in command
+            .get_subcommands()
+            .filter(|child| !child.is_hide_set())
+        {
             pending.push((format!("{path} {}", child.get_name()), child));
         }
     }

@@ -29,7 +29,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Copy keys to another cluster, then replicate all changes.
 ///
 /// Changes from the same revision are written together. Leases are not copied, and other keys at
-/// the destination are left alone. Prints the number of changes written every 30 seconds.
+/// the destination are left alone. Prints a running total of changes every 30 seconds.
 #[derive(clap::Args)]
 pub(crate) struct MakeMirror {
     /// Client URL of the destination cluster.

@@ -45,7 +45,7 @@ pub(crate) struct Undo {
     overwrite: bool,
     /// Also change Kubernetes objects, bypassing the API server.
     ///
-    /// Kubernetes may delete the objects again or assign their addresses to others. Prefer
+    /// Kubernetes may delete the objects again or reassign their IP addresses. Prefer
     /// `recover`.
     #[arg(long)]
     bypass_kubernetes: bool,

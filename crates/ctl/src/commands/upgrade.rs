@@ -45,7 +45,7 @@ pub(crate) enum Upgrade {
     /// Check whether a rolling upgrade or downgrade is safe, and print the restart order.
     ///
     /// Exits with 1 if it is not safe to restart a member now. Warns if the older version cannot
-    /// read the continuous backup. Run the check again after each member.
+    /// read the continuous backup. Rerun the check after restarting each member.
     Check {
         /// Target Quorate version, no newer than this quoratectl.
         #[arg(default_value = env!("CARGO_PKG_VERSION"), value_parser = release)]

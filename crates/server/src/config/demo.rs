@@ -7,7 +7,7 @@ use super::table::GROUPS;
 use super::{Demo, Invocation, UsageError, flags, rules};
 
 const HELP: &str = "\
-Run a local three-member cluster with sample data, until you press q.
+Run a local three-member cluster with sample data. Press q to quit.
 
 Usage: quorate demo [flags]
 

@@ -122,7 +122,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
             "Form or join a cluster with these servers: a list of peer addresses (HOST or \
              HOST:PORT), or one DNS name that resolves to all of them. With this flag, --name \
              defaults to the host name, --listen-peer-urls to https://0.0.0.0:2380, and the \
-             advertised URLs to the listen URLs with this machine's address."),
+             advertised URLs to the listen URLs, using this machine's address as the host."),
         flag("cluster-size", Uint32, "3",
             "Number of servers that form a new cluster: the first ones listed in --join or, with \
              a DNS name, those whose names end in 0, 1, 2 and so on. To resize an existing \
@@ -347,7 +347,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
             "Include the names of the largest and busiest tenants in the metrics at \
              --listen-metrics-urls, which are served without authentication."),
         flag("warning-unary-request-duration", Duration, "300ms",
-            "Log requests that take at least this long, with the step that delayed them.")
+            "Log requests that take at least this long, and report which step was slow.")
             .renamed_from("experimental-warning-unary-request-duration"),
         flag("warning-apply-duration", Duration, "100ms",
             "Log a warning when applying a batch of log entries takes longer than this.")
@@ -372,7 +372,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
 ];
 
 const PEERS: &str = "heartbeats detect unresponsive members";
-const BEHIND: &str = "the log kept for slow members is limited in bytes, not entries";
+const BEHIND: &str = "the log kept for slow members is limited by size, not entry count";
 const DOWNGRADE: &str = "Quorate does not use etcd's downgrade procedure";
 const LEASES: &str = "a new leader always knows each lease's remaining TTL";
 const SAN: &str = "a client's address is never compared with its certificate, as in etcd";
@@ -381,7 +381,8 @@ const KEEPALIVE: &str =
     "idle connections are checked by TCP keepalive, and clients may ping at any rate";
 const PROXY: &str = "Quorate has no v2 proxy";
 const BBOLT: &str = "Quorate does not use bbolt";
-const SNAPSHOTS: &str = "Quorate checkpoints by bytes written and purges old files itself";
+const SNAPSHOTS: &str =
+    "Quorate takes checkpoints based on bytes written and purges old files itself";
 const CHECKS: &str = "Quorate verifies all reads and compares members continuously";
 const DEFRAG: &str = "Quorate needs no defragmentation";
 const COMPACTION: &str = "compaction never blocks";
@@ -399,7 +400,7 @@ pub(super) const INERT: &[Flag] = &[
         "Quorate keeps its log in the data directory; when it replaces etcd in place, it only \
          checks that --wal-dir has no etcd log, and leaves a marker there to lock etcd out"),
     inert("snapshot-count", Uint, "10000",
-        "Quorate checkpoints by bytes written, not by request count"),
+        "Quorate takes checkpoints based on bytes written, not request count"),
     inert("max-snapshots", Uint, "5", SNAPSHOTS),
     inert("max-wals", Uint, "5", SNAPSHOTS),
     inert("backend-bbolt-freelist-type", Text, "map", BBOLT).renamed_from("experimental-backend-bbolt-freelist-type"),
@@ -443,7 +444,7 @@ pub(super) const INERT: &[Flag] = &[
     inert("proxy-read-timeout", Uint, "0", PROXY),
     inert("experimental-initial-corrupt-check", Bool, "false", CHECKS),
     inert("experimental-compact-hash-check-enabled", Bool, "false", CHECKS),
-    inert("experimental-enable-v2v3", Text, "", "v2 and v3 always share their keys"),
+    inert("experimental-enable-v2v3", Text, "", "v2 and v3 always share one keyspace"),
     inert("experimental-enable-lease-checkpoint", Bool, "false", LEASES),
     inert("experimental-enable-lease-checkpoint-persist", Bool, "false", LEASES),
     inert("experimental-txn-mode-write-with-shared-buffer", Bool, "true", BBOLT),

@@ -307,7 +307,7 @@ pub struct Restore {
     /// resize`.
     #[arg(long)]
     pub alone: bool,
-    /// Keep using the old cluster's backup location, as a new generation.
+    /// Start a new generation in the old cluster's backup location.
     ///
     /// Later restores use that generation by default. When restoring a snapshot, set ETCD_BACKUP_TO
     /// to the location.
