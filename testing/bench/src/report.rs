@@ -47,8 +47,8 @@ const BUSY: &[(&str, &str, usize)] = &[
     ("busy_p99_ms", "busy, p99 ms", 2),
     ("busy_max_ms", "busy, longest ms", 1),
     ("ratio", "busy p99 / quiet p99", 2),
-    ("compactions", "compactions meanwhile", 0),
-    ("snapshots", "snapshots read meanwhile", 0),
+    ("compactions", "compactions", 0),
+    ("snapshots", "snapshots read", 0),
     ("snapshot_mb", "MB of snapshots", 0),
     ("checkpoints_quiet", "checkpoints while quiet", 0),
     ("checkpoints_busy", "checkpoints while busy", 0),
@@ -56,16 +56,16 @@ const BUSY: &[(&str, &str, usize)] = &[
 const BESIDE: &[(&str, &str, usize)] = &[
     ("quiet_p50_ms", "alone, p50 ms", 2),
     ("quiet_p99_ms", "alone, p99 ms", 2),
-    ("busy_p50_ms", "beside them, p50 ms", 2),
-    ("busy_p99_ms", "beside them, p99 ms", 2),
-    ("lists_per_second", "lists/s meanwhile", 0),
-    ("tls_per_second", "new TLS connections/s meanwhile", 0),
-    ("logins_per_second", "logins/s meanwhile", 0),
+    ("busy_p50_ms", "under that load, p50 ms", 2),
+    ("busy_p99_ms", "under that load, p99 ms", 2),
+    ("lists_per_second", "lists/s", 0),
+    ("tls_per_second", "new TLS connections/s", 0),
+    ("logins_per_second", "logins/s", 0),
 ];
 const FILL: &[(&str, &str, usize)] = &[
     ("keys", "keys", 0),
     ("per_second", "puts/s, 100 clients", 0),
-    ("cpu_us", "server CPU µs a put", 1),
+    ("cpu_us", "server CPU µs per put", 1),
     ("anonymous_mb", "anonymous memory, MB", 0),
     ("resident_mb", "RSS, mapped files included, MB", 0),
     (
@@ -74,29 +74,22 @@ const FILL: &[(&str, &str, usize)] = &[
         0,
     ),
     ("live_mb", "live data by the server's own count, MB", 0),
-    ("written_mb", "files without the zeros at their ends, MB", 0),
+    ("written_mb", "files without trailing zeros, MB", 0),
     ("length_mb", "files, MB", 0),
     ("allocated_mb", "blocks on the disk, MB", 0),
     ("restart_killed_s", "restart after kill -9, s", 2),
     ("restart_s", "restart after SIGTERM, s", 2),
 ];
 
-const GROWTH: &str = "\
-The server's CPU time while one database grows, from `cargo xtask bench --growth --save`. [size.md](size.md) has more on \
-large databases and requests.\n\n\
-![CPU time of requests from 10,000 to 10 million keys](growth.svg)\n";
-
 const EXPLAINED: &str = "\
-Each server runs as a single member, with the same flags and on the same disk. Only one of them is under load at a \
-time, in alternating rounds. The load generator is one thread on the same cores. It sends raw frames, on one \
-connection per client unless stated otherwise, with one request in flight for each client. So operations per second \
-and latencies include the generator's share of the machine. The server's CPU time per operation is more stable: the \
-CPU ratio compares it, with the range over all rounds in brackets. Values have 256 B and keys 24 B; there are 100,000 \
-keys.\n\n\
-A core that only runs the server can do 1,000,000 divided by the CPU time operations per second. The latency with one \
-client is what a program sees that waits for each response. With 100 clients, it includes the time in which the others \
-are served.\n\n\
-To repeat this: `cargo xtask bench`. `--against BINARY` compares with an earlier build of Quorate.\n";
+Both servers use the same flags and disk, and take turns under load. Unless stated otherwise, each \
+is a single member with 100,000 keys of 24 bytes and values of 256 bytes, and each client has its \
+own connection with one request in flight.\n\n\
+The load generator shares the cores with the server, which affects throughput and latency. Server \
+CPU time per operation is more stable. The CPU ratio compares it, with the range across rounds in \
+parentheses.\n\n\
+To repeat this, run `cargo xtask bench --with ETCD --server QUORATE`. `--against BINARY` compares \
+with an earlier build of Quorate instead.\n";
 
 impl<'a> Page<'a> {
     pub(super) fn new(results: &'a Results, subject: String, etcd: &Path) -> Result<Self> {
@@ -110,11 +103,11 @@ impl<'a> Page<'a> {
 
     pub(super) fn text(&self) -> String {
         let mut text = self.requests();
-        let beside = "Puts at 1,000/s beside 10 clients that list 1,000 keys";
+        let beside = "Puts at 1,000/s while 10 clients list 1,000 keys";
         text.push_str(&self.one("beside", beside, BESIDE));
-        let logins = "Puts at 1,000/s beside 200 new TLS connections/s and 20 logins/s";
+        let logins = "Puts at 1,000/s with 200 new TLS connections/s and 20 logins/s";
         text.push_str(&self.one("logins", logins, BESIDE));
-        text.push_str(&self.one("busy", "Puts at 5,000/s, of 2 KiB", BUSY));
+        text.push_str(&self.one("busy", "2 KiB puts at 5,000/s", BUSY));
         text.push_str(&self.one("fill", "Many keys", FILL));
         text.extend(self.cores());
         text.push_str("| target | at most | measured | | |\n|---|---:|---:|---|---|\n");
@@ -124,17 +117,17 @@ impl<'a> Page<'a> {
     /// The table of requests; a cell is etcd's figure and ours.
     fn requests(&self) -> String {
         let mut text = String::from(
-            "| etcd / Quorate | operations/s | p50 ms | p99 ms | server CPU µs | CPU ratio | load's CPU µs |\n\
+            "| etcd / Quorate | operations/s | p50 ms | p99 ms | server CPU µs | CPU ratio | client CPU µs |\n\
              |---|---:|---:|---:|---:|---:|---:|\n",
         );
         for case in CASES {
             text.extend(self.row(case.name, case.about));
         }
-        text.extend(self.row("watch", "an event told to one of 100 watchers"));
+        text.extend(self.row("watch", "event delivery, 100 watchers"));
         let sync = |figure| self.results.get("sync", "disk", figure);
         if let (Some(p50), Some(p99)) = (sync("p50_ms"), sync("p99_ms")) {
             text.push_str(&format!(
-                "| 4 KiB overwritten and fdatasync, by itself | | {p50:.3} | {p99:.2} | | | |\n"
+                "| disk baseline: 4 KiB write and fdatasync | | {p50:.3} | {p99:.2} | | | |\n"
             ));
         }
         text.push('\n');
@@ -204,8 +197,8 @@ impl<'a> Page<'a> {
     pub(super) fn save(&self, docs: &Path) -> Result<()> {
         let date = output(Command::new("date").arg("+%F"))?;
         let text = format!(
-            "# Performance\n\nThe last run of `cargo xtask bench --save`: Quorate, {}, beside {}; {}.\n\n\
-             ![Quorate's share of etcd's](performance.svg)\n\n{GROWTH}\n{EXPLAINED}\n{}",
+            "# Performance\n\nThe last run of `cargo xtask bench --save`: Quorate, {}, against {}; {}.\n\n\
+             ![CPU time and latency relative to etcd](performance.svg)\n\n{EXPLAINED}\n{}",
             self.subject,
             self.beside,
             date.trim(),
