@@ -30,7 +30,8 @@ pub(crate) fn train() -> Result<()> {
     let profile = dist::profile_archive()?.with_extension("");
     fs::create_dir_all(profile.with_file_name(""))?;
     let mut merge = Command::new(profdata);
-    merge.arg("merge").arg("-o").arg(&profile);
+    // Functions that never ran are most of the file. Without an entry, they are optimised as usual.
+    merge.args(["merge", "--sparse", "-o"]).arg(&profile);
     tools::run(merge.args(workspace::files(&counts, "profraw")?))?;
     tools::run(Command::new("xz").args(["-9", "--force"]).arg(profile))
 }

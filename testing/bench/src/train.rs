@@ -1,5 +1,4 @@
-//! Loads for profile-guided optimisation that the benchmark does not have. Code that never runs
-//! here is optimised for size.
+//! Loads for profile-guided optimisation that the benchmark does not have.
 
 use std::path::Path;
 use std::sync::Arc;
