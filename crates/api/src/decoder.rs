@@ -204,7 +204,7 @@ mod tests {
     fn recoveries_far_beyond_their_limit_wait_and_leave_room_for_other_calls() {
         let decoder = Decoder::default();
         let calls = (0..100 * MAX_RECOVERIES).map(|_| Box::pin(decoder.admit_recovery()));
-        let mut calls: Vec<_> = calls.into_iter().collect();
+        let mut calls: Vec<_> = calls.collect();
         while !calls.is_empty() {
             let mut permits = Vec::new();
             calls.retain_mut(|call| {

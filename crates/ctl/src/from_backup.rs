@@ -317,10 +317,7 @@ impl Backup {
             )
         });
         match &error {
-            BackupError::NotCovered(_) => failed(format!(
-                "{error}{}",
-                periods.into_iter().collect::<String>()
-            )),
+            BackupError::NotCovered(_) => failed(format!("{error}{}", periods.collect::<String>())),
             BackupError::Corrupt(name, _) => match self.catalog.before(name) {
                 Some(end) => failed(format!(
                     "{error}\nto read up to {}, specify {}",

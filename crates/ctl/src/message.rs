@@ -153,11 +153,7 @@ impl FieldLines {
                 (_, "roles", Value::List(roles)) => {
                     let roles = roles.iter().filter_map(Value::as_str);
                     let roles = roles.map(|role| format!(" {}", quoted(role.as_bytes())));
-                    let _ = writeln!(
-                        self.out,
-                        "\"Roles\" :{}",
-                        roles.into_iter().collect::<String>()
-                    );
+                    let _ = writeln!(self.out, "\"Roles\" :{}", roles.collect::<String>());
                 }
                 (_, _, Value::List(items)) => {
                     items

@@ -104,7 +104,7 @@ fn manager<'a>(before: Option<&Object>, after: &'a Object) -> Option<&'a str> {
         &after.fields,
     ];
     let candidates = new.iter().filter(|entry| entry["time"].as_str() == latest);
-    let mut candidates: Vec<_> = candidates.into_iter().collect();
+    let mut candidates: Vec<_> = candidates.collect();
     if candidates.len() > 1 || old.iter().any(|entry| entry["time"].as_str() >= latest) {
         candidates.retain(|entry| owns_change(&entry["fieldsV1"], versions));
     }

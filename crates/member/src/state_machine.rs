@@ -546,7 +546,7 @@ impl StateMachine {
             let positions = entries
                 .iter()
                 .map(|entry| (entry.index as u32, position_of(entry)));
-            let positions: BTreeMap<_, _> = positions.into_iter().collect();
+            let positions: BTreeMap<_, _> = positions.collect();
             self.state.locate(|entry| positions.get(&entry).copied());
         }
     }

@@ -112,7 +112,7 @@ pub fn parse(
     let env: Vec<_> = env.into_iter().collect();
     let misspelt = env.iter();
     let misspelt = misspelt.filter_map(|(name, value)| settings::misspelt_prefix(name, value));
-    let misspelt: Vec<_> = misspelt.into_iter().collect();
+    let misspelt: Vec<_> = misspelt.collect();
     let variables = settings::etcd_variables(env.iter().cloned())?;
     let from_variable = || variables.iter().find(|(name, _)| name == FILE_VARIABLE);
     // Look for a config file before reading the variables: with a file, they are ignored and must

@@ -176,7 +176,7 @@ impl Cluster {
         let named: Vec<_> = names.zip(ports).collect();
         let urls = named.iter();
         let urls = urls.map(|(_, (_, peer))| format!("127.0.0.1:{peer}"));
-        let all = urls.into_iter().collect::<Vec<_>>().join(",");
+        let all = urls.collect::<Vec<_>>().join(",");
         let secret = u128::from_le_bytes(quorate_node::random());
         fs::write(cluster.dir.join(SECRET), format!("{secret:032x}\n"))?;
         fs::create_dir(cluster.dir.join(BACKUP))?;
@@ -207,10 +207,7 @@ impl Cluster {
 
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
-        let (first, urls) = (
-            self.members[0].url(),
-            urls.into_iter().collect::<Vec<_>>().join(","),
-        );
+        let (first, urls) = (self.members[0].url(), urls.collect::<Vec<_>>().join(","));
         let keys = if io::stdin().is_terminal() {
             "k: kill the leader   r: restart dead members   w: wipe a member   q: quit"
         } else {
@@ -242,7 +239,7 @@ impl Cluster {
             let role = member.role();
             format!("{}: {role}", member.name)
         });
-        described.into_iter().collect::<Vec<_>>().join("   ")
+        described.collect::<Vec<_>>().join("   ")
     }
 
     fn kill_leader(&mut self) -> io::Result<()> {

@@ -289,7 +289,7 @@ fn list(location: &Repository) -> Result<String, BackupError> {
 fn periods(catalog: &Catalog) -> String {
     let periods = catalog.periods().into_iter();
     let lines = periods.map(|(first, last)| format!("restorable: {first} to {last}"));
-    lines.into_iter().collect::<Vec<_>>().join("\n")
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Writes the files of the member, and opens them as it would.

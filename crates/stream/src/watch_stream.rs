@@ -373,7 +373,7 @@ impl WatchStream {
             let permission = store.permit_read(requester, &watcher.registration.range().to_range());
             permission.is_err().then_some(*id)
         });
-        for id in denied.into_iter().collect::<Vec<_>>() {
+        for id in denied.collect::<Vec<_>>() {
             self.cancel(id, store.revision(), Content::Denied, output);
         }
     }

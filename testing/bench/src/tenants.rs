@@ -268,7 +268,7 @@ fn change(side: &Side, action: &str, name: &str, limits: &[(&str, u64)]) {
     let limits = limits
         .iter()
         .map(|limit| json!({"name": limit.0, "value": limit.1}));
-    let limits: Vec<_> = limits.into_iter().collect();
+    let limits: Vec<_> = limits.collect();
     let request = json!({"action": action, "name": name, "openness": "OPEN", "limits": limits});
     side.member.call("inspect/tenant/change", request);
 }

@@ -88,7 +88,7 @@ pub fn create_network() -> Result<()> {
 /// Starts the systems m1, m2 and so on, with the addresses 10.0.0.1, 10.0.0.2 and so on.
 pub fn cluster(installation: &Installation, count: u8) -> Result<Vec<System>> {
     let systems = (1..=count).map(|number| System::start(installation, number));
-    let mut systems: Vec<_> = systems.into_iter().collect();
+    let mut systems: Vec<_> = systems.collect();
     systems.iter_mut().try_for_each(System::await_boot)?;
     Ok(systems)
 }

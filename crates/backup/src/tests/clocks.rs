@@ -90,7 +90,7 @@ fn retention_ignores_the_wall_clock() {
         source.expire(399);
         let copies = source.catalog().copies;
         let revisions = copies.iter().map(|copy| copy.point.revision);
-        assert_eq!(revisions.into_iter().collect::<Vec<_>>(), [20, 40]);
+        assert_eq!(revisions.collect::<Vec<_>>(), [20, 40]);
     }
 }
 

@@ -73,7 +73,7 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
         let names = members
             .iter()
             .map(|one| format!("{} ({:x})", one.name, one.id));
-        let names = names.into_iter().collect::<Vec<_>>().join(", ");
+        let names = names.collect::<Vec<_>>().join(", ");
         let text = format!(
             "use --member to specify which member client {id} is connected to: one of {names}"
         );

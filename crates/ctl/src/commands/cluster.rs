@@ -104,7 +104,7 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     };
     // The members at the endpoints may be among those that are removed.
     let urls = before.members.iter().flat_map(|member| &member.client_urls);
-    let urls: BTreeSet<_> = urls.into_iter().collect();
+    let urls: BTreeSet<_> = urls.collect();
     let is_local = urls.iter().all(|url| url.contains("//localhost:"));
     // If all members advertise one local URL, it leads to no other member.
     let urls = urls.iter().filter(|_| !is_local || urls.len() > 1);

@@ -231,7 +231,7 @@ fn show(
                 let (check, problem, action) = (finding.check, &finding.problem, &finding.action);
                 json!({"check": check, "problem": problem, "action": action})
             });
-            let problems: Vec<_> = problems.into_iter().collect();
+            let problems: Vec<_> = problems.collect();
             let checks = if skipped.is_some() {
                 NEEDS_QUORATE
             } else {

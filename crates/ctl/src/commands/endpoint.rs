@@ -172,10 +172,7 @@ pub(super) fn different_clusters<'a>(
     (clusters.len() > 1).then(|| {
         let each = clusters.iter();
         let each = each.map(|(id, endpoints)| format!("{id:x}: {}", endpoints.join(", ")));
-        let (count, each) = (
-            clusters.len(),
-            each.into_iter().collect::<Vec<_>>().join("; "),
-        );
+        let (count, each) = (clusters.len(), each.collect::<Vec<_>>().join("; "));
         format!("the endpoints belong to {count} different clusters, with separate data ({each})")
     })
 }
@@ -206,7 +203,7 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
     let names = alarms
         .iter()
         .map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
-    let text = format!("Active Alarm(s): {}", names.into_iter().collect::<String>());
+    let text = format!("Active Alarm(s): {}", names.collect::<String>());
     Err(Failure::error(text))
 }
 

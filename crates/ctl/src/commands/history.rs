@@ -335,7 +335,7 @@ fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
         let line = change.value().trim_end_matches('\n');
         Some(format!("  {sign}{}", key(line.as_bytes())))
     });
-    let changed: Vec<_> = changed.into_iter().collect();
+    let changed: Vec<_> = changed.collect();
     if changed.len() > MAX_LINES {
         summary(&format!("{} lines differ", changed.len()))
     } else {
@@ -396,10 +396,7 @@ mod tests {
     #[test]
     fn objects_far_beyond_the_limits_are_cut() {
         let keys = (0..100 * MAX_LINES).map(|number| format!(r#""{number}":"""#));
-        let lines = object_lines(
-            &secret(""),
-            &secret(&keys.into_iter().collect::<Vec<_>>().join(",")),
-        );
+        let lines = object_lines(&secret(""), &secret(&keys.collect::<Vec<_>>().join(",")));
         assert_eq!(
             lines[MAX_LINES..],
             ["  (and 3960 more lines: see get --decode --rev)"]

@@ -103,11 +103,7 @@ pub(super) async fn find(
 ) -> Result<u64, Failure> {
     let members = members(client, false).await?.members;
     let members = members.iter().map(|member| (member.id, &member.name[..]));
-    select(
-        &members.into_iter().collect::<Vec<_>>(),
-        argument,
-        parse(argument),
-    )
+    select(&members.collect::<Vec<_>>(), argument, parse(argument))
 }
 
 /// Selects from the ids and names of the members. `id` is the argument parsed as an id.

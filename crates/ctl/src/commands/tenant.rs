@@ -91,7 +91,7 @@ impl Tenant {
                     .tenants
                     .iter()
                     .map(|tenant| describe(tenant, &response.domain));
-                let text: String = texts.into_iter().collect();
+                let text: String = texts.collect();
                 context
                     .print
                     .response(&response, |out| out.line(text.trim_end()))

@@ -173,7 +173,7 @@ fn p99_s(before: &MethodCalls, now: &MethodCalls) -> Option<f64> {
             bound_us => (bound_us as f64 / 1e6, total),
         }
     });
-    quantile(&buckets.into_iter().collect::<Vec<_>>(), 0.99)
+    quantile(&buckets.collect::<Vec<_>>(), 0.99)
 }
 
 impl Rates {
@@ -247,7 +247,7 @@ impl Rates {
         });
         let missing = self.missing.iter();
         let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
-        let missing: String = missing.into_iter().collect();
+        let missing: String = missing.collect();
         format!(
             "{} requests/s, {} client{}, revision {}\n{missing}\n{requests}\n{clients}\n{writes}",
             rate(total),
@@ -283,12 +283,12 @@ impl Rates {
         let missing = self.missing.iter();
         let missing = missing.map(|(name, reason)| json!({"member": name, "reason": reason}));
         json!({
-            "missing": missing.into_iter().collect::<Vec<_>>(),
+            "missing": missing.collect::<Vec<_>>(),
             "revision": self.revision,
             "client_count": self.clients,
-            "requests": requests.into_iter().collect::<Vec<_>>(),
-            "clients": clients.into_iter().collect::<Vec<_>>(),
-            "writes": writes.into_iter().collect::<Vec<_>>(),
+            "requests": requests.collect::<Vec<_>>(),
+            "clients": clients.collect::<Vec<_>>(),
+            "writes": writes.collect::<Vec<_>>(),
         })
         .to_string()
     }

@@ -85,7 +85,7 @@ impl Undo {
         let done = context.client.write(request).await?;
         if !done.is_done && found.restored + found.deleted > 0 {
             let left_out = done.keys.iter().filter_map(left_out_line);
-            let reasons = left_out.into_iter().collect::<Vec<_>>().join("\n");
+            let reasons = left_out.collect::<Vec<_>>().join("\n");
             return Err(Failure::error(format!(
                 "nothing was written because the keys can no longer be restored:\n{reasons}"
             )));

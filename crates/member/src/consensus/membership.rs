@@ -168,7 +168,7 @@ impl Consensus {
         if !self.may_change_members() {
             return;
         }
-        let mut voting: Vec<_> = voting.into_iter().collect();
+        let mut voting: Vec<_> = voting.collect();
         voting.sort_by_key(|member| rank(member));
         let id = voting.last().expect("more members than the size").id;
         if self.with_view(now, |view| view.check_remove(id)).is_err()

@@ -44,7 +44,7 @@ impl Lineage {
     /// Returns `ID=HASH,...`, in hexadecimal.
     pub fn encode(&self) -> String {
         let pairs = self.0.iter().map(|(id, hash)| format!("{id:x}={hash:x}"));
-        pairs.into_iter().collect::<Vec<_>>().join(",")
+        pairs.collect::<Vec<_>>().join(",")
     }
 
     /// Reads the text of [`Self::encode`].

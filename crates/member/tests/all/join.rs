@@ -34,7 +34,7 @@ fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> Step {
         url: status.peer_urls[0].clone(),
         status: ServerStatus::decode(status.encode().into()).expect("a valid status"),
     });
-    let step = server.decide(Monotonic(now_ms), &probes.into_iter().collect::<Vec<_>>());
+    let step = server.decide(Monotonic(now_ms), &probes.collect::<Vec<_>>());
     if let Step::Record(agreement) = &step {
         server.recorded(agreement.clone());
     }

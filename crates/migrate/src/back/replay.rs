@@ -95,7 +95,7 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
     let response = match etcd.request(request.clone(), false).await {
         Err(error) if error.reason == Some(Reason::LeaseNotFound) => {
             let ids = writes.iter().map(|kv| kv.lease).filter(|id| *id != 0);
-            for id in ids.into_iter().collect::<BTreeSet<_>>() {
+            for id in ids.collect::<BTreeSet<_>>() {
                 let ttl = ENDED_TTL_S;
                 leases::grant(etcd, Lease { id, ttl }).await?;
             }

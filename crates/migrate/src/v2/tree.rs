@@ -275,7 +275,7 @@ mod tests {
                 node.expect("a node").path.escape_ascii()
             )
         });
-        writes.into_iter().collect::<Vec<_>>().join(", ")
+        writes.collect::<Vec<_>>().join(", ")
     }
 
     #[test]

@@ -152,7 +152,7 @@ impl Endpoint {
         let urls = urls.iter().filter(|url| is_checked && is_tls(url));
         let hosts = urls.map(Url::server_name);
         let wrong = hosts.filter(|host| !certificate::is_for(cert, host));
-        let wrong: BTreeSet<_> = wrong.into_iter().collect();
+        let wrong: BTreeSet<_> = wrong.collect();
         let certificate::Subjects {
             mut names,
             addresses,

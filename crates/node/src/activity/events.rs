@@ -320,7 +320,7 @@ mod tests {
                 let mark = if event.is_problem { "!" } else { "" };
                 format!("{} {}{mark}", event.member_name, event.text)
             });
-            assert_eq!(texts.into_iter().collect::<Vec<_>>(), expected);
+            assert_eq!(texts.collect::<Vec<_>>(), expected);
         }
     }
 

@@ -216,7 +216,7 @@ impl Recovery {
             .keys()
             .filter(|key| self.candidates[*key].is_selected)
             .flat_map(|key| self.selection.dependencies(key));
-        let needed: BTreeSet<_> = needed.into_iter().collect();
+        let needed: BTreeSet<_> = needed.collect();
         let notes = self.terminating.iter().filter_map(|(key, beginning)| {
             let list = match lists.get(key) {
                 Some(list) => format!("are missing: {list}"),

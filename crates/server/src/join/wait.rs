@@ -136,7 +136,7 @@ impl WaitingServer {
             .map(|(url, reason)| format!("{url}: {reason}"));
         (
             self.joiner().decide(self.now(), &probes),
-            failures.into_iter().collect::<Vec<_>>().join("; "),
+            failures.collect::<Vec<_>>().join("; "),
         )
     }
 

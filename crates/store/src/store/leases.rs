@@ -62,7 +62,7 @@ impl Store {
         let logged = self
             .lease_times()
             .filter(|lease| lease.ends.is_some() && !lease.is_paused());
-        for lease in logged.into_iter().collect::<Vec<_>>() {
+        for lease in logged.collect::<Vec<_>>() {
             self.set_lease_end(lease.id, None);
         }
     }

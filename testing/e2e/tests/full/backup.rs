@@ -322,10 +322,7 @@ fn a_backup_catches_up_with_3_200_entries_and_copies_51_200_versions() {
             scope.spawn(move || {
                 for number in 0..100 {
                     let puts = (0..16).map(|key| put(format!("{writer}/{number}/{key}")));
-                    member.call(
-                        "kv/txn",
-                        json!({"success": puts.into_iter().collect::<Vec<_>>()}),
-                    );
+                    member.call("kv/txn", json!({"success": puts.collect::<Vec<_>>()}));
                 }
             });
         }

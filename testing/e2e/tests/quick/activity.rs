@@ -69,7 +69,7 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         });
-        cells.into_iter().collect::<Vec<_>>()
+        cells.collect::<Vec<_>>()
     };
     let row = wait_for("the watcher", || watchers().pop());
     assert_eq!(row[0], "m1");

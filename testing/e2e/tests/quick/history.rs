@@ -285,7 +285,7 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
             .text
             .contains("revisions 5 to 6 are not in the backup");
         assert_eq!(output.code, Some(has_gap.into()), "{}", output.text);
-        (revisions.into_iter().collect::<String>(), has_gap)
+        (revisions.collect::<String>(), has_gap)
     };
     assert_eq!(history("--before=4"), ("32".into(), false));
     assert_eq!(history("--before=7"), ("432".into(), true));

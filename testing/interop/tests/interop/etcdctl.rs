@@ -71,10 +71,7 @@ fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> 
                 let words = ["etcdctl member add", "[127.0.0.1]"];
                 Release::V3_4.skips(step) || words.iter().any(|word| step.command.contains(word))
             };
-            let steps: Vec<_> = steps
-                .filter(|step| !is_left_out(step))
-                .into_iter()
-                .collect();
+            let steps: Vec<_> = steps.filter(|step| !is_left_out(step)).collect();
             let members = [single(&server(), &[tenant::DOMAIN])];
             let play = || {
                 play(

@@ -84,7 +84,7 @@ fn start_prometheus(dir: &Path, members: &[Member], port: u16) -> Result<Process
          rule_files: ['{}']\n\
          scrape_configs: [{{job_name: quorate, static_configs: [{{targets: [{}]}}]}}]\n",
         rules.display(),
-        targets.into_iter().collect::<Vec<_>>().join(", ")
+        targets.collect::<Vec<_>>().join(", ")
     );
     std::fs::write(dir.join("prometheus.yaml"), config)?;
     let mut command = Command::new("prometheus");

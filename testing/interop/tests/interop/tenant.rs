@@ -24,10 +24,7 @@ pub(crate) fn run_inside<T: Send>(members: &[Member], test: impl FnOnce() -> T +
     let names = members
         .iter()
         .map(|member| format!(" tested.{}.etcd.test", member.name));
-    let hosts = format!(
-        "127.0.0.1 localhost {HOST}{}\n",
-        names.into_iter().collect::<String>()
-    );
+    let hosts = format!("127.0.0.1 localhost {HOST}{}\n", names.collect::<String>());
     let file = first.path("hosts");
     std::fs::write(&file, hosts).expect("a scratch directory");
     let (port, (is_running, has_ended)) = (first.client.number, mpsc::channel::<()>());

@@ -92,13 +92,12 @@ impl Bench<'_> {
         let entries = servers
             .iter()
             .map(|server| server.member.initial_cluster.as_str());
-        let initial_cluster = entries.into_iter().collect::<Vec<_>>().join(",");
+        let initial_cluster = entries.collect::<Vec<_>>().join(",");
         let servers = servers.into_iter().zip(flags).map(|(mut server, flags)| {
             server.member.initial_cluster.clone_from(&initial_cluster);
             server.spawn(flags)
         });
         servers
-            .into_iter()
             .collect::<Vec<_>>()
             .into_iter()
             .map(Secured::ready)

@@ -39,7 +39,7 @@ pub(super) fn common_log<'a>(history: &'a History, violations: &mut Violations) 
     let mut log = Log::default();
     for api in [Api::V3, Api::V2] {
         let logs = history.logs.iter().filter(|watch| watch.api == api);
-        let logs: Vec<_> = logs.into_iter().collect();
+        let logs: Vec<_> = logs.collect();
         let Some((first, others)) = logs.split_first() else {
             continue;
         };

@@ -293,7 +293,7 @@ impl Site {
             .servers()
             .into_iter()
             .filter(|index| self.hosts[*index].process.is_some());
-        let running: Vec<_> = running.into_iter().collect();
+        let running: Vec<_> = running.collect();
         let key = |index: &&usize| {
             let host = &self.hosts[**index];
             (

@@ -448,7 +448,7 @@ impl Site {
     fn set_force_flag(&mut self, index: usize, despite_leader: bool) {
         self.kill(index, NEVER);
         let running = (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_some());
-        let running: Vec<_> = running.into_iter().collect();
+        let running: Vec<_> = running.collect();
         let reads: Vec<_> = running
             .iter()
             .map(|host| (*host, self.hosts[*host].read()))

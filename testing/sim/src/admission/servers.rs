@@ -133,7 +133,7 @@ impl Site {
     fn resolve(&mut self) -> Vec<(Option<usize>, usize)> {
         let hosts = self.hosts.iter().enumerate();
         let hosts = hosts.filter_map(|(index, host)| Some((host.server.as_ref()?.seat, index)));
-        let mut hosts: Vec<_> = hosts.into_iter().collect();
+        let mut hosts: Vec<_> = hosts.collect();
         if self.deployment.lists_only_founders {
             hosts.retain(|(seat, _)| *seat < self.deployment.founders);
         }

@@ -69,7 +69,7 @@ impl BackupWorld {
     /// Elects any member. The former leader may not learn of that for some rounds.
     fn change_leader(&mut self, cluster: usize) {
         let candidates = (0..self.members.len()).filter(|id| self.members[*id].cluster == cluster);
-        let leader = *self.rng.pick(&candidates.into_iter().collect::<Vec<_>>());
+        let leader = *self.rng.pick(&candidates.collect::<Vec<_>>());
         let (isolated_until, now) = (self.within_rounds(6), self.now);
         let former = &mut self.members[self.histories[cluster].leader];
         former.leads_until = *self.rng.pick(&[now, isolated_until]);

@@ -105,7 +105,7 @@ impl BackupWorld {
     /// Kills the members for good. Their last requests may still take effect.
     fn wipe(&mut self, cluster: usize) {
         let ids = (0..self.members.len()).filter(|id| self.members[*id].cluster == cluster);
-        let ids: Vec<_> = ids.into_iter().collect();
+        let ids: Vec<_> = ids.collect();
         ids.iter().for_each(|id| self.restart(*id));
         for id in ids {
             let member = &mut self.members[id];

@@ -31,7 +31,7 @@ pub fn full_tenant(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
         let stores = cluster.ledger.model.stores();
         let alarms =
             stores.flat_map(|(id, model)| model.alarms.keys().map(move |alarm| (id, alarm.member)));
-        alarms.into_iter().collect::<Vec<_>>()
+        alarms.collect::<Vec<_>>()
     };
     let &(_, raiser) = (alarms(&cluster).first()).expect("ADMISSION-4: refused without an alarm");
     if cluster.rng.one_in(2) {

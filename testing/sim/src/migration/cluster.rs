@@ -126,7 +126,7 @@ impl NewCluster {
             .store()
             .running_leases()
             .filter(|lease| !lease.is_paused());
-        for lease in running.into_iter().collect::<Vec<_>>() {
+        for lease in running.collect::<Vec<_>>() {
             let restarted = now + lease.ttl_s.cast_unsigned() * 1_000;
             if *self.lease_ends.entry(lease.id).or_insert(restarted) <= now {
                 let revoked = self.apply(Operation::LeaseRevoke { id: lease.id }, now);

@@ -39,7 +39,7 @@ fn migrations_keep_their_invariants_on_each_rare_path() {
     .into_iter()
     .filter(|event| !events.contains(event));
     assert_eq!(
-        missing.into_iter().collect::<Vec<_>>(),
+        missing.collect::<Vec<_>>(),
         [""; 0],
         "no seed reaches these"
     );

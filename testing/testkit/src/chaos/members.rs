@@ -84,7 +84,7 @@ impl Cluster {
         let voters = cluster.size() - cluster.setup.replicas;
         let initial = |cluster: &Self, count| {
             let peers = (0..count).map(|at| format!("m{at}={}", cluster.peer_url(at)));
-            peers.into_iter().collect::<Vec<_>>().join(",")
+            peers.collect::<Vec<_>>().join(",")
         };
         for member in 0..voters {
             cluster.start_first(member, &initial(&cluster, voters), "new");

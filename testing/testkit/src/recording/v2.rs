@@ -108,7 +108,7 @@ impl Context {
         };
         let pairs = items(pairs).iter();
         let pairs = pairs.map(|pair| format!("{}={}", escape(&pair[0]), escape(&pair[1])));
-        pairs.into_iter().collect::<Vec<_>>().join("&")
+        pairs.collect::<Vec<_>>().join("&")
     }
 
     /// Converts a relative index, `+N` or `-N`, to an absolute one.

@@ -48,7 +48,7 @@ impl ClusterApi<'_> {
                 clock_ahead_ms,
             }
         });
-        let members: Vec<_> = members.into_iter().collect();
+        let members: Vec<_> = members.collect();
         MembersResponse {
             header: self.api.latest_header(),
             alarms: self::alarms(&alarms, &members),

@@ -40,10 +40,7 @@ fn samples_of_another_member_count_its_requests_but_not_those_of_operators() {
         };
         let members = response.members.iter();
         let totals = members.map(|member| (&member.name[..], requests(member)));
-        assert_eq!(
-            totals.into_iter().collect::<Vec<_>>(),
-            [("m1", 0), ("m2", 7)]
-        );
+        assert_eq!(totals.collect::<Vec<_>>(), [("m1", 0), ("m2", 7)]);
         let samples = &response.members[1].samples;
         assert!(samples.iter().any(|sample| sample.request_p99_us > 0));
         assert!(samples.iter().any(|sample| sample.sync_p99_us > 0));

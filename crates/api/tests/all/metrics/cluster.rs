@@ -72,7 +72,7 @@ impl Cluster {
     pub(crate) async fn start_member(&self, at: usize, state: ClusterState) -> Member {
         let urls = self.peers.iter().enumerate();
         let urls = urls.map(|(at, peer)| format!("m{}={}", at + 1, peer.url));
-        let all = parse_peer_urls(&urls.into_iter().collect::<Vec<_>>().join(",")).expect("URLs");
+        let all = parse_peer_urls(&urls.collect::<Vec<_>>().join(",")).expect("URLs");
         let mut listen_url = self.peers[at].to_listen_url();
         if !self.delay.is_zero() {
             let listener = TcpListener::bind(listen_url.address)

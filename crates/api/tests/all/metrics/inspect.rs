@@ -211,7 +211,7 @@ fn names_are_listed_in_pages() {
                 let response = inspect.names(request).await.expect("names").into_inner();
                 let names = response.names.iter();
                 let names = names.map(|name| str::from_utf8(name).expect("text").to_owned());
-                pages.push(names.into_iter().collect::<Vec<_>>());
+                pages.push(names.collect::<Vec<_>>());
                 from = response.next;
                 if from.is_empty() {
                     return pages;
@@ -316,7 +316,7 @@ fn space_and_writes_are_summed_by_prefix() {
             let groups = writes.groups.iter();
             let groups =
                 groups.map(|group| (str::from_utf8(&group.name).expect("text"), group.count));
-            assert_eq!(groups.into_iter().collect::<Vec<_>>(), expected);
+            assert_eq!(groups.collect::<Vec<_>>(), expected);
             assert_eq!(writes.first_at > 0, !expected.is_empty());
         }
         member.stop().await;
@@ -353,7 +353,7 @@ fn the_history_of_a_key_ends_at_the_compaction() {
                 (version.revision, version.version, version.value.len())
             };
             let versions = response.versions.iter().map(version);
-            (versions.into_iter().collect::<Vec<_>>(), response.more)
+            (versions.collect::<Vec<_>>(), response.more)
         };
         let all = [(5, 1, 500), (4, 0, 0), (3, 2, 1), (2, 1, 1)];
         assert_eq!(read(0, 0).await, (all.to_vec(), false));

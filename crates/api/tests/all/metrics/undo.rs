@@ -253,7 +253,7 @@ fn a_key_that_is_changed_after_the_difference_was_shown_is_not_overwritten() {
         let preview = session.undo(&of(mistake)).await.expect("a difference");
         let again = preview.keys.iter().map(|key| key.changed_again - mistake);
         assert_eq!(
-            (preview.changed_again, again.into_iter().collect::<Vec<_>>()),
+            (preview.changed_again, again.collect::<Vec<_>>()),
             (2, vec![1, 3])
         );
         let request = UndoRequest {
@@ -335,7 +335,7 @@ fn a_key_that_would_never_expire_is_left_out() {
             (b"/short/deleted", "it had a v2 TTL"),
             (b"lock/gone", "its lease 7 no longer exists"),
         ];
-        assert_eq!(left_out.into_iter().collect::<Vec<_>>(), expected);
+        assert_eq!(left_out.collect::<Vec<_>>(), expected);
         let keys = session.keys().await;
         let keys = keys
             .iter()
@@ -345,7 +345,7 @@ fn a_key_that_would_never_expire_is_left_out() {
             ("/short/changed", "1", 0),
             ("lock/held", "1", 8),
         ];
-        assert_eq!(keys.into_iter().collect::<Vec<_>>(), expected);
+        assert_eq!(keys.collect::<Vec<_>>(), expected);
         let changed = session.member.fetch("GET /v2/keys/short/changed").await;
         assert!(changed.body.contains("\"ttl\":"), "{}", changed.body);
         session.member.stop().await;

@@ -68,7 +68,7 @@ impl Cluster {
             let status = status.flat_map(|status| of_status(&name, status));
             clock(&name, member.clock_ahead_ms)
                 .into_iter()
-                .chain(status.into_iter().collect::<Vec<_>>())
+                .chain(status.collect::<Vec<_>>())
         });
         let all = [
             self.different_clusters(),
@@ -285,7 +285,7 @@ impl Cluster {
         let status: BTreeMap<_, _> = status.into_iter().collect();
         let inspected = self.inspected.members.iter();
         let inspected = inspected.filter_map(|m| Some((self.name(m.id), m.status.as_ref()?)));
-        let inspected: BTreeMap<_, _> = inspected.into_iter().collect();
+        let inspected: BTreeMap<_, _> = inspected.collect();
         let ms = |ms: u64| format!("{ms} ms");
         let differences = [
             difference("versions", "API version", &status, |status| {
@@ -313,7 +313,7 @@ pub(crate) fn backups(cluster: &MembersResponse) -> Vec<Finding> {
     let members = cluster.members.iter();
     let statuses =
         members.filter_map(|member| Some((member.name.clone(), member.status.as_ref()?)));
-    let statuses: BTreeMap<_, _> = statuses.into_iter().collect();
+    let statuses: BTreeMap<_, _> = statuses.collect();
     let failing = statuses.iter().filter_map(|(name, status)| {
         let BackupStatus { url, error, .. } = status.backup.as_ref()?;
         let problem = format!("{name} cannot write the backup to {url}: {error}");
@@ -336,13 +336,13 @@ fn difference<S>(
     value: impl Fn(&S) -> String,
 ) -> Option<Finding> {
     let values = members.iter().map(|(name, status)| (name, value(status)));
-    let values: Vec<_> = values.into_iter().collect();
+    let values: Vec<_> = values.collect();
     let different: BTreeSet<_> = values.iter().map(|(_, value)| value).collect();
     (different.len() > 1).then(|| {
         let values = values
             .iter()
             .map(|(name, value)| format!("{name}: {value}"));
-        let values = values.into_iter().collect::<Vec<_>>().join(", ");
+        let values = values.collect::<Vec<_>>().join(", ");
         let problem = format!("{what} differs between members ({values})");
         let action = match check {
             "versions" => "upgrade the remaining members, one at a time",

@@ -70,7 +70,7 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
         let words = line
             .split_whitespace()
             .take_while(|word| !word.starts_with('#'));
-        let words: Vec<_> = words.into_iter().collect();
+        let words: Vec<_> = words.collect();
         if words.is_empty() {
             continue;
         }

@@ -139,7 +139,7 @@ impl Operator {
                 format!("{}={}", at.name, at.peer_ur_ls[0])
             }
         });
-        let initial = named.into_iter().collect::<Vec<_>>().join(",");
+        let initial = named.collect::<Vec<_>>().join(",");
         self.cluster.start_first(slot, &initial, "existing");
 
         let votes = |listed: &[Listed]| {

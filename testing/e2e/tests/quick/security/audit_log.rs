@@ -249,7 +249,7 @@ fn auditlog_3_a_write_is_logged_after_its_client_has_left_and_at_a_stop() {
 fn puts(prefix: &str, count: usize, lease: i64) -> Value {
     let put = |number| json!({"key": base64(format!("{prefix}{number}")), "lease": lease});
     let ops = (0..count).map(|number| json!({"request_put": put(number)}));
-    json!({"success": ops.into_iter().collect::<Vec<_>>()})
+    json!({"success": ops.collect::<Vec<_>>()})
 }
 
 #[test]

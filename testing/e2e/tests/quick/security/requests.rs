@@ -243,10 +243,7 @@ fn a_txn_cannot_repeat_work_or_its_own_values_without_limit() {
     let put = |key: &str, value: &str| json!({"request_put": {"key": base64(key), "value": base64(value)}});
     for batch in 0..12 {
         let puts = (0..125).map(|number| put(&format!("/{batch}/{number}"), ""));
-        member.call(
-            "kv/txn",
-            json!({"success": puts.into_iter().collect::<Vec<_>>()}),
-        );
+        member.call("kv/txn", json!({"success": puts.collect::<Vec<_>>()}));
     }
     let value = "x".repeat(400_000);
     let revision = member.put("long", &value);

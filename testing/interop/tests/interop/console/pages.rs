@@ -96,10 +96,7 @@ fn only_new_keys_are_forecast_to_fill_the_quota() {
     let write = |prefix: usize| {
         let key = |number| base64(format!("/{prefix}/{number}"));
         let puts = (0..1_000).map(|number| json!({"request_put": {"key": key(number)}}));
-        member.call(
-            "kv/txn",
-            json!({"success": puts.into_iter().collect::<Vec<_>>()}),
-        );
+        member.call("kv/txn", json!({"success": puts.collect::<Vec<_>>()}));
     };
     (0..51).for_each(|_| write(0));
     page_with(

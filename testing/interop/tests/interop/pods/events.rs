@@ -178,7 +178,7 @@ fn all_lost_volumes_are_restored(node: &Node) {
     let minio = Minio::start_on(&programs, "0.0.0.0");
     let variables = minio.variables().into_iter();
     let variables = variables.map(|(name, value)| (name, value.replace("127.0.0.1", ADDRESS)));
-    let mut variables = Value::from_iter(variables);
+    let mut variables = variables.collect::<Value>();
     variables["AWS_REGION"] = "us-east-1".into();
     let secret = |name: &str, data: Value| {
         let metadata = json!({"name": name});

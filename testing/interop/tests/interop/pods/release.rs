@@ -140,7 +140,7 @@ impl<'a> Release<'a> {
     pub(super) fn lose_volumes(&self, ordinals: &[usize]) {
         let names = |prefix| {
             let names = ordinals.iter().map(|ordinal| format!("{prefix}-{ordinal}"));
-            names.into_iter().collect::<Vec<_>>().join(" ")
+            names.collect::<Vec<_>>().join(" ")
         };
         // Kubernetes keeps a claim until its pod is gone.
         self.0.run(&format!(
