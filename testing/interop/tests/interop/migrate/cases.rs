@@ -288,7 +288,7 @@ fn v2_and_v3_keys_are_migrated_together() -> Result<()> {
     );
     pair.migrate(
         "--cut-over --with-v2 --v2-hidden=/_hidden",
-        Ok("compared 6 keys"),
+        Ok("compared 6 v2 keys"),
     )?;
     ensure!(write()? == 401, "etcd accepts v2 writes after the cut-over");
     for (path, _, expected) in nodes {
