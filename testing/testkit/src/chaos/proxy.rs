@@ -107,7 +107,14 @@ impl Proxies {
 /// Accepts the connections to one member.
 async fn serve(proxies: Arc<Proxies>, listener: TcpListener, to: Member, port: u16) {
     while let Ok((stream, _)) = listener.accept().await {
-        match proxies.member_of(&stream) {
+        // The lookup reads every socket of the machine. On this thread, it would stall all links
+        // until the members reconnect, which causes more lookups.
+        let shared = Arc::clone(&proxies);
+        let lookup = tokio::task::spawn_blocking(move || (shared.member_of(&stream), stream));
+        let Ok((member, stream)) = lookup.await else {
+            return;
+        };
+        match member {
             Ok(Some(from)) => {
                 let (out, back) = (&proxies.gates[from][to], &proxies.gates[to][from]);
                 tokio::spawn(connection(stream, port, out.subscribe(), back.subscribe()));
