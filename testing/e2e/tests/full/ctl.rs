@@ -204,7 +204,6 @@ fn history_reads_a_thousand_versions_from_several_responses() {
         let versions = response["versions"].as_array().unwrap().iter();
         versions
             .map(|version| version["revision"].as_i64().unwrap())
-            .into_iter()
             .collect::<Vec<_>>()
     };
     assert_eq!(revisions(&[]), (993..=1002).rev().collect::<Vec<_>>());

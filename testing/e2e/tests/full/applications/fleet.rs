@@ -117,12 +117,7 @@ fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
         Ok((fleet.running()? == requested).then_some(()))
     });
     let running = fleet.running()?;
-    let wrong = || {
-        running
-            .symmetric_difference(&requested)
-            .into_iter()
-            .collect::<Vec<_>>()
-    };
+    let wrong = || running.symmetric_difference(&requested).collect::<Vec<_>>();
     runs.with_context(|| format!("wrong: {:?}", wrong()))?;
     let twice = fs::read_to_string(fleet.dir.join("locks.twice")).unwrap_or_default();
     ensure!(twice.is_empty(), "ran twice at once: {twice}");
