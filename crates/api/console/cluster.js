@@ -128,13 +128,13 @@ export function memberProblems(member, alarms) {
   else if (member.status && !status.is_disk_short && free < Math.min(MIN_FREE_BYTES, Number(status.db_size ?? 0))) add(`has only ${size(free)} of disk space left.`, freeSpace);
   for (const { work, stuck_ms: stuck = 0, cause } of status.work_problems ?? []) {
     const state = Number(stuck) > 0 ? `has made no progress for ${duration(Number(stuck) / 1000)}` : "keeps failing";
-    if (work === "log") add(`has a stalled disk: its log ${state}.`, "Check its volume. Do not stop any other member.");
-    else add(`has a background task (${work}) that ${state}: ${cause}.`, "Run quoratectl doctor.");
+    if (work === "log") add(`has a stalled disk: its log writer ${state}.`, "Check its volume. Do not stop any other member.");
+    else add(`reports that its ${work} task ${state}: ${cause}.`, "Run quoratectl doctor.");
   }
   for (const { file, days_left: days = 0 } of status.certificates ?? []) {
     if (days >= CERTIFICATE_DAYS) continue;
-    const when = days < 0 ? "has expired" : `expires in ${plural(days, "day")}`;
-    add(`has a certificate that ${when}: ${file}.`, "Replace the file. The member reloads it automatically.");
+    const when = days < 0 ? "an expired certificate" : `a certificate that expires in ${plural(days, "day")}`;
+    add(`has ${when}: ${file}.`, "Replace the file. The member reloads it automatically.");
   }
   if (ahead > MAX_CLOCK_MS) {
     const action = "Check time synchronization (NTP) on its host.";

@@ -144,7 +144,7 @@ function MostWritten({ prefix }) {
     <section>
       <h2>Most-written keys</h2>
       <${Table} label="Most-written keys" columns=${written} rows=${rows} id=${({ name }) => name} />
-      <p class="quiet">Based on the last ${plural(data.total.count, "write")}. Each write adds a version to the history.</p>
+      <p class="quiet">Based on ${plural(data.total.count, "recent write")}. Each write adds a version to the history.</p>
     </section>`;
 }
 

@@ -54,8 +54,8 @@ async function write({ key, mod_revision: revision }, { max, holders, since }, r
 }
 
 async function free(row, document, holder, reload) {
-  const text = "Only do this if the machine is back up or permanently gone. Otherwise, more "
-    + "machines than allowed could be down at the same time.";
+  const text = "Only do this if the machine is back up or permanently gone. Otherwise, too "
+    + "many machines could be down at once.";
   if (!(await confirm(`Release the slot held by ${holder}?`, text, "Release slot"))) return;
   const { [holder]: _, ...since } = document.since;
   await write(row, { ...document, since, holders: document.holders.filter((one) => one !== holder) }, reload);
@@ -97,7 +97,7 @@ export function Reboot() {
   const { data, error, reload } = useLive(load, [], 5);
   const rebooting = data?.reduce((sum, row) => sum + (parse(row.value)?.holders.length ?? 0), 0);
   return html`
-    <${Heading} title="Reboot lock" note=${data?.length > 0 && `${plural(rebooting, "machine")} may be rebooting now.`} />
+    <${Heading} title="Reboot lock" note=${data?.length > 0 && `${plural(rebooting, "reboot slot")} in use.`} />
     <${Failure} error=${error} />
     ${data && !data.length && html`
       <p class="empty">No machine has used the reboot lock yet. It limits how many machines reboot at the same time. To get started:</p>

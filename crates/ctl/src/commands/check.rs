@@ -30,11 +30,11 @@ const MAX_STDDEV_S: f64 = 0.1;
 pub(crate) enum Check {
     /// Check that the cluster can sustain a write load for one minute.
     ///
-    /// The loads are 150 (s), 1,000 (m), 8,000 (l) and 15,000 (xl) writes per second.
+    /// Workloads: 150 (s), 1,000 (m), 8,000 (l) and 15,000 (xl) writes per second.
     Perf(Options),
     /// Measure the first endpoint's memory usage after writing test keys.
     ///
-    /// The loads are 10,000 (s), 100,000 (m), 1 million (l) and 3 million (xl) keys of 1 KiB each.
+    /// Workloads: 10,000 (s), 100,000 (m), 1 million (l) and 3 million (xl) keys of 1 KiB each.
     Datascale(Options),
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Elect {
     /// Command to run while leader.
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
-    /// Print the leader and each change, without campaigning.
+    /// Watch for leader changes without campaigning.
     #[arg(short, long)]
     listen: bool,
     /// Seconds until a failed leader is replaced.

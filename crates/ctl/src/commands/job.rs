@@ -30,7 +30,7 @@ pub(crate) enum Job {
     Cancel {
         #[arg(value_parser = parse_id)]
         id: u64,
-        /// Delete a move's copy even if it is already prepared.
+        /// When canceling a move, delete even a prepared copy.
         ///
         /// If the old cluster has committed the move, neither cluster will serve the tenant.
         #[arg(long)]

@@ -11,8 +11,8 @@ use crate::print::Text;
 
 /// Write a key.
 ///
-/// If VALUE is omitted, it is read from standard input. If it starts with `-`, write: put KEY --
-/// VALUE.
+/// If VALUE is omitted, it is read from standard input. If it starts with `-`, use `put KEY --
+/// VALUE`.
 #[derive(clap::Args)]
 pub(crate) struct Put {
     /// Key and value.

@@ -143,8 +143,6 @@ pub(super) fn wrap(text: &str) -> String {
 }
 
 fn older_name(flag: &Flag) -> String {
-    let older = flag
-        .older_name
-        .map(|name| format!(" Older name: --{name}."));
+    let older = flag.older_name.map(|name| format!(" Formerly --{name}."));
     older.unwrap_or_default()
 }

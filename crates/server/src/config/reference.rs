@@ -61,7 +61,7 @@ fn text() -> String {
                 (kind(flag.kind), code(flag.default), marked_up(flag.doc));
             out += &format!("| `--{name}`<br>`{variable}` | {kind} | {default} | {meaning}");
             if let Some(older) = flag.older_name {
-                out += &format!(" Older name: `--{older}`.");
+                out += &format!(" Formerly `--{older}`.");
             }
             out += " |\n";
         }

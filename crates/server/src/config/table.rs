@@ -138,7 +138,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
             "Create a new cluster from another cluster's continuous backup, without modifying \
              that backup. Ignored if any server or --backup-to already has data."),
         flag("restore-at", Text, "",
-            "Revision or time to restore with --restore-from, such as 2026-12-24T18:30:00Z."),
+            "Revision or time to restore to when using --restore-from, such as 2026-12-24T18:30:00Z."),
         flag("restore-generation", Uint, "0",
             "Backup generation for --restore-from. 0 selects the newest."),
         flag("shutdown-wait", Duration, "20s",
@@ -226,7 +226,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
              revisions (revision)."),
         flag("auto-compaction-retention", Text, "",
             "How much history to keep: hours, a duration, or a number of revisions. 0 disables \
-             auto-compaction. Default: 1h, but at least 1000 revisions."),
+             auto-compaction. Default: 1h or 1000 revisions, whichever keeps more."),
     ]),
     ("Backups", &[
         flag("backup-to", Text, "",
@@ -375,7 +375,7 @@ const PEERS: &str = "heartbeats detect unresponsive members";
 const BEHIND: &str = "the log kept for slow members is limited by size, not entry count";
 const DOWNGRADE: &str = "Quorate does not use etcd's downgrade procedure";
 const LEASES: &str = "a new leader always knows each lease's remaining TTL";
-const SAN: &str = "a client's address is never compared with its certificate, as in etcd";
+const SAN: &str = "like etcd, Quorate never checks a client's address against its certificate";
 const DISCOVERY: &str = "discovery retries until it succeeds";
 const KEEPALIVE: &str =
     "idle connections are checked by TCP keepalive, and clients may ping at any rate";

@@ -313,7 +313,7 @@ pub struct Restore {
     /// to the location.
     #[arg(long)]
     pub new_generation: bool,
-    /// The encryption key of the continuous backup.
+    /// Key file for an encrypted backup.
     #[arg(
         long,
         value_name = "FILE",

@@ -105,13 +105,13 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
 fn help(limit: Limit) -> &'static str {
     match limit {
         Limit::QuotaBytes => "Storage quota; exceeding it raises NOSPACE",
-        Limit::HistoryBytes => "Memory for history before it is compacted",
+        Limit::HistoryBytes => "History size that triggers compaction",
         Limit::Keys => "Maximum number of keys",
         Limit::Leases => "Maximum number of leases",
         Limit::KeysPerWrite => "Keys touched per write, and keys per lease",
         Limit::Watches => "Watches per member",
         Limit::Connections => "Connections per member",
-        Limit::MemoryBytes => "Memory limit for data and connections (each)",
+        Limit::MemoryBytes => "Memory limit per pool: data, connections",
         Limit::LogBytesPerSecond => "Average log write rate",
     }
 }
