@@ -239,7 +239,7 @@ fn members(entries: &[Entry]) -> Result<PeerUrls, DiscoveryError> {
     for entry in entries {
         let one = parse_peer_urls(&entry.pairs);
         let one = one.map_err(|error| DiscoveryError::InvalidEntry(error.to_string()))?;
-        if one.is_empty() {
+        if one.is_empty() || one.contains_key("") {
             return Err(DiscoveryError::InvalidEntry(entry.id.clone()));
         }
         for (name, urls) in one {

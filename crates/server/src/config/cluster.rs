@@ -79,6 +79,7 @@ pub enum ClusterState {
 }
 
 /// Reads `name=URL` pairs that are separated by commas. A name with several URLs has several pairs.
+/// The name is empty for a member that has not started yet, as in the output of `member add`.
 ///
 /// # Errors
 /// For the first invalid pair.
@@ -86,8 +87,7 @@ pub fn parse_peer_urls(text: &str) -> Result<PeerUrls, SettingError> {
     let mut members = PeerUrls::new();
     for pair in list::<Vec<_>>(text) {
         let parts = pair.split_once('=');
-        let Some((name, url)) = parts.filter(|(name, url)| !name.is_empty() && !url.is_empty())
-        else {
+        let Some((name, url)) = parts.filter(|(_, url)| !url.is_empty()) else {
             return invalid(format!("{pair:?} does not have the form name=URL"));
         };
         let urls = members.entry(name.to_owned()).or_default();
@@ -148,7 +148,7 @@ mod tests {
             peer_urls_text(&members),
             "a=http://a:2,b=http://a:3,b=http://b:1,b=http://b:1"
         );
-        for text in ["a", "a=", "=http://a:1"] {
+        for text in ["a", "a=", "="] {
             let error = parse_peer_urls(text).unwrap_err();
             assert_eq!(
                 error.to_string(),

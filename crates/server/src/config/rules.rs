@@ -297,6 +297,9 @@ fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> 
         return invalid("both --discovery-token and --discovery-endpoints must be set");
     }
     let members = parse_peer_urls(settings.text("initial-cluster"))?;
+    if members.contains_key("") && settings.text("initial-cluster-state") != "existing" {
+        return invalid("every member of a new cluster needs a name in --initial-cluster");
+    }
     let sources = [
         (!members.is_empty()).then_some(InitialCluster::Static(members)),
         settings

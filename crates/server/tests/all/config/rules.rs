@@ -109,6 +109,7 @@ fn the_initial_cluster_has_one_source() {
         "--initial-cluster default",
         "\"default\" does not have the form name=URL",
     );
+    assert_refused("--initial-cluster =http://a:1", "needs a name");
     assert_refused("--name=", "--name must not be empty");
     assert_eq!(
         served("--discovery http://d:1/t/").initial_cluster,
