@@ -2,7 +2,8 @@
 #![no_main]
 
 use quorate_log::{
-    CheckpointWriter, Config, DirectoryId, Journal, MemoryDisk, newest_checkpoint, prepare_segment,
+    Batches, CheckpointWriter, Config, DirectoryId, Journal, MemoryDisk, newest_checkpoint,
+    prepare_segment,
 };
 use quorate_member::StateMachine;
 use quorate_store::Loader;
@@ -15,10 +16,10 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let config = Config {
         segment_bytes: 8 << 10,
     };
-    prepare_segment(&files, DIRECTORY, 1, config.segment_bytes).expect("memory");
+    prepare_segment(&files, DIRECTORY, 1, config.segment_bytes, Batches::Small).expect("memory");
     let (mut journal, _) = Journal::open(files.clone(), DIRECTORY, config, None).expect("fresh");
     let position = journal.position_for(INDEX, 0);
-    let mut state_machine = StateMachine::genesis([]);
+    let state_machine = StateMachine::genesis([]);
     let meta = StateMachine::meta(state_machine.format(), state_machine.time());
     let mut cursor = state_machine.state().begin_walk();
     let mut writer = CheckpointWriter::begin(files.clone(), DIRECTORY, INDEX, 1, &position, &meta)

@@ -2,8 +2,8 @@
 //! the writer's own would be looked at.
 #![no_main]
 
+use quorate_log::{Batches, prepare_segment, segment_name};
 use quorate_log::{Config, DirectoryId, Entry, EntryKind, HardState, Journal, MemoryDisk};
-use quorate_log::{prepare_segment, segment_name};
 
 const DIRECTORY: DirectoryId = DirectoryId([7; 16]);
 const SEGMENT_BYTES: u32 = 8 << 10;
@@ -14,7 +14,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     };
     let files = MemoryDisk::default();
     for number in [1, 2] {
-        prepare_segment(&files, DIRECTORY, number, SEGMENT_BYTES).expect("memory");
+        prepare_segment(&files, DIRECTORY, number, SEGMENT_BYTES, Batches::Small).expect("memory");
     }
     // Some batches of our own, and the input somewhere over them.
     let (mut journal, _) = Journal::open(files.clone(), DIRECTORY, config, None).expect("fresh");
