@@ -146,8 +146,9 @@ async fn match_members(
     let mut members = Vec::new();
     let mut local_member = None;
     let mut unmatched = None;
+    let entries = split_unnamed(&listed.members, &info.members);
     for one in &info.members {
-        match listed_as(one, listed, deadline).await {
+        match listed_as(one, &entries, deadline).await {
             Ok(entry) => {
                 if entry.id == listed.member_id {
                     local_member = Some(one);
@@ -171,7 +172,7 @@ async fn match_members(
             super::local_member(listed).peer_urls.join(",")
         ),
     };
-    let (here, there) = (listed.members.len(), info.members.len());
+    let (here, there) = (entries.len(), info.members.len());
     if here != there {
         return Err(BootError::Mismatch(format!(
             "member count is unequal: --initial-cluster has {here}, the cluster at {url} has \
@@ -199,6 +200,25 @@ async fn match_members(
     })
 }
 
+/// Returns `listed` with one entry per unnamed member. `member add` prints `=URL` for each of them,
+/// so only the cluster knows which of those URLs belong together.
+fn split_unnamed(listed: &[MemberInfo], cluster: &[MemberInfo]) -> Vec<MemberInfo> {
+    let mut entries = Vec::new();
+    for mut entry in listed.iter().cloned() {
+        for member in cluster.iter().filter(|_| entry.name.is_empty()) {
+            let urls = &member.peer_urls;
+            if urls.iter().all(|url| entry.peer_urls.contains(url)) {
+                entry.peer_urls.retain(|url| !urls.contains(url));
+                entries.push(member.clone());
+            }
+        }
+        if !entry.peer_urls.is_empty() {
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
 #[derive(Debug, thiserror::Error)]
 #[error(
     "PeerURLs: no match found for existing member ({id:x}, {urls:?}), last resolver error ({last})"
@@ -212,11 +232,11 @@ struct NotListed {
 /// The entry of `listed` that has this member's URLs.
 async fn listed_as<'a>(
     member: &MemberInfo,
-    listed: &'a Plan,
+    listed: &'a [MemberInfo],
     deadline: Instant,
 ) -> Result<&'a MemberInfo, NotListed> {
     let mut last = String::new();
-    for entry in &listed.members {
+    for entry in listed {
         match address::compare(&member.peer_urls, &entry.peer_urls, deadline).await {
             Ok(()) => return Ok(entry),
             Err(difference) => last = difference.to_string(),

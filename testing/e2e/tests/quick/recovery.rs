@@ -415,19 +415,19 @@ fn a_refused_copy_stays_refused_when_it_is_restarted() {
 
 /// `member add` prints `=URL` for a member that has not published its name yet.
 #[test]
-fn a_member_joins_while_another_has_no_name_yet() {
-    let mut members = Member::group::<3>();
+fn a_member_joins_while_others_have_no_name_yet() {
+    let mut members = Member::group::<4>();
     Member::connect(&mut members[..1]);
-    let [first, unnamed, last] = &mut members;
-    first.start(&["--max-learners=2"]);
+    let [first, second, third, last] = &mut members;
+    first.start(&["--max-learners=3"]);
     first.wait_ready();
-    for url in [unnamed.peer.url(), last.peer.url()] {
+    for url in [second.peer.url(), third.peer.url(), last.peer.url()] {
         first.call(
             "cluster/member/add",
             json!({"peerURLs": [url], "isLearner": true}),
         );
     }
-    last.initial_cluster = last.initial_cluster.replace("m1=", "=");
-    last.start(&[JOIN, "--max-learners=2"]);
+    last.initial_cluster = last.initial_cluster.replace("m1=", "=").replace("m2=", "=");
+    last.start(&[JOIN, "--max-learners=3"]);
     last.process().wait_for_log("published local member");
 }
