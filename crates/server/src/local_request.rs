@@ -4,6 +4,7 @@
 //! access to the data is the only authority that can be checked. The server writes the result to
 //! another file.
 
+use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -115,6 +116,24 @@ impl LocalRequest {
                 return content;
             }
         }
+    }
+
+    /// Rejects every request, so that the command does not have to time out.
+    pub(crate) async fn reject_all(&'static self, path: &Path, reason: &'static str) -> Infallible {
+        loop {
+            self.receive(path).await;
+            let path = path.to_owned();
+            let _ = tokio::task::spawn_blocking(move || self.reject(&path, reason)).await;
+        }
+    }
+
+    /// Informs the command that its request has no effect.
+    pub(crate) fn reject(&self, path: &Path, reason: &str) {
+        let _ = self.remove(path);
+        self.respond(
+            path,
+            &format!("request rejected, nothing was changed: {reason}"),
+        );
     }
 
     /// Takes the request, or withdraws it. Only one of the server and the command can succeed.

@@ -145,10 +145,11 @@ impl RootPassword {
 
 /// Executes the requests of `quorate util reset-root-password`.
 pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible {
-    let Some(file) = file else {
-        return std::future::pending().await;
-    };
     let data_dir = &node.config().data_dir;
+    let Some(file) = file else {
+        let reason = "restart this server with --root-password-file first";
+        return RESET_ROOT_PASSWORD.reject_all(data_dir, reason).await;
+    };
     // The request of a command that was interrupted while no member ran must not act much later.
     let _ = RESET_ROOT_PASSWORD.remove(data_dir);
     loop {

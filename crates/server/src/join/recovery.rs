@@ -31,10 +31,8 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Rejects every request, on a server that runs without `--join`.
 pub(crate) async fn reject_requests(config: &Config) -> Infallible {
     let reason = "this server runs without --join: restart it once with --force-new-cluster";
-    loop {
-        FORCE_NEW_CLUSTER.receive(&config.member.data_dir).await;
-        refuse(config, reason);
-    }
+    let data_dir = &config.member.data_dir;
+    FORCE_NEW_CLUSTER.reject_all(data_dir, reason).await
 }
 
 /// Waits for a request that may act, and accepts it.
@@ -181,11 +179,7 @@ pub(crate) async fn finish(config: &Config, cluster_id: u64) {
 
 /// Informs the command that its request has no effect.
 pub(crate) fn refuse(config: &Config, reason: &str) {
-    let _ = FORCE_NEW_CLUSTER.remove(&config.member.data_dir);
-    report(
-        config,
-        &format!("request rejected, nothing was changed: {reason}"),
-    );
+    FORCE_NEW_CLUSTER.reject(&config.member.data_dir, reason);
 }
 
 fn report(config: &Config, text: &str) {
