@@ -13,8 +13,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Counts the failed attempts since the copy last made progress.
 #[derive(Default)]
 pub(crate) struct Backoff {
-    /// Whether the copy has read data from etcd since its last failure.
-    has_attempted: Cell<bool>,
+    /// When the copy began to read data from etcd; `None` if it has not since its last failure.
+    attempted_at: Cell<Option<Duration>>,
     failures: Cell<u32>,
     /// The highest revision that the copy has reached.
     revision: Cell<i64>,
@@ -22,8 +22,8 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// Records that both clusters respond, so etcd is about to send a snapshot or a backlog.
-    pub(crate) fn begin_attempt(&self) {
-        self.has_attempted.set(true);
+    pub(crate) fn begin_attempt(&self, now: Duration) {
+        self.attempted_at.set(Some(now));
     }
 
     /// Records that the copy is healthy.
@@ -32,9 +32,10 @@ impl Backoff {
     }
 
     /// Records a failure with the copy at `revision`, and returns the extra pause, if any.
-    pub(crate) fn fail(&self, command: &Migrate, revision: i64) -> Option<Duration> {
+    pub(crate) fn fail(&self, command: &Migrate, revision: i64, now: Duration) -> Option<Duration> {
+        let attempted_at = self.attempted_at.take()?;
         // Clients may be waiting for a cut-over, which has its own deadline.
-        if !self.has_attempted.take() || command.cut_over {
+        if command.cut_over {
             return None;
         }
         if revision > self.revision.get() {
@@ -46,6 +47,10 @@ impl Backoff {
         } else {
             (10, MAX_PAUSE)
         };
+        // An idle source has no new revisions, but its occasional disconnects must not add up.
+        if now > attempted_at + max_pause {
+            self.reset();
+        }
         let failures = self.failures.replace(self.failures.get() + 1);
         let seconds = 2_u64.saturating_pow(failures.checked_sub(fast_retries)?);
         Some(Duration::from_secs(seconds).min(max_pause))
@@ -69,14 +74,20 @@ mod tests {
             let command = Migrate::try_parse_from(words.into_iter().chain(flag)).unwrap();
             let backoff = Backoff::default();
             let fail = |revision| {
-                backoff.begin_attempt();
-                backoff.fail(&command, revision)
+                backoff.begin_attempt(Duration::ZERO);
+                backoff.fail(&command, revision, Duration::ZERO)
             };
             let pauses: Vec<_> = (0..1_000).map(|_| fail(5)).collect();
             assert!(pauses.is_sorted());
             assert_eq!((pauses[0], pauses[999]), (None, longest));
-            assert_eq!(backoff.fail(&command, 5), None, "an outage reads no data");
+            let pause = backoff.fail(&command, 5, Duration::ZERO);
+            assert_eq!(pause, None, "an outage reads no data");
             assert_eq!(fail(6), None);
+            for hour in 0..1_000 {
+                backoff.begin_attempt(Duration::from_hours(hour));
+                let pause = backoff.fail(&command, 6, Duration::from_hours(hour + 1));
+                assert_eq!(pause, None, "an idle source is not stuck");
+            }
         }
     }
 }

@@ -94,15 +94,17 @@ async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(
     let backoff = &Backoff::default();
     let verifier = command.verify.then(|| Verifier::new(pair, backoff));
     let step = async || {
-        if v2::is_only_api(source, command).await? {
-            return advance_v2(pair, stopped_by).await;
-        }
         let verifier = verifier.as_ref();
-        let result = advance(pair, stopped_by, copy_again.get(), backoff, verifier).await;
+        let result = if v2::is_only_api(source, command).await? {
+            advance_v2(pair, stopped_by, backoff).await
+        } else {
+            let result = advance(pair, stopped_by, copy_again.get(), backoff, verifier).await;
+            copy_again.set(matches!(result, Err(Stop::CopyAgain)));
+            result
+        };
         if let Err(stop) = &result {
             before_retry(pair, stop, backoff, verifier).await;
         }
-        copy_again.set(matches!(result, Err(Stop::CopyAgain)));
         result
     };
     let work = async {
@@ -138,8 +140,8 @@ async fn before_retry(
     if let Some(verifier) = verifier {
         verifier.record_error(error);
     }
-    if let Some(pause) = backoff.fail(command, target.revision()) {
-        let env = &source.env;
+    let env = &source.env;
+    if let Some(pause) = backoff.fail(command, target.revision(), env.host.now()) {
         env.note(format_args!("{error}; waiting {} s", pause.as_secs()));
         env.host.sleep(pause).await;
     }
@@ -186,7 +188,7 @@ async fn advance(
         v2::check(pair).await?;
         check_alarms(source, command).await?;
     }
-    backoff.begin_attempt();
+    backoff.begin_attempt(source.env.host.now());
     if !copy::is_complete(&status, compacted) || copy_again {
         if command.prefix.is_some() && !status.is_mirror && source.count_prefix(0).await? == 0 {
             return Err(Stop::fail(
@@ -209,7 +211,11 @@ async fn advance(
 }
 
 /// As [`advance`], for a source that has only v2 keys.
-async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Result<(), Stop> {
+async fn advance_v2(
+    pair: Pair<'_>,
+    stopped_by: &Cell<Option<StoppedBy>>,
+    backoff: &Backoff,
+) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let status = target.status().await?;
     v2::check(pair).await?;
@@ -232,6 +238,7 @@ async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Res
             users::copy_again(source, target).await?;
         }
     }
+    backoff.begin_attempt(source.env.host.now());
     v2::synchronize(pair).await?;
     if command.cut_over {
         cut_over::run_v2(pair, stopped_by).await
