@@ -64,6 +64,23 @@ pub(crate) fn programs() -> Result<PathBuf> {
     Ok(workspace::target().join(tools::host()?).join("dist"))
 }
 
+/// Fails unless [`programs`] were built from the current commit.
+pub(crate) fn check_commit() -> Result<()> {
+    let (server, commit) = (programs()?.join("quorate"), commit()?);
+    let version = tools::output(Command::new(&server).arg("--version"));
+    ensure!(
+        version.is_ok_and(|text| text.contains(&commit)),
+        "{} was not built from commit {commit}: run `cargo xtask release dist` first",
+        server.display()
+    );
+    Ok(())
+}
+
+/// Returns the current commit as `quorate --version` prints it.
+fn commit() -> Result<String> {
+    Ok(tools::output(&mut git(&["rev-parse", "HEAD"]))?[..8].to_owned())
+}
+
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their
 /// directory.
 fn build() -> Result<PathBuf> {
@@ -153,8 +170,7 @@ pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
         ("CARGO_INCREMENTAL", "0"),
         ("SOURCE_DATE_EPOCH", "0"),
     ]);
-    let commit = tools::output(&mut git(&["rev-parse", "HEAD"]))?;
-    build.env("QUORATE_GIT_SHA", &commit[..8]);
+    build.env("QUORATE_GIT_SHA", commit()?);
     build.env("PATH", search_path(&[&ZIG.install()?]));
     Ok(build)
 }

@@ -22,10 +22,11 @@ pub(crate) fn train() -> Result<()> {
     let flags = ["-Cprofile-generate", "-Clinker=cc"].map(String::from);
     tools::run(dist::zigbuild(&flags)?.arg("--bin=quorate"))?;
     let counts = workspace::empty_dir("pgo")?;
+    // Later steps of a release must not mistake it for the packaged server.
+    let server = counts.join("quorate");
+    fs::rename(dist::programs()?.join("quorate"), &server)?;
     let mut train = bench()?;
-    train
-        .args(["--train", "--server"])
-        .arg(dist::programs()?.join("quorate"));
+    train.args(["--train", "--server"]).arg(server);
     tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
     let profile = dist::profile_archive()?.with_extension("");
     fs::create_dir_all(profile.with_file_name(""))?;

@@ -64,6 +64,9 @@ impl Release {
 
 impl Step {
     fn run(self) -> Result<()> {
+        if !matches!(self, Self::Advisories | Self::Ci | Self::Dist) {
+            dist::check_commit()?;
+        }
         let programs = dist::programs()?;
         let test = |target| {
             tools::run(tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()))
