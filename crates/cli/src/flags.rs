@@ -36,7 +36,9 @@ pub struct ConnectionFlags {
         value_name = "NAME"
     )]
     pub discovery_srv_name: String,
-    /// Accept non-TLS endpoints from SRV records. If false, certificates must match the domain.
+    /// Accept non-TLS endpoints from SRV records.
+    ///
+    /// If false, certificates must match the domain.
     #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
     pub insecure_discovery: bool,
     /// Connection timeout (0 = use --command-timeout).
