@@ -95,3 +95,12 @@ fn a_different_password_is_reported_and_reset_only_on_request() {
     log_in("root:newer").success();
     log_in("root:a").failure();
 }
+
+#[test]
+fn a_server_without_a_password_file_rejects_a_reset() {
+    let member = single(&server(), &[]);
+    let mut reset = program("quorate");
+    reset.args(["util", "reset-root-password", "--data-dir"]);
+    let output = run(reset.arg(member.data_dir()));
+    assert!(output.failure().contains("request rejected"));
+}
