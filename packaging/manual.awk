@@ -37,7 +37,7 @@ NR == 1 {
     heading("Name")
     summary = $0
     if (page == "quorate")
-        summary = "A distributed key-value store with etcd's APIs"
+        summary = "An etcd-compatible distributed key-value store"
     else if (/^Usage:/)
         summary = "A command of Quorate"
     write(escape(page " - " summary))

@@ -48,7 +48,7 @@ struct Cli {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Assign work to machines. Run several for failover; only one is active.
+    /// Assign work to machines. Run several engines for failover; only one is active.
     Engine,
     /// Run the work assigned to this machine.
     Agent(agent::Flags),

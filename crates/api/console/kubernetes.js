@@ -86,10 +86,10 @@ export const recoverLink = (key, revision) => `#/changes/recover/${toUrl(key)}${
  */
 export const confirmBypass = (action, link) => confirm(`This ${action === "revoke" ? "lease" : "key"} is managed by Kubernetes`, html`
   <p>
-    Change ${action === "revoke" ? "its objects" : "it"} with <code>kubectl</code>. To get an earlier version back, use <code>quoratectl recover</code>.
+    Use <code>kubectl</code> to change ${action === "revoke" ? "the objects attached to this lease" : "this object"}. To get an earlier version back, use <code>quoratectl recover</code>.
   </p>
   ${link && html`<p><a class="button primary" href=${link} onClick=${dismiss}>View manifest</a></p>`}
   <div class="notice">
-    <p>If you ${action} it here, you bypass the API server:</p>
+    <p>If you ${action} this ${action === "revoke" ? "lease" : "key"} here, you bypass the API server:</p>
     <ul class="risks">${RISKS[action].map((risk) => html`<li>${risk}</li>`)}</ul>
   </div>`, `Bypass Kubernetes and ${action}`);

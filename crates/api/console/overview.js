@@ -25,7 +25,7 @@ function Track({ member }) {
   const part = Math.max(0.04, 1 - Math.log10(1 + behind) / 10);
   return html`
     <span class="track" aria-hidden="true"><i style=${{ width: `${100 * part}%` }} /></span>
-    <span>${behind ? `${number(behind)} entries behind` : "up to date"}</span>`;
+    <span>${behind ? `${number(behind)} ${Number(behind) === 1 ? "entry" : "entries"} behind` : "up to date"}</span>`;
 }
 
 function Certificate({ certificates = [] }) {

@@ -100,7 +100,7 @@ export function Reboot() {
     <${Heading} title="Reboot lock" note=${data?.length > 0 && `${plural(rebooting, "reboot slot")} in use.`} />
     <${Failure} error=${error} />
     ${data && !data.length && html`
-      <p class="empty">No machine has used the reboot lock yet. It limits how many machines reboot at the same time. To get started:</p>
+      <p class="empty">No machine has used the reboot lock yet. The lock limits how many machines reboot at the same time. To get started:</p>
       <pre class="value">quoratectl reboot-lock set-max 3${"\n"}quoratectl reboot-lock run -- systemctl reboot</pre>`}
     ${data?.map((row) => html`<${Group} key=${row.key} row=${row} reload=${reload} />`)}`;
 }

@@ -65,7 +65,7 @@ function Manifests({ values, backup }) {
         ${backup ? " For older deletions, set “Deleted since” to an earlier time." : html` For older deletions, use <code>quoratectl recover --from-backup</code>.`}
       </p>`}
     ${(manifests || values.deleted || needsKeys(data)) && html`
-      <p>To recover these objects, run this command. Unlike applying the manifests, it preserves field managers, which your next deployment relies on.</p>
+      <p>To recover these objects, run this command. Unlike <code>kubectl apply</code>, it preserves the original field managers, which your next apply or Helm upgrade relies on.</p>
       <${Command} text=${command(values, backup, data)} />`}
     ${manifests && html`
       <div class="toolbar">

@@ -23,7 +23,7 @@ pub enum Error {
         key: String,
     },
     /// It is not valid in its format.
-    #[error("damaged {format}: {reason}")]
+    #[error("malformed {format}: {reason}")]
     Damaged {
         /// `protobuf`, `JSON` or `CBOR`.
         format: &'static str,

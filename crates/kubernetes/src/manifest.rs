@@ -78,7 +78,7 @@ pub struct Manifest {
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Omission {
     /// It is a Secret, and Secrets were not requested.
-    #[error("Secrets are printed only on request (--show-secrets)")]
+    #[error("Secrets are omitted by default (use --show-secrets)")]
     Secret,
     /// MANIFEST-2.
     #[error("it has a field unknown to Kubernetes 1.34 ({0}): see `get --decode --rev`")]
@@ -140,7 +140,10 @@ impl Object {
         }
         warnings.extend(self.owners().map(|owner| {
             let [kind, name] = ["kind", "name"].map(|field| yaml::scalar(&owner[field]));
-            format!("it no longer belongs to {kind} {name}, whose UID may have changed")
+            format!(
+                "the ownerReference to {kind} {name} was removed because the owner's UID may \
+                have changed"
+            )
         }));
         let yaml = yaml::document(&object)?;
         if object.to_string().len() > MAX_APPLIED_BYTES {
@@ -290,7 +293,7 @@ fn clean_spec(kind: &str, object: &mut Value) -> Option<String> {
         }
         "PersistentVolumeClaim" => return Some(claim_warning(&object["spec"]["volumeName"])),
         "StatefulSet" if !object["spec"]["volumeClaimTemplates"].is_null() => {
-            return Some("it will get empty volumes unless its claims exist first".into());
+            return Some("its pods will get empty volumes unless their PVCs already exist".into());
         }
         _ => {}
     }

@@ -109,8 +109,8 @@ pub struct Migrate {
     pub force: bool,
     /// Confirm that all clients have switched.
     ///
-    /// Allows copied leases and v2 TTLs to expire. Until you confirm, they expire only if they have
-    /// been renewed in the new cluster, since their holders may still be renewing them in etcd.
+    /// Allows copied leases and v2 TTLs to expire. Until you confirm, any that have not been
+    /// renewed in the new cluster are kept alive, since clients may still be renewing them in etcd.
     /// Stop etcd first, unless you need it for --back.
     #[arg(long, conflicts_with_all = ["cut_over", "back", "abort"])]
     pub confirm_switch: bool,

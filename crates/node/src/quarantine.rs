@@ -74,7 +74,7 @@ pub fn describe(reason: Quarantine) -> String {
             format!("its state at entry {index} differs from the majority's")
         }
         Quarantine::Lost { index, .. } => {
-            format!("its log is corrupt and cannot be applied up to entry {index}")
+            format!("its log is corrupt, so replay cannot reach entry {index}")
         }
         Quarantine::Rebuilt { until } => {
             format!("it received a state snapshot and is replaying the log up to entry {until}")

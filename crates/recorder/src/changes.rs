@@ -188,7 +188,7 @@ fn compare(before: Option<&[u8]>, after: &[u8]) -> String {
         return format!("created {}", quote(after, 0));
     };
     if before == after {
-        return "the same value".into();
+        return "value unchanged".into();
     }
     let common = before.iter().zip(after).take_while(|(a, b)| a == b).count();
     format!("{} → {}", quote(before, common), quote(after, common))

@@ -156,8 +156,8 @@ impl Deletions {
             return describe::incident(group, &self.filter, flags, self.is_in_past);
         }
         let mut incident = describe::incident(group, &self.filter, &[], self.is_in_past);
-        let note =
-            "The backup may not include this deletion. Recover it before the next compaction.";
+        let note = "The backup may not include this deletion. Recover the objects before the next \
+             compaction.";
         incident.notes.push(note.into());
         incident
     }

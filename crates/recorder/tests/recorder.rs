@@ -298,7 +298,7 @@ fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
     assert_eq!(summaries[3], format!("{} → {}", part("è"), part("ê")));
     let encrypted = r#"replaced (encrypted by provider "kms" with key "vault")"#;
     let expected = [
-        "the same value",
+        "value unchanged",
         "replaced",
         "replaced",
         encrypted,
@@ -389,7 +389,7 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
         "false /registry/secrets/shop/plain skipped: Secrets",
         "true /registry/secrets/shop/sealed cannot be recovered: encrypted",
         "apply the manifests a second time",
-        "because they were deleted before it: 1.",
+        "skipped 1 of its objects",
     ] {
         assert!(notes(&response).contains(part), "{}", notes(&response));
     }
@@ -723,7 +723,7 @@ fn objects_are_selected_in_the_words_of_kubectl() {
             1,
             "true svc/web no deletion",
         ),
-        (&["crd/cats.x.io"], 301, "deleted before it: 1"),
+        (&["crd/cats.x.io"], 301, "skipped 1 of its objects"),
         (&["cat.x.io/early"], 2, ""),
         (
             &["cat/100"],

@@ -320,7 +320,7 @@ def test_an_encrypted_or_damaged_object_has_a_message_and_its_bytes(page):
     go(page, "Keys")
     for name, content, text in (
         ("encrypted", b"k8s:enc:aescbc:v1:key1:\xff", 'encrypted by provider "aescbc" with key "key1"'),
-        ("damaged", deployment("web", 1, "web:1")[:-3], "damaged protobuf"),
+        ("damaged", deployment("web", 1, "web:1")[:-3], "malformed protobuf"),
         ("deep", '{"apiVersion":"v1","a":' + "[" * 5000, "nested more than 127 levels deep"),
     ):
         put(f"/registry/secrets/broken/{name}", content)

@@ -26,7 +26,7 @@ pub(crate) enum Cluster {
     /// Set the number of voters and wait for the cluster to reach it.
     ///
     /// Empty servers join one at a time. Scaling down removes the members whose names sort last.
-    /// Keep those servers running until they have been removed.
+    /// Keep those members running until they have been removed.
     Resize {
         /// Number of voters, from 1 to 15.
         ///
@@ -216,7 +216,7 @@ fn problems(status: &MembersResponse) -> Vec<String> {
     if up <= count / 2 {
         lines.push("No quorum: the cluster cannot accept writes.".to_owned());
         advice = "Start the missing members. If their data is lost, restart one survivor with \
-                  --force-new-cluster; writes that never reached it are lost.";
+                  --force-new-cluster. Any writes that never reached that survivor will be lost.";
     } else if !status.members.iter().any(|member| member.is_leader) {
         lines.push("No leader. If this persists, run `quoratectl doctor`.".to_owned());
     } else if up < count {

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) enum Job {
     /// List jobs with their progress and remaining steps, oldest first.
     List,
-    /// Wait for a job, showing its progress. Fails unless the job succeeds.
+    /// Wait for a job, showing its progress. Exits non-zero if the job does not succeed.
     Wait {
         #[arg(value_parser = parse_id)]
         id: u64,
@@ -30,7 +30,7 @@ pub(crate) enum Job {
     Cancel {
         #[arg(value_parser = parse_id)]
         id: u64,
-        /// When canceling a move, delete even a prepared copy.
+        /// When canceling a move, delete the copy even if it is already prepared.
         ///
         /// If the old cluster has committed the move, neither cluster will serve the tenant.
         #[arg(long)]

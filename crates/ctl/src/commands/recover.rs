@@ -62,7 +62,8 @@ pub(crate) struct Recover {
     selector: Option<LabelSelector>,
     /// Recover a Helm release.
     ///
-    /// Includes its history and its objects outside the namespace.
+    /// Includes the release history and any of the release's objects that are outside its
+    /// namespace.
     #[arg(
         long,
         value_name = "NAME",

@@ -21,7 +21,7 @@ Writing them here bypasses the API server:
 ///
 /// Shows a diff, asks for confirmation, and writes in one transaction. If another client changes
 /// one of the keys in the meantime, nothing is written. Keys whose lease or TTL has run out are
-/// skipped, since they would never expire.
+/// skipped, because restoring them would make them permanent.
 ///
 /// `undo --revision 7` undoes revision 7. Add KEY, --prefix or --from-key to undo only part of it.
 ///

@@ -174,7 +174,7 @@ impl<'a> Target<'a> {
             let claim = format!("persistentvolumeclaims/{}-{first}", names.join("-"));
             if self.will_lack(&format!("/api/v1/namespaces/{namespace}/{claim}"))? {
                 return Ok(Some(format!(
-                    "it will get empty volumes because {claim} is missing"
+                    "its pods will get empty volumes because {claim} is missing"
                 )));
             }
         }

@@ -239,7 +239,7 @@ fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     }
     if let count @ 1.. = now.values_repaired - last.values_repaired {
         let values = if count == 1 { "value" } else { "values" };
-        let text = format!("repaired {count} corrupt {values} from another member");
+        let text = format!("repaired {count} corrupt {values} using data from another member");
         found.push(problem("repair", local_id, &text));
     }
     found
@@ -375,7 +375,7 @@ mod tests {
         observer.expect(|now| now.is_leader_lost = true, &["m1 has no leader!"]);
         let expected = ["m1 had a disk stall while it was the leader!"];
         observer.expect(|now| now.disk_stalls = 1, &expected);
-        let expected = ["m1 repaired 3 corrupt values from another member!"];
+        let expected = ["m1 repaired 3 corrupt values using data from another member!"];
         observer.expect(|now| now.values_repaired = 3, &expected);
         let reason = Quarantine::Differs { index: 9 };
         let text = format!("m1 stopped serving clients: {}!", describe(reason));

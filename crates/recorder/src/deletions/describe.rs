@@ -127,7 +127,7 @@ fn notes(group: &Group<'_>) -> Vec<String> {
         ),
         note(
             |record| record.exists_again,
-            "Since recreated",
+            "Already recreated",
             "Existing objects are not overwritten.",
         ),
         note(

@@ -72,8 +72,8 @@ impl Recovery {
         });
         let ((first, key), (last, _)) = (times.clone().min()?, times.max()?);
         let text = format!(
-            "it was deleted first, at {}, and the last object at {}. To exclude intentional \
-             deletions, use --since",
+            "this object was deleted first ({}); the last one was deleted at {}. To exclude \
+             intentional deletions, use --since",
             rfc3339(first),
             rfc3339(last)
         );
@@ -136,8 +136,8 @@ impl Recovery {
                     .then(|| note(key, BEGAN_EARLIER, true));
             }
             let text = format!(
-                "this Helm release may also have lost objects that are not selected, such as those \
-                 outside its namespace. To recover them all, use --release {} -n {}",
+                "other objects in this Helm release, such as those outside its namespace, may also \
+                 have been deleted. To recover them all, use --release {} -n {}",
                 name.escape_debug(),
                 namespace.escape_debug()
             );
@@ -294,8 +294,8 @@ impl Recovery {
         }
         for (container, count) in earlier {
             let text = format!(
-                "objects skipped because they were deleted before it: {count}. To recover them, \
-                 select them by name, or use an earlier --at"
+                "skipped {count} of its objects that had already been deleted. To recover skipped \
+                 objects, select them by name, or use an earlier --at"
             );
             response.notes.push(note(&container, &text, false));
         }
@@ -365,7 +365,7 @@ impl Recovery {
         if object.is_terminating() || object.is_uninstalled() {
             notes.push(note(
                 key,
-                "only a version that was already terminating was found",
+                "the only version found was already terminating",
                 false,
             ));
         }
@@ -406,8 +406,8 @@ fn note_on_omission(key: &Bytes, omission: &Omission) -> RecoveryNote {
         Omission::Secret => return note(key, &format!("skipped: {omission}"), false),
         Omission::Undecodable(Error::Encrypted { provider, .. }) if provider == "kms" => {
             ". Only an API server with the KMS plugin can read it: restore the backup into a \
-             scratch cluster (`quorate restore --at`), start such a server on it, and copy the \
-             object from there. See docs/recover.md"
+             scratch cluster (`quorate restore --at`), point an API server with that plugin at the \
+             scratch cluster, and copy the object from there. See docs/recover.md"
         }
         Omission::Undecodable(Error::Encrypted { .. }) => {
             ". Run `quoratectl recover` with an --encryption-provider-config that has this key"

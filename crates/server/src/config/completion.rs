@@ -28,7 +28,7 @@ pub fn command_line() -> Command {
         .disable_help_flag(true)
         .disable_version_flag(true)
         .version(QUORATE_VERSION)
-        .about("A distributed key-value store with etcd's APIs")
+        .about("An etcd-compatible distributed key-value store")
         .arg(print("help", "Print all flags (-h: an overview).").short('h'))
         .arg(print("version", "Print version information."))
         .args(flags)

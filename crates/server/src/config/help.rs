@@ -18,7 +18,7 @@ Run 'quorate -h' for an overview, or 'quorate --help' for all flags.
 ";
 
 const COMMANDS: &str = "\
-A distributed key-value store with etcd's APIs
+An etcd-compatible distributed key-value store
 
 Usage: quorate [COMMAND] [flags]
 

@@ -136,7 +136,8 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
              still writing to the backup."),
         flag("restore-from", Text, "",
             "Create a new cluster from another cluster's continuous backup, without modifying \
-             that backup. Ignored if any server or --backup-to already has data."),
+             that backup. Ignored if there is already data on any server or at the --backup-to \
+             location."),
         flag("restore-at", Text, "",
             "Revision or time to restore to when using --restore-from, such as 2026-12-24T18:30:00Z."),
         flag("restore-generation", Uint, "0",
@@ -226,7 +227,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
              revisions (revision)."),
         flag("auto-compaction-retention", Text, "",
             "How much history to keep: hours, a duration, or a number of revisions. 0 disables \
-             auto-compaction. Default: 1h or 1000 revisions, whichever keeps more."),
+             auto-compaction. Default: 1h or 1000 revisions, whichever retains more history."),
     ]),
     ("Backups", &[
         flag("backup-to", Text, "",
@@ -262,8 +263,8 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
             "How long a simple token stays valid after its last use, in seconds."),
         flag("root-password-file", File, "",
             "If the cluster has no users, create the root user with the password in this file and \
-             enable authentication before serving clients. To reset an existing root password from \
-             it, run `quorate util reset-root-password`."),
+             enable authentication before serving clients. To reset root's password to the one in \
+             this file, run `quorate util reset-root-password`."),
         flag("bcrypt-cost", Uint, "10",
             "bcrypt cost for new passwords, 4 to 31. Each increment doubles the hashing time."),
     ]),

@@ -35,7 +35,8 @@ pub enum UtilCommand {
     /// are lost. The command fails if the other members have a leader, or if one of them or the
     /// backup has newer data.
     ///
-    /// The server must use --join. Otherwise, restart it once with --force-new-cluster instead.
+    /// This command requires a server started with --join. If yours was not, restart it once with
+    /// --force-new-cluster instead.
     #[command(alias = "recover")]
     ForceNewCluster {
         /// The server's --data-dir.

@@ -92,7 +92,7 @@ fn a_value_that_cannot_be_shown_has_a_reason() {
         let deep = format!(r#"{{"apiVersion":"v1","a":{}"#, "[".repeat(100_000));
         for (value, reason) in [
             ("k8s:enc:kms:v2:vault:x", r#""kms" with key "vault""#),
-            ("k8s\0\n\x7f", "damaged protobuf"),
+            ("k8s\0\n\x7f", "malformed protobuf"),
             (&deep, "nested more than 127 levels"),
             (&object("ConfigMap", "x".repeat(8 << 20)), "too large"),
         ] {

@@ -24,8 +24,8 @@ const UNITS: [(&str, u64); 9] = [
 pub(crate) struct Settings {
     /// Allow access without a login.
     ///
-    /// Anyone who knows the tenant's host name can connect until authentication is enabled. Turn
-    /// this off with --open=false.
+    /// Anyone who knows the tenant's host name can connect until authentication is enabled. Use
+    /// --open=false to disable open access.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_name = "BOOL", hide_possible_values = true)]
     pub(super) open: Option<bool>,
@@ -111,7 +111,7 @@ fn help(limit: Limit) -> &'static str {
         Limit::KeysPerWrite => "Keys touched per write, and keys per lease",
         Limit::Watches => "Watches per member",
         Limit::Connections => "Connections per member",
-        Limit::MemoryBytes => "Memory limit per pool: data, connections",
+        Limit::MemoryBytes => "Memory limit for data and, separately, connections",
         Limit::LogBytesPerSecond => "Average log write rate",
     }
 }

@@ -115,7 +115,7 @@ async fn corrupt_record(cluster: &mut Cluster, member: Member) -> Result<()> {
     let file = File::options().read(true).write(true).open(&segment)?;
     damage::flip(&file, batch.offset + 40, 3)?;
     cluster.start_member(member);
-    is_repaired(cluster, member, "its log is corrupt and cannot be applied").await
+    is_repaired(cluster, member, "its log is corrupt, so replay cannot").await
 }
 
 /// Changes a value in a stopped member's newest checkpoint.
