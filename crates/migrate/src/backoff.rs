@@ -13,8 +13,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Counts the failed attempts since the copy last made progress.
 #[derive(Default)]
 pub(crate) struct Backoff {
-    /// When the copy began to read data from etcd; `None` if it has not since its last failure.
-    attempted_at: Cell<Option<Duration>>,
+    /// Whether the copy has read data from etcd since its last failure.
+    has_attempted: Cell<bool>,
+    /// When this attempt began to follow etcd.
+    following_since: Cell<Option<Duration>>,
     failures: Cell<u32>,
     /// The highest revision that the copy has reached.
     revision: Cell<i64>,
@@ -22,8 +24,13 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// Records that both clusters respond, so etcd is about to send a snapshot or a backlog.
-    pub(crate) fn begin_attempt(&self, now: Duration) {
-        self.attempted_at.set(Some(now));
+    pub(crate) fn begin_attempt(&self) {
+        self.has_attempted.set(true);
+    }
+
+    /// Records that the initial copy is complete.
+    pub(crate) fn begin_following(&self, now: Duration) {
+        self.following_since.set(Some(now));
     }
 
     /// Records that the copy is healthy.
@@ -33,9 +40,8 @@ impl Backoff {
 
     /// Records a failure with the copy at `revision`, and returns the extra pause, if any.
     pub(crate) fn fail(&self, command: &Migrate, revision: i64, now: Duration) -> Option<Duration> {
-        let attempted_at = self.attempted_at.take()?;
         // Clients may be waiting for a cut-over, which has its own deadline.
-        if command.cut_over {
+        if !self.has_attempted.take() || command.cut_over {
             return None;
         }
         if revision > self.revision.get() {
@@ -48,7 +54,8 @@ impl Backoff {
             (10, MAX_PAUSE)
         };
         // An idle source has no new revisions, but its occasional disconnects must not add up.
-        if now > attempted_at + max_pause {
+        let since = self.following_since.take();
+        if since.is_some_and(|since| now > since + max_pause) {
             self.reset();
         }
         let failures = self.failures.replace(self.failures.get() + 1);
@@ -74,8 +81,8 @@ mod tests {
             let command = Migrate::try_parse_from(words.into_iter().chain(flag)).unwrap();
             let backoff = Backoff::default();
             let fail = |revision| {
-                backoff.begin_attempt(Duration::ZERO);
-                backoff.fail(&command, revision, Duration::ZERO)
+                backoff.begin_attempt();
+                backoff.fail(&command, revision, Duration::from_hours(1))
             };
             let pauses: Vec<_> = (0..1_000).map(|_| fail(5)).collect();
             assert!(pauses.is_sorted());
@@ -84,7 +91,8 @@ mod tests {
             assert_eq!(pause, None, "an outage reads no data");
             assert_eq!(fail(6), None);
             for hour in 0..1_000 {
-                backoff.begin_attempt(Duration::from_hours(hour));
+                backoff.begin_attempt();
+                backoff.begin_following(Duration::from_hours(hour));
                 let pause = backoff.fail(&command, 6, Duration::from_hours(hour + 1));
                 assert_eq!(pause, None, "an idle source is not stuck");
             }

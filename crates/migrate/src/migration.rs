@@ -188,7 +188,7 @@ async fn advance(
         v2::check(pair).await?;
         check_alarms(source, command).await?;
     }
-    backoff.begin_attempt(source.env.host.now());
+    backoff.begin_attempt();
     if !copy::is_complete(&status, compacted) || copy_again {
         if command.prefix.is_some() && !status.is_mirror && source.count_prefix(0).await? == 0 {
             return Err(Stop::fail(
@@ -203,6 +203,7 @@ async fn advance(
     if let Some(verifier) = verifier {
         return race(follow::run(source, target, None), verifier.run()).await;
     }
+    backoff.begin_following(source.env.host.now());
     match (command.cut_over, &command.prefix) {
         (true, None) => cut_over::run(pair, stopped_by).await,
         (true, Some(_)) => cut_over::run_prefix(pair).await,
@@ -238,11 +239,12 @@ async fn advance_v2(
             users::copy_again(source, target).await?;
         }
     }
-    backoff.begin_attempt(source.env.host.now());
+    backoff.begin_attempt();
     v2::synchronize(pair).await?;
     if command.cut_over {
         cut_over::run_v2(pair, stopped_by).await
     } else {
+        backoff.begin_following(source.env.host.now());
         v2::follow(pair).await
     }
 }
