@@ -34,15 +34,16 @@ pub(crate) struct Dist {
 
 impl Dist {
     pub(crate) fn run(self) -> Result<()> {
+        // Old packages must not be tested together with new programs.
+        let dir = directory();
+        if dir.exists() {
+            fs::remove_dir_all(&dir)?;
+        }
         if self.no_pack {
             return build().map(drop);
         }
         PACKERS.install()?;
         let programs = self.programs.map_or_else(build, Ok)?;
-        let dir = directory();
-        if dir.exists() {
-            fs::remove_dir_all(&dir)?;
-        }
         fs::create_dir_all(&dir)?;
         let mut pack = Command::new(workspace::root().join("packaging/pack.sh"));
         tools::run(pack.arg(programs).arg(VERSION).arg(&dir))?;
