@@ -93,7 +93,7 @@ export function Backup() {
       <p>${known.members && summary(known)}</p>
       ${self(known)?.status?.backup && html`<${Periods} />`}
       <h2>Restore a snapshot</h2>
-      <p>This creates a single-member cluster. Run it on one machine only: repeating it on others causes split brain. To restore a larger cluster, see "All members are lost" in the troubleshooting guide.</p>
+      <p>The command below creates a single-member cluster. Run the command on one machine only; running it on several causes split brain. To restore a larger cluster, see "All members are lost" in the troubleshooting guide.</p>
       <pre class="value">quorate restore --from ${saved?.name ?? "FILE"} --data-dir DIR</pre>
       <h2>Save a snapshot from the command line</h2>
       <pre class="value">quoratectl snapshot save ${hasTenants ? "--default-store FILE" : "FILE"}</pre>

@@ -72,7 +72,7 @@ function Manifests({ values, backup }) {
         <p>${plural(objects, "object")}. Apply with <code>kubectl apply -f ${FILE}</code>.${others}</p>
         <button class="primary" onClick=${() => save(new Blob([manifests]), FILE)}>Download manifests</button>
       </div>
-      ${(values.at || values.revision) && html`<p class="quiet">Applying the manifests keeps any fields that were added later. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
+      ${(values.at || values.revision) && html`<p class="quiet">Applying the manifests does not remove fields added since that version. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
       ${manifests.length > MAX_LENGTH && html`<p class="notice">Preview truncated. The download includes all manifests.</p>`}
       <${Yaml} text=${manifests} />`}`;
 }

@@ -55,7 +55,7 @@ pub enum BackupError {
     /// BACKUP-4.
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore, \
-         --force-new-cluster or a loss of writes: set --backup-to to an empty location, or restore \
+         --force-new-cluster or data loss: set --backup-to to an empty location, or restore \
          with --new-generation"
     )]
     OtherCluster,
@@ -82,7 +82,7 @@ pub enum BackupError {
     /// No tenant had this name at the requested moment.
     #[error(
         "the backup has no tenant {0} at that point in time: check the name, or choose a different \
-         time. A new tenant takes a few seconds to be uploaded"
+         time. New tenants take a few seconds to appear in the backup"
     )]
     NoTenant(String),
     /// The moment is in a gap of the log, and this tenant cannot be rolled back to it.

@@ -328,7 +328,7 @@ impl Driver {
                 // REPAIR-1.
                 if reason.is_some() {
                     let context = &mut self.peers.context(host);
-                    (self.outgoing).abort_all(context, "this member is in quarantine");
+                    (self.outgoing).abort_all(context, "this member is quarantined");
                 }
             }
             Effect::Start(task) => self.start(host, task),

@@ -134,7 +134,7 @@ impl Object {
             if old.is_string() && object["spec"][name].is_null() && self.has_chosen(name) {
                 let old = yaml::scalar(old);
                 warnings.push(format!(
-                    "spec.{name} was set to {old}: add it back if you need it"
+                    "spec.{name} (previously {old}) was removed: add it back if you need it"
                 ));
             }
         }

@@ -389,7 +389,7 @@ spec:
         },
     });
     let (yaml, warnings) = manifest("Service", chosen);
-    assert!(yaml.contains("30053") && warnings.contains("clusterIP was set to 10.0.0.10"));
+    assert!(yaml.contains("30053") && warnings.contains("clusterIP (previously 10.0.0.10)"));
     let (headless, _) = manifest("Service", json!({"spec": {"clusterIP": "None"}}));
     assert!(headless.contains("clusterIP: None"));
     let (_, warnings) = manifest("ConfigMap", json!({"data": {"a": "a".repeat(1 << 20)}}));

@@ -104,7 +104,7 @@ pub struct Migrate {
     pub abort: bool,
     /// With --abort, do not contact the new cluster.
     ///
-    /// Permanently shut it down (or delete the tenant) first.
+    /// Before using this flag, shut down the new cluster permanently (or delete the target tenant).
     #[arg(long, requires = "abort", conflicts_with = "from_tenant")]
     pub force: bool,
     /// Confirm that all clients have switched.

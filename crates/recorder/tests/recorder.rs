@@ -511,7 +511,7 @@ fn a_compaction_during_the_deletion_of_a_namespace_is_an_error() {
     cluster.delete(NAMESPACE);
     let notes = notes(&cluster.recover(&shop()));
     assert!(
-        notes.contains("true /registry/namespaces/shop its deletion began before"),
+        notes.contains("true /registry/namespaces/shop this object's deletion began before"),
         "{notes}"
     );
 }
@@ -579,8 +579,8 @@ fn a_definition_or_namespace_alone_names_what_was_deleted_with_it() {
         let response = cluster.recover(&named(key));
         let names = [101, 102, 103].map(|name| format!("/registry/x.io/cats/shop/{name}"));
         let expected = format!(
-            "false {key} objects deleted with it but not selected: 299 ({}, …). To recover them, \
-             use {flag}\n",
+            "false {key} some objects were deleted along with this one but are not selected: 299 \
+             ({}, …). To recover them, use {flag}\n",
             names.join(", ")
         );
         assert_eq!((response.objects, notes(&response)), (1, expected));
@@ -605,14 +605,17 @@ fn a_moment_within_a_deletion_names_what_was_gone_already() {
         };
         let text = notes_at(&cluster, beginning + 1);
         for part in [
-            format!("{key} it was being deleted at that time, so objects are missing: 10 (/reg"),
+            format!(
+                "{key} this object was being deleted at that time, so some of its dependents \
+                are missing: 10 (/reg"
+            ),
             format!("To recover them all, use --at {}\n", beginning - 1),
         ] {
             assert!(text.contains(&part), "{text}");
         }
         assert!(!notes_at(&cluster, beginning - 1).contains("missing"));
         cluster.compact(beginning + 1);
-        assert!(notes_at(&cluster, beginning + 1).contains("objects may be missing"));
+        assert!(notes_at(&cluster, beginning + 1).contains("dependents may be missing"));
     }
 }
 
@@ -769,5 +772,8 @@ fn a_recovery_with_apply_names_its_oldest_deletion() {
     };
     let notes = cluster.query(&request, query).unwrap().notes;
     assert_eq!(notes[0].key, keys[0]);
-    assert!(notes[0].text.contains("deleted first"), "{notes:?}");
+    assert!(
+        notes[0].text.contains("starting with this one"),
+        "{notes:?}"
+    );
 }

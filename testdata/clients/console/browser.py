@@ -226,7 +226,7 @@ def test_a_key_whose_lease_has_ended_is_not_restored(page):
     expect(versions).to_have_count(2)
     versions.nth(1).click()
     page.get_by_role("button", name="Restore this version").click()
-    expect(page.get_by_text("nothing was written: its lease")).to_be_visible()
+    expect(page.get_by_text("nothing was written: the key's lease")).to_be_visible()
     assert read("/old/leased") is None
 
 

@@ -124,11 +124,11 @@ impl ClusterApi<'_> {
         }
         let was_open = self.node.activity().close_client(member, id).await;
         let was_open = was_open.map_err(|error| {
-            let reason = format!("member {member:x} {error}: list its clients again");
+            let reason = format!("member {member:x} {error}: refresh the client list");
             Status::failed_precondition(reason)
         })?;
         if !was_open {
-            let reason = format!("member {member:x} has no client {id}: list its clients again");
+            let reason = format!("member {member:x} has no client {id}: refresh the client list");
             return Err(Status::not_found(reason));
         }
         let header = self.api.latest_header();

@@ -16,14 +16,14 @@ pub enum HistoryError {
     TooLarge,
     /// The index follows only the v3 API.
     #[error(
-        "the backup contains v2 writes or a migration in that time range, which a member cannot \
-         replay: run quoratectl with --from-backup"
+        "the server cannot replay that part of the backup because it contains v2 writes or a \
+         migration: run quoratectl with --from-backup"
     )]
     Unsupported,
     /// LOOKBACK-2.
     #[error(
-        "this member cannot tell which commands before revision {0} succeeded: run quoratectl with \
-         --from-backup"
+        "this member cannot determine which writes succeeded before revision {0}: run quoratectl \
+         with --from-backup"
     )]
     Diverged(u64),
 }

@@ -189,7 +189,7 @@ fn streamed_history_reports_damage_as_a_gap_and_continues_with_the_next_copy() {
 /// LOOKBACK-2.
 #[test]
 fn writes_that_the_index_cannot_confirm_are_not_streamed() {
-    for reason in ["cannot tell which commands", "v2 writes"] {
+    for reason in ["cannot determine which writes", "v2 writes"] {
         let mut source = Source::filled();
         source.write_up_to(32, 0);
         if reason == "v2 writes" {

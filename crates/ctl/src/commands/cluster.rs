@@ -39,7 +39,7 @@ pub(crate) enum Cluster {
         ///
         /// `ETCD_CLUSTER_SIZE` must hold the current number of servers. The command waits or fails
         /// only when scaling down, so a cluster that is down can still be reconfigured or scaled
-        /// up. A rejected login is always an error.
+        /// up. Authentication failures are always fatal.
         #[arg(long, conflicts_with = "no_wait")]
         before_scaling: bool,
         /// How long to wait.

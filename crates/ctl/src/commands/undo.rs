@@ -14,7 +14,7 @@ Writing them here bypasses the API server:
   - An object that was terminating is deleted again, and a namespace takes its contents with it.
   - A Service can get an IP address or node port that is now used by another Service.
   - The garbage collector deletes an object whose owner is missing.
-  - An encrypted value whose key was retired makes every list of its kind fail.
+  - If a value was encrypted with a retired key, all list requests for that kind will fail.
   - A deletion skips finalizers, so volumes and load balancers are left behind.";
 
 /// Undo accidental writes or deletes (for Kubernetes objects, use `recover`).

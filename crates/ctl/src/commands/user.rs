@@ -20,7 +20,7 @@ pub(crate) enum User {
         /// Password for the new user.
         #[arg(long, value_name = "PASSWORD")]
         new_user_password: Option<String>,
-        /// Set no password (certificate login only).
+        /// Create the user without a password (certificate auth only).
         #[arg(long)]
         no_password: bool,
         /// Prompt for the password.

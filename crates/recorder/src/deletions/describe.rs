@@ -123,7 +123,7 @@ fn notes(group: &Group<'_>) -> Vec<String> {
         note(
             |record| record.ended.is_none(),
             "Still terminating",
-            "An object can be recovered once it is gone.",
+            "These objects can be recovered once they finish terminating.",
         ),
         note(
             |record| record.exists_again,

@@ -10,8 +10,9 @@ use quorate_store::Revision;
 
 use super::{ALL_HISTORY, Candidate, MAX_BYTES, Recovery, TooLarge};
 
-const BEGAN_EARLIER: &str = "its deletion began before the start of the searched history, so \
-    objects may be missing: use --from-backup, with an earlier --since if necessary";
+const BEGAN_EARLIER: &str = "this object's deletion began before the start of the search range, so \
+    some of its dependents may be missing: use --from-backup, with an earlier --since if \
+    necessary";
 
 impl Recovery {
     /// Returns the manifests and notes, without a header.
@@ -72,8 +73,8 @@ impl Recovery {
         });
         let ((first, key), (last, _)) = (times.clone().min()?, times.max()?);
         let text = format!(
-            "this object was deleted first ({}); the last one was deleted at {}. To exclude \
-             intentional deletions, use --since",
+            "the selected objects were deleted between {} and {}, starting with this one. To \
+             exclude intentional deletions, use --since",
             rfc3339(first),
             rfc3339(last)
         );
@@ -198,7 +199,8 @@ impl Recovery {
         let notes = lists.iter().filter_map(|(key, list)| {
             let flag = self.selection.flag_for_dependents(key)?;
             let text = format!(
-                "objects deleted with it but not selected: {list}. To recover them, use {}",
+                "some objects were deleted along with this one but are not selected: {list}. To \
+                 recover them, use {}",
                 flag.escape_debug()
             );
             Some(note(key, &text, false))
@@ -232,8 +234,8 @@ impl Recovery {
                 None => return None,
             };
             let text = format!(
-                "it was being deleted at that time, so objects {list}. To recover them all, use \
-                 --at {}",
+                "this object was being deleted at that time, so some of its dependents {list}. To \
+                 recover them all, use --at {}",
                 beginning.previous().get()
             );
             Some(note(key, &text, false))

@@ -31,7 +31,7 @@ use super::util::Restore;
 pub struct RestoreBackup {
     /// A snapshot file, or the directory or URL of a continuous backup.
     ///
-    /// Credentials are read from the same environment variables as for --backup-to.
+    /// Uses the same credential environment variables as --backup-to.
     #[arg(long, value_name = "FILE|URL")]
     from: String,
     /// Restore a continuous backup to this revision or time.

@@ -35,8 +35,8 @@ pub enum UtilCommand {
     /// are lost. The command fails if the other members have a leader, or if one of them or the
     /// backup has newer data.
     ///
-    /// This command requires a server started with --join. If yours was not, restart it once with
-    /// --force-new-cluster instead.
+    /// If the server was not started with --join, this command will not work: restart the server
+    /// once with --force-new-cluster instead.
     #[command(alias = "recover")]
     ForceNewCluster {
         /// The server's --data-dir.

@@ -142,6 +142,6 @@ fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> 
     fs::remove_dir_all(&data)?;
     fs::rename(old, data)?;
     member.restart();
-    wait_for_output(&member, "verify", "a loss of writes");
+    wait_for_output(&member, "verify", "or data loss");
     Ok(())
 }

@@ -265,7 +265,7 @@ impl BackupWorld {
             self.run_rounds(3);
             let status = self.members[0].status(self.now);
             assert!(
-                status.error.contains("a loss of writes"),
+                status.error.contains("or data loss"),
                 "BACKUP-4: {status:?}"
             );
             for _ in 0..3 {

@@ -331,9 +331,9 @@ fn a_key_that_would_never_expire_is_left_out() {
         let left_out = done.keys.iter().filter(|key| !key.left_out.is_empty());
         let left_out = left_out.map(|key| (&key.key[..], &key.left_out[..]));
         let expected: [(&[u8], _); 3] = [
-            (b"/dir/file", "its directory had a v2 TTL"),
-            (b"/short/deleted", "it had a v2 TTL"),
-            (b"lock/gone", "its lease 7 no longer exists"),
+            (b"/dir/file", "the key's directory had a v2 TTL"),
+            (b"/short/deleted", "the key had a v2 TTL"),
+            (b"lock/gone", "the key's lease 7 no longer exists"),
         ];
         assert_eq!(left_out.collect::<Vec<_>>(), expected);
         let keys = session.keys().await;

@@ -223,17 +223,17 @@ impl Scope {
     ) -> Option<String> {
         let lease = before.expiry.lease();
         if lease != 0 && !store.leases().contains_key(&lease) {
-            return Some(format!("its lease {lease:x} no longer exists"));
+            return Some(format!("the key's lease {lease:x} no longer exists"));
         }
         // A transaction can keep a TTL, but not set one.
         if has_ttl(before) && !now.is_some_and(has_ttl) {
-            return Some("it had a v2 TTL".to_owned());
+            return Some("the key had a v2 TTL".to_owned());
         }
         let expires_with_directory = |at| View::new(store, at).expires_with_directory(key);
         // The directory may have expired since the difference was shown.
         let is_permanent = expires_with_directory(self.pinned.revision())
             && !expires_with_directory(store.revision());
-        is_permanent.then(|| "its directory had a v2 TTL".to_owned())
+        is_permanent.then(|| "the key's directory had a v2 TTL".to_owned())
     }
 }
 
