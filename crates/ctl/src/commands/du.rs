@@ -21,7 +21,7 @@ use crate::print::{Format, key, size};
 pub(crate) struct Du {
     /// Only keys with this prefix.
     prefix: Option<OsString>,
-    /// How to group the results.
+    /// Group by.
     #[arg(long)]
     by: Option<By>,
     /// Grouping depth below the prefix, in segments.
