@@ -17,7 +17,7 @@ echo $((NODES * 1024)) > /sys/fs/cgroup/cpu/cpu.shares
 mkdir programs
 # CoreDNS is missing, so its pods fail. It cannot be disabled: `kubeadm upgrade apply` checks it.
 names=(localhost/etcd:3.4.23-0 localhost/coredns:v1.12.1)
-cp /usr/bin/etcd programs
+cp /usr/bin/etcd /usr/bin/etcdctl programs
 for name in kube-apiserver kube-controller-manager kube-scheduler; do
     cp "$(command -v $name)" programs
     names+=("localhost/$name:$(kubeadm version --output=short)")
