@@ -3,9 +3,13 @@
 //! A request is a file in that directory. These commands are for times when nobody can log in, so
 //! access to the data is the only authority that can be checked. The server writes the result to
 //! another file.
+//!
+//! The command locks its request while it waits. So a request has no effect if the command was
+//! interrupted before the server took it.
 
 use std::convert::Infallible;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -78,11 +82,7 @@ impl LocalRequest {
         let request = path.join(self.file);
         // Do not mistake an earlier command's result for this one's.
         let _ = fs::remove_file(request.with_extension("result"));
-        // Not `replace_file`: the server may run as another user, and must be able to read it.
-        let unfinished = request.with_extension("tmp");
-        fs::write(&unfinished, content)
-            .and_then(|()| fs::set_permissions(&unfinished, fs::Permissions::from_mode(0o644)))
-            .and_then(|()| fs::rename(unfinished, &request))
+        let _lock = write_locked(&request, content)
             .map_err(|error| format!("{}: {error}", path.display()))?;
         let began = Instant::now();
         while began.elapsed() < RESULT_TIMEOUT {
@@ -136,8 +136,18 @@ impl LocalRequest {
         );
     }
 
-    /// Takes the request, or withdraws it. Only one of the server and the command can succeed.
-    pub(crate) fn remove(&self, path: &Path) -> std::io::Result<()> {
+    /// Takes the request. Fails if its command has withdrawn it, or has exited.
+    pub(crate) fn take(&self, path: &Path) -> io::Result<()> {
+        let request = File::open(path.join(self.file))?;
+        self.remove(path)?;
+        if request.try_lock_shared().is_ok() {
+            return Err(io::Error::other("the command was interrupted"));
+        }
+        Ok(())
+    }
+
+    /// Removes the request. Only one of the server and the command can succeed.
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path.join(self.file))
     }
 
@@ -149,4 +159,16 @@ impl LocalRequest {
             tracing::error!(%error, "failed to write command result");
         }
     }
+}
+
+/// Creates a request atomically. It stays locked until the returned file is closed.
+fn write_locked(request: &Path, content: &str) -> io::Result<File> {
+    let unfinished = request.with_extension("tmp");
+    let mut file = File::create(&unfinished)?;
+    file.try_lock()?;
+    file.write_all(content.as_bytes())?;
+    // Not `replace_file`: the server may run as another user, and must be able to read it.
+    file.set_permissions(fs::Permissions::from_mode(0o644))?;
+    fs::rename(unfinished, request)?;
+    Ok(file)
 }

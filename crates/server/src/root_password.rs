@@ -166,7 +166,7 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
 async fn reset(node: &Node, file: PathBuf) -> Result<(), Box<dyn Error + Send + Sync>> {
     let data_dir = node.config().data_dir.clone();
     // Claim the request first. If the command has withdrawn it, nothing may change.
-    spawn_blocking(move || RESET_ROOT_PASSWORD.remove(&data_dir)).await??;
+    spawn_blocking(move || RESET_ROOT_PASSWORD.take(&data_dir)).await??;
     // The file may have changed since the start.
     let password = spawn_blocking(move || RootPassword::read(&file)).await??;
     node.reader().read_index().await?;

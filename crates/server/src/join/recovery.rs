@@ -38,7 +38,7 @@ pub(crate) async fn reject_requests(config: &Config) -> Infallible {
 /// Waits for a request that may act, and accepts it.
 pub(crate) async fn requested(config: &Config, node: &Node) {
     let path = &config.member.data_dir;
-    // The request of a command that was interrupted while no member ran must not act much later.
+    // A request from before this start must not act: the other members may be back.
     let _ = FORCE_NEW_CLUSTER.remove(path);
     loop {
         let request = FORCE_NEW_CLUSTER.receive(path).await;
@@ -116,19 +116,19 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
     })
 }
 
-/// Fails if the command has withdrawn its request.
+/// Fails if the command has withdrawn its request, or has exited.
 fn accept(config: &Config, cluster_id: u64) -> Result<(), Box<dyn Error>> {
     let path = &config.member.data_dir;
     let disk = FsDisk::open(path)?;
+    // First, so that an abandoned request leaves nothing behind.
+    FORCE_NEW_CLUSTER.take(path)?;
     // Forcing a new cluster normally takes effect only once.
     ForceFlag::rearm(&disk)?;
     // A repeated command must keep the ID recorded by the first attempt.
     if old_cluster(config).is_none() {
         replace_file(&disk, OLD_CLUSTER, format!("{cluster_id:x}").as_bytes())?;
     }
-    // Removing the file commits the request. If the command timed out and removed it first, this
-    // fails.
-    Ok(FORCE_NEW_CLUSTER.remove(path)?)
+    Ok(())
 }
 
 fn old_cluster(config: &Config) -> Option<u64> {

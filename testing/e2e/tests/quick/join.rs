@@ -6,7 +6,7 @@ use std::path::Path;
 
 use quorate_testkit::damage::copy_data;
 use quorate_testkit::{
-    Member, Output, Port, Signal, cluster, http, program, run, server, wait_until,
+    Member, Output, Port, Process, Signal, cluster, http, program, run, server, wait_until,
 };
 use serde_json::json;
 
@@ -318,6 +318,28 @@ fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
     wait_complete(&mut servers);
     assert_eq!(header(&servers[0], "cluster_id"), cluster_id);
     wait_until("the end of the recovery", || !accepted.exists());
+}
+
+/// The operator has given up, and may be about to start the other members.
+#[test]
+fn an_interrupted_command_does_not_force_a_new_cluster() {
+    let mut servers = form::<3>(&["--election-timeout=500"]);
+    servers.iter_mut().for_each(Member::kill);
+    let survivor = &mut servers[0];
+    survivor.restart();
+    survivor.process().wait_for_log("no leader yet");
+    survivor.process().signal(Signal::STOP);
+    let data = survivor.data_dir();
+    let mut force = program("quorate");
+    force.args(["util", "force-new-cluster", "--data-dir"]);
+    let mut command = Process::spawn(force.arg(&data));
+    wait_until("the request", || data.join("recover").exists());
+    command.kill();
+    survivor.process().signal(Signal::CONT);
+    wait_until("the result", || data.join("recover.result").exists());
+    assert!(survivor.log().contains("the command was interrupted"));
+    assert!(!data.join("recover.cluster").exists());
+    recover(survivor).success();
 }
 
 /// HANDSHAKE-3.
