@@ -220,8 +220,9 @@ fn problems(status: &MembersResponse) -> Vec<String> {
     } else if !status.members.iter().any(|member| member.is_leader) {
         lines.push("No leader. If this persists, run `quoratectl doctor`.".to_owned());
     } else if up < count {
-        advice = "Start the missing members. To replace a member that lost its data, run \
-                  `quoratectl member remove` and `quoratectl member add`.";
+        advice = "Start the missing members. If one is already running, read its log first: it may \
+            belong to another cluster and have newer writes. To replace a member that lost its \
+            data, run `quoratectl member remove` and `quoratectl member add`.";
     }
     if status.size > 0 {
         advice = &status.advice;

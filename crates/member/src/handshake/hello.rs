@@ -58,11 +58,11 @@ pub enum PeerRefusal {
     NoUpgrade,
     #[error(
         "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
-         {theirs:x}. If one has data from before a restore or --force-new-cluster, empty its data \
-         directory and add it as a new member. If they were restored or imported with different \
-         files, points in time or flags, redo that identically on all members. If they were \
-         created with different settings, fix --initial-cluster, --initial-cluster-token and the \
-         peer URLs, and empty the misconfigured member's data directory"
+         {theirs:x}. If one has data from before a restore or --force-new-cluster, move its data \
+         directory aside and add it as a new member. If they were restored or imported with \
+         different files, points in time or flags, redo that identically on all members. If they \
+         were created with different settings, fix --initial-cluster, --initial-cluster-token and \
+         the peer URLs, and empty the misconfigured member's data directory"
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(

@@ -102,8 +102,9 @@ fn advice(size: u32, members: &[Member]) -> String {
         size if count > size => "The members whose names sort last will be removed as soon as \
             the remaining members have a quorum."
             .to_owned(),
-        _ if reachable < count => "Start the missing members. To replace a member that lost its \
-            data, start an empty server with the same name."
+        _ if reachable < count => "Start the missing members. If one is already running, read its \
+            log first: it may belong to another cluster and have newer writes. To replace a member \
+            that lost its data, start an empty server with the same name."
             .to_owned(),
         _ => duplicate_name(members).map_or_else(
             || voting_replica_advice(size, members),
