@@ -177,7 +177,7 @@ impl Links {
             Ok(Err(error)) => error.clone(),
             Err(_) => {
                 let endpoint = &self.settings().endpoints[link.endpoint];
-                let text = format!("context deadline exceeded: log in at {endpoint}");
+                let text = format!("context deadline exceeded: cannot log in to {endpoint}");
                 Error::new(ErrorKind::Unavailable, Some(Reason::LoginTimedOut), text)
             }
         };

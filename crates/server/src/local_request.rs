@@ -74,7 +74,7 @@ impl LocalRequest {
         // A running server holds this lock.
         if DirLock::take(&disk).is_ok() {
             return Err(format!(
-                "no server is running in {}: {}",
+                "no server is using {}: {}",
                 path.display(),
                 self.no_server
             ));

@@ -23,7 +23,7 @@ pub(crate) enum Cluster {
     /// Same as `quoratectl status`.
     #[command(hide = true)]
     Status,
-    /// Set the number of voters and wait for the cluster to reach it.
+    /// Set the number of voters and wait for the resize to finish.
     ///
     /// Empty servers join one at a time. Scaling down removes the members whose names sort last.
     /// Keep those members running until they have been removed.

@@ -221,7 +221,7 @@ impl Cluster {
         let (count, size) = (self.voters(), self.inspected.size as usize);
         (size > 0 && count != size).then(|| {
             let problem =
-                format!("the cluster has {count} voters, but its configured size is {size}");
+                format!("the cluster's voter count is {count}, but its configured size is {size}");
             finding("members", problem, "run `quoratectl status` for next steps")
         })
     }

@@ -111,7 +111,7 @@ fn help(limit: Limit) -> &'static str {
         Limit::KeysPerWrite => "Keys touched per write, and keys per lease",
         Limit::Watches => "Watches per member",
         Limit::Connections => "Connections per member",
-        Limit::MemoryBytes => "Caps data and connection memory separately",
+        Limit::MemoryBytes => "Memory limit (data and connections each)",
         Limit::LogBytesPerSecond => "Average log write rate",
     }
 }
