@@ -1,8 +1,8 @@
 //! Fuzzes every decoder of untrusted input with libFuzzer: the targets in `fuzz/`.
 //!
 //! The pinned compiler builds them with the flags of cargo-fuzz, but without a sanitizer, which it
-//! lacks and which safe code hardly needs. The initial inputs are in `fuzz/corpus`, and failing
-//! inputs are written to `fuzz/artifacts`.
+//! lacks and which safe code hardly needs. `fuzz/corpus` keeps the inputs of earlier runs on this
+//! machine, and failing inputs are written to `fuzz/artifacts`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
