@@ -23,6 +23,11 @@ fn start(tenants: &[&str], flags: &[&str]) -> Member {
     for name in tenants {
         ctl(&member, &format!("tenant create {name} --open")).success();
     }
+    // A tenant that is deleted or compacted before the first full copy never reaches the backup.
+    wait_until("the first full copy", || {
+        let status = ctl(&member, "backup status").text;
+        status.contains("complete up to revision")
+    });
     member
 }
 
