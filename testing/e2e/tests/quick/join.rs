@@ -337,7 +337,9 @@ fn an_interrupted_command_does_not_force_a_new_cluster() {
     command.kill();
     survivor.process().signal(Signal::CONT);
     wait_until("the result", || data.join("recover.result").exists());
-    assert!(survivor.log().contains("the command was interrupted"));
+    survivor
+        .process()
+        .wait_for_log("the command was interrupted");
     assert!(!data.join("recover.cluster").exists());
     recover(survivor).success();
 }
