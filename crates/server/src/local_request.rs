@@ -8,7 +8,7 @@
 //! interrupted before the server took it.
 
 use std::convert::Infallible;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -64,6 +64,20 @@ pub(crate) struct LocalRequest {
     no_server: &'static str,
 }
 
+/// A request that the server has read. By now, its name may belong to a later request.
+pub(crate) struct Received {
+    file: File,
+    pub content: String,
+}
+
+impl Received {
+    fn read(request: &Path) -> io::Result<Self> {
+        let file = File::open(request)?;
+        let content = io::read_to_string(&file)?;
+        Ok(Self { file, content })
+    }
+}
+
 impl LocalRequest {
     /// Sends the request to the server of a data directory, and returns the text for the operator.
     pub(crate) fn send(&self, path: &Path, content: &str) -> Result<String, String> {
@@ -105,15 +119,15 @@ impl LocalRequest {
         Err("timed out waiting for the server: check its log".to_owned())
     }
 
-    /// Waits for a request, and returns its content.
-    pub(crate) async fn receive(&self, path: &Path) -> String {
+    /// Waits for a request.
+    pub(crate) async fn receive(&self, path: &Path) -> Received {
         loop {
             tokio::time::sleep(REQUEST_INTERVAL).await;
             // Not on this thread, which runs Raft: the disk may stall.
             let request = path.join(self.file);
-            let content = tokio::task::spawn_blocking(|| fs::read_to_string(request));
-            if let Ok(Ok(content)) = content.await {
-                return content;
+            let received = tokio::task::spawn_blocking(move || Received::read(&request));
+            if let Ok(Ok(received)) = received.await {
+                return received;
             }
         }
     }
@@ -137,13 +151,15 @@ impl LocalRequest {
     }
 
     /// Takes the request. Fails if its command has withdrawn it, or has exited.
-    pub(crate) fn take(&self, path: &Path) -> io::Result<()> {
-        let request = File::open(path.join(self.file))?;
+    pub(crate) fn take(&self, path: &Path, request: &Received) -> io::Result<()> {
         self.remove(path)?;
-        if request.try_lock_shared().is_ok() {
-            return Err(io::Error::other("the command was interrupted"));
+        match request.file.try_lock_shared() {
+            Err(TryLockError::WouldBlock) => Ok(()),
+            Err(TryLockError::Error(error)) => Err(error),
+            Ok(()) => Err(io::Error::other(
+                "the command was interrupted: run it again",
+            )),
         }
-        Ok(())
     }
 
     /// Removes the request. Only one of the server and the command can succeed.
@@ -164,11 +180,36 @@ impl LocalRequest {
 /// Creates a request atomically. It stays locked until the returned file is closed.
 fn write_locked(request: &Path, content: &str) -> io::Result<File> {
     let unfinished = request.with_extension("tmp");
-    let mut file = File::create(&unfinished)?;
+    // Truncate only under the lock: another command may be writing to the same file.
+    let mut file = File::options()
+        .append(true)
+        .create(true)
+        .open(&unfinished)?;
     file.try_lock()?;
+    file.set_len(0)?;
     file.write_all(content.as_bytes())?;
     // Not `replace_file`: the server may run as another user, and must be able to read it.
     file.set_permissions(fs::Permissions::from_mode(0o644))?;
     fs::rename(unfinished, request)?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_command_does_not_revive_an_interrupted_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FORCE_NEW_CLUSTER.file);
+        let interrupted = write_locked(&path, IGNORE_BACKUP).unwrap();
+        let request = Received::read(&path).unwrap();
+        interrupted.unlock().unwrap();
+        let _later = write_locked(&path, "").unwrap();
+        assert!(FORCE_NEW_CLUSTER.take(dir.path(), &request).is_err());
+
+        let _repeated = write_locked(&path, "").unwrap();
+        let request = Received::read(&path).unwrap();
+        FORCE_NEW_CLUSTER.take(dir.path(), &request).unwrap();
+    }
 }

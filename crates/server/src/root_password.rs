@@ -21,7 +21,7 @@ use quorate_store::auth::{Change, ROOT, Refusal as AuthRefusal};
 use quorate_store::{Auth, Operation, Refusal, Requester};
 use tokio::task::spawn_blocking;
 
-use crate::local_request::RESET_ROOT_PASSWORD;
+use crate::local_request::{RESET_ROOT_PASSWORD, Received};
 
 /// bcrypt ignores further bytes.
 const MAX_BYTES: usize = 72;
@@ -153,8 +153,8 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
     // The request of a command that was interrupted while no member ran must not act much later.
     let _ = RESET_ROOT_PASSWORD.remove(data_dir);
     loop {
-        RESET_ROOT_PASSWORD.receive(data_dir).await;
-        let text = match reset(node, file.to_owned()).await {
+        let request = RESET_ROOT_PASSWORD.receive(data_dir).await;
+        let text = match reset(node, request, file.to_owned()).await {
             Ok(()) => RESET_ROOT_PASSWORD.success.to_owned(),
             Err(error) => format!("cannot reset the root password: {error}"),
         };
@@ -163,10 +163,14 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
     }
 }
 
-async fn reset(node: &Node, file: PathBuf) -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn reset(
+    node: &Node,
+    request: Received,
+    file: PathBuf,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
     let data_dir = node.config().data_dir.clone();
     // Claim the request first. If the command has withdrawn it, nothing may change.
-    spawn_blocking(move || RESET_ROOT_PASSWORD.take(&data_dir)).await??;
+    spawn_blocking(move || RESET_ROOT_PASSWORD.take(&data_dir, &request)).await??;
     // The file may have changed since the start.
     let password = spawn_blocking(move || RootPassword::read(&file)).await??;
     node.reader().read_index().await?;

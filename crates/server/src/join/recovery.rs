@@ -19,7 +19,7 @@ use quorate_node::disk::FsDisk;
 use super::probe::Round;
 use super::wait::blocking;
 use crate::config::Config;
-use crate::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP};
+use crate::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, Received};
 use crate::restore;
 
 /// A file that exists from the first accepted request until the member has a leader. It contains
@@ -44,7 +44,7 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
         let request = FORCE_NEW_CLUSTER.receive(path).await;
         // Run both checks concurrently, to finish before the command withdraws its request.
         let (peers, backup) = tokio::join!(check(node), async {
-            if request == IGNORE_BACKUP {
+            if request.content == IGNORE_BACKUP {
                 Ok(())
             } else {
                 compare_with_backup(config, node).await
@@ -54,7 +54,7 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
             Ok(()) if config.member.force_new_cluster => {
                 "restart this server without --force-new-cluster first".to_owned()
             }
-            Ok(()) => match accept(config, node.cluster_id()) {
+            Ok(()) => match accept(config, &request, node.cluster_id()) {
                 Ok(()) => return,
                 Err(error) => format!("cannot accept the request: {error}"),
             },
@@ -117,11 +117,14 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
 }
 
 /// Fails if the command has withdrawn its request, or has exited.
-fn accept(config: &Config, cluster_id: u64) -> Result<(), Box<dyn Error>> {
+///
+/// Blocks on purpose: if the caller were cancelled, another thread could still be writing while the
+/// member restarts. The member has no quorum, so no write has to wait.
+fn accept(config: &Config, request: &Received, cluster_id: u64) -> Result<(), Box<dyn Error>> {
     let path = &config.member.data_dir;
     let disk = FsDisk::open(path)?;
     // First, so that an abandoned request leaves nothing behind.
-    FORCE_NEW_CLUSTER.take(path)?;
+    FORCE_NEW_CLUSTER.take(path, request)?;
     // Forcing a new cluster normally takes effect only once.
     ForceFlag::rearm(&disk)?;
     // A repeated command must keep the ID recorded by the first attempt.
