@@ -173,7 +173,9 @@ async fn reset(
     spawn_blocking(move || RESET_ROOT_PASSWORD.take(&data_dir, &request)).await??;
     // The file may have changed since the start.
     let password = spawn_blocking(move || RootPassword::read(&file)).await??;
-    node.reader().read_index().await?;
+    if let Err(error) = node.reader().read_index().await {
+        return Err(format!("{error}. Check that a majority of the members is running").into());
+    }
     if stored_hash(node).await.is_none() {
         return Err("the root user does not exist or was created with --no-password".into());
     }
