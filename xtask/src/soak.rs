@@ -80,7 +80,7 @@ impl Soak {
             Part::Hostile => ("full", "hostile::"),
             Part::Migrate => ("interop", "while_processes_are_killed"),
         };
-        let mut tests = tiers::command(target, &self.programs.directory()?);
+        let mut tests = tiers::optimised_command(target, &self.programs.directory()?);
         tests.env("QUORATE_SOAK", self.minutes.to_string());
         tests.env("QUORATE_SEED", seed.to_string());
         // One at a time, because they print progress and measurements.

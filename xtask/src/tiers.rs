@@ -40,11 +40,26 @@ impl Tests {
 
 /// Returns the command that runs the test targets of this name. Further arguments go to the tests.
 pub(crate) fn command(target: &str, programs: &Path) -> Command {
-    let mut command = cargo(&["test", "--no-fail-fast", "--test", target]);
     if ["interop", "release"].contains(&target) {
         // Unlike `--package`, this selects the features of `cargo test`, whose build is reused.
-        command.arg("--workspace");
+        return cargo_test(target, programs, &["--workspace"]);
     }
+    cargo_test(target, programs, &[])
+}
+
+/// Like [`command`], but optimises the tests too. Otherwise their clients limit the load.
+pub(crate) fn optimised_command(target: &str, programs: &Path) -> Command {
+    let flags = [
+        "--release",
+        "--package=quorate-e2e",
+        "--package=quorate-interop",
+    ];
+    cargo_test(target, programs, &flags)
+}
+
+fn cargo_test(target: &str, programs: &Path, flags: &[&str]) -> Command {
+    let mut command = cargo(&["test", "--no-fail-fast", "--test", target]);
+    command.args(flags);
     // These tests put clusters under load. With more at once, members would miss their timeouts.
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     command.env("RUST_TEST_THREADS", (cores / 2 + 2).to_string());
