@@ -73,17 +73,7 @@ impl Cluster {
 
 pub(super) async fn status(context: &Context) -> Result<(), Failure> {
     let status = context.inspect(MembersRequest {}).await;
-    let status = status.map_err(|mut failure| {
-        if matches!(
-            failure.reason,
-            Some(Reason::LoginTimedOut | Reason::NoLeader)
-        ) {
-            failure.text += ". Logging in requires a quorum: see the member's log for what to do";
-        } else if failure.reason == Some(Reason::NoUser) {
-            failure.text += ". Log in with --user";
-        }
-        failure
-    })?;
+    let status = status.map_err(explain_login)?;
     context
         .print
         .response(&status, |out| out.line(describe(&status)))?;
@@ -91,6 +81,19 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
         .is_empty()
         .then_some(())
         .ok_or(Failure::exit(1))
+}
+
+/// Adds advice to the error of a request that only needs a quorum in order to log in.
+pub(super) fn explain_login(mut failure: Failure) -> Failure {
+    if matches!(
+        failure.reason,
+        Some(Reason::LoginTimedOut | Reason::NoLeader)
+    ) {
+        failure.text += ". Logging in requires a quorum: see the member's log for what to do";
+    } else if failure.reason == Some(Reason::NoUser) {
+        failure.text += ". Log in with --user";
+    }
+    failure
 }
 
 /// Sets the size. With a timeout, also waits until the cluster has it.

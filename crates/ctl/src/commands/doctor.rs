@@ -17,7 +17,7 @@ use quorate_proto::inspect::{Certificate, MembersRequest};
 use quorate_proto::time::unix_ms;
 use serde_json::json;
 
-use super::{alarm, member::members};
+use super::{alarm, cluster::explain_login, member::members};
 use crate::context::Context;
 use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
@@ -58,7 +58,7 @@ impl Doctor {
 /// Also returns why the checks that need Quorate are not possible.
 pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>), Failure> {
     // Not linearizable, because there may be no leader.
-    let known = members(client, true).await?;
+    let known = members(client, true).await.map_err(explain_login)?;
     let cluster_id = known.header.map_or(0, |header| header.cluster_id);
     let endpoints = identify_endpoints(client).await;
     let members = known.members.into_iter();
