@@ -338,7 +338,8 @@ impl Running {
         if self.is_forced {
             tracing::warn!(
                 cluster_id = format!("{:x}", node.cluster_id()),
-                "--force-new-cluster permanently removed all other members; remove this flag now"
+                "permanently removed all other members; if you started this server with \
+                 --force-new-cluster, remove the flag now"
             );
             if node.has_tenants().await {
                 tracing::warn!(

@@ -6,8 +6,8 @@ use super::messages::{ServerStatus, Standing};
 
 /// What to do about a cluster that has lost its quorum for good.
 pub const RECOVERY_ADVICE: &str = "Start the missing members. If their data is lost, run `quorate \
-    util force-new-cluster` on a surviving member's host. This creates a new cluster that empty \
-    servers can join. Any writes that never reached that member will be lost";
+    util force-new-cluster --data-dir=DIR` on a surviving member's host. This creates a new \
+    cluster that empty servers can join. Any writes that never reached that member will be lost";
 
 /// Why `quorate util force-new-cluster` must not act on a member.
 #[allow(missing_docs, reason = "the texts say it")]
