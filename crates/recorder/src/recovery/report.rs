@@ -153,7 +153,8 @@ impl Recovery {
             Some(_) => "the object did not exist at that time",
             None => {
                 "no deletion found. For an older deletion, use --from-backup or an earlier \
-                 --since. For an earlier version, specify a point in time with --at"
+                 --since. For an earlier version, specify a point in time with --at. For a key \
+                 that is not a Kubernetes object, use `quoratectl history` and `quoratectl undo`"
             }
         };
         let selection = &self.selection;
