@@ -73,6 +73,14 @@ def repeating(step, pause_s):
             raise errors[0]
 
 
+def has_exited(process):
+    """An orphan may never be reaped. A zombie keeps its files while it has other threads."""
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1
+    except psutil.NoSuchProcess:
+        return True
+
+
 class Process:
     """A program whose output is in NAME.log."""
 
@@ -94,13 +102,15 @@ class Process:
         return self.past_cpu_s + (sum(self.child.cpu_times()[:2]) if self.runs() else 0)
 
     def kill(self):
-        """Sends SIGKILL, also to its descendants."""
+        """Sends SIGKILL, also to its descendants, and waits until they have released their files."""
         if self.runs():
             self.past_cpu_s = self.cpu_s()
-            for process in [self.child, *self.child.children(recursive=True)]:
+            descendants = self.child.children(recursive=True)
+            for process in [self.child, *descendants]:
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.kill()
             self.child.wait()
+            wait_for(f"exit of {self.name}", lambda: all(map(has_exited, descendants)))
 
     def restart(self):
         self.kill()
