@@ -240,6 +240,9 @@ def cached_lists(api):
 
 def bookmarks(api):
     """The API server sends one shortly before a watch times out."""
+    if "3.4.23" in api.database.etcdctl("endpoint", "status"):
+        print("    skipped: Kubernetes 1.34 sends none on etcd 3.4.23")
+        return
     path = api.namespace("bookmarks")
     first = api.create(path, "a")
     other = api.create(api.namespace("elsewhere"), "a")

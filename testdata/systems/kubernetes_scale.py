@@ -5,7 +5,7 @@ import itertools
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from api_server import ApiServer
+from api_server import ApiServer, version
 from harness import Database, repeating, samples
 from kubernetes import KINDS
 
@@ -40,7 +40,9 @@ def measure(program):
 
     with ThreadPoolExecutor(8) as pool:
         leases = list(pool.map(create, range(NODES)))
-        began, events = time.monotonic(), api.watch(probes, "resourceVersion=0")
+        # On etcd 3.4.23, Kubernetes 1.34 rejects a watch with bookmarks from version 0.
+        events = api.watch(probes, f"resourceVersion={version(api.create(probes, 'start'))}")
+        began = time.monotonic()
         with repeating(probe, 0.05), repeating(lambda: api.call("GET", f"{pods}?limit=100"), 0.1):
             list(pool.map(renew, range(ROUNDS * NODES)))
     figures = {"renewals per second": ROUNDS * NODES / (time.monotonic() - began), **api.database.usage()}
