@@ -45,3 +45,26 @@ expect() {
   printf '%s: %s\n' "$what" "$seen"
   [ "$seen" = "$expected" ] || { printf 'CHANGED: this was %s\n' "$expected"; exit 1; }
 }
+
+# Starts kube-apiserver 1.34.3 on $etcd, and changes to the folder. Needs micromamba and openssl.
+start_api_server() {
+  cd "$folder"
+  micromamba create --yes --quiet --channel=conda-forge --prefix "$folder/kubernetes" kubernetes-server=1.34.3
+  openssl genrsa -out key 2>/dev/null
+  echo token,admin,1,system:masters >tokens
+  port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+  kubernetes/bin/kube-apiserver --etcd-servers="$etcd" --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port="$port" \
+    --endpoint-reconciler-type=none --cert-dir=. --token-auth-file=tokens --service-account-issuer=https://localhost \
+    --service-account-key-file=key --service-account-signing-key-file=key >api.log 2>&1 &
+  api=$!
+  trap '{ kill -9 $api && wait $api; } 2>/dev/null || true; finish' EXIT
+  for _ in $(seq 120); do
+    [ "$(call /api/v1/namespaces/default)" = 200 ] && break
+    sleep 0.5
+  done
+}
+
+# Requests a path from the API server. Prints the status, and writes the body to `response`.
+call() {
+  curl -s -m 10 --cacert apiserver.crt -o response -w '%{http_code}' -H 'Authorization: Bearer token' "https://127.0.0.1:$port$1" "${@:2}"
+}
