@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # kube-apiserver 1.34.3 on etcd 3.4.23: add allowWatchBookmarks=true to a working watch from version
 # 0. Expected: the option is a hint, which a server without bookmarks ignores. Actual: the status is
-# still 200, but the first event is an ERROR: "RequestWatchProgress is disabled". From version 1, the
-# same watch works. Needs micromamba and openssl.
+# still 200, but the first event is an ERROR: "RequestWatchProgress is disabled". From version 1,
+# the same watch works. Needs micromamba and openssl.
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 start_api_server
