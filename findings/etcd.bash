@@ -59,12 +59,12 @@ start_api_server() {
   api=$!
   trap '{ kill -9 $api && wait $api; } 2>/dev/null || true; finish' EXIT
   for _ in $(seq 120); do
-    [ "$(call /api/v1/namespaces/default)" = 200 ] && break
+    [ "$(call_api /readyz)" = 200 ] && [ "$(call_api /api/v1/namespaces/default)" = 200 ] && break
     sleep 0.5
   done
 }
 
 # Requests a path from the API server. Prints the status, and writes the body to `response`.
-call() {
+call_api() {
   curl -s -m 10 --cacert apiserver.crt -o response -w '%{http_code}' -H 'Authorization: Bearer token' "https://127.0.0.1:$port$1" "${@:2}"
 }

@@ -6,15 +6,11 @@
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 start_api_server
-for _ in $(seq 120); do
-  [ "$(call /readyz)" = 200 ] && break
-  sleep 0.5
-done
 
 first_event() {
-  echo "$(call "/api/v1/namespaces?watch=1&timeoutSeconds=2$1")" "$(head -1 response | cut -d'"' -f4)"
+  echo "$(call_api "/api/v1/namespaces?watch=1&timeoutSeconds=2$1")" "$(head -1 response | cut -d'"' -f4)"
 }
-expect 'ready' 200 "$(call /readyz)"
+expect 'ready' 200 "$(call_api /readyz)"
 expect 'from version 0' '200 ADDED' "$(first_event '&resourceVersion=0')"
 expect 'from version 1, with bookmarks' '200 ADDED' "$(first_event '&resourceVersion=1&allowWatchBookmarks=true')"
 expect 'from version 0, with bookmarks' '200 ERROR' "$(first_event '&resourceVersion=0&allowWatchBookmarks=true')"

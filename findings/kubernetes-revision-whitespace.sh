@@ -9,8 +9,8 @@ start_api_server
 
 create_and_label() {
   local path=/apis/apps/v1/namespaces/default/controllerrevisions
-  echo "$(call $path --json "{\"metadata\":{\"name\":\"$1\"},\"revision\":1,\"data\":$2}")" \
-    "$(call "$path/$1" -X PATCH -H 'Content-Type: application/merge-patch+json' -d '{"metadata":{"labels":{"a":"b"}}}')"
+  echo "$(call_api $path --json "{\"metadata\":{\"name\":\"$1\"},\"revision\":1,\"data\":$2}")" \
+    "$(call_api "$path/$1" -X PATCH -H 'Content-Type: application/merge-patch+json' -d '{"metadata":{"labels":{"a":"b"}}}')"
 }
 expect 'without a space' '201 200' "$(create_and_label compact '{"a":1}')"
 expect 'with a space' '201 422' "$(create_and_label spaced '{"a": 1}')"
