@@ -32,7 +32,7 @@ const RELEASES: &[Release] = &[
         backup_format: 1,
     },
     Release {
-        version: "0.2.0",
+        version: "0.2.0-dev",
         format: 5,
         features: "--join, replicas or tenants",
         backup_format: 2,
