@@ -8,6 +8,7 @@
 mod citations;
 mod invariants;
 mod modules;
+mod size;
 mod syntax;
 mod width;
 
@@ -36,6 +37,7 @@ struct Metadata {
 struct Package {
     name: String,
     version: String,
+    manifest_path: PathBuf,
     /// `None` for the crates of the workspace.
     source: Option<String>,
     dependencies: Vec<Dependency>,
@@ -125,6 +127,23 @@ fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
             .iter()
             .map(|line| format!("[profile.dist.package] lacks {line}")),
     )
+}
+
+#[test]
+fn the_product_does_not_grow() -> Result<()> {
+    let mut total = 0;
+    for package in ours(&packages()?) {
+        let dir = package.manifest_path.with_file_name("");
+        if ["crates", "apps"]
+            .iter()
+            .any(|folder| dir.starts_with(root().join(folder)))
+        {
+            total += size::product_lines(&dir.join("src"))?;
+        }
+    }
+    println!("{total} product lines");
+    ensure!(total <= 108_128, "the product has {total} lines");
+    Ok(())
 }
 
 #[test]
@@ -287,6 +306,8 @@ fn rust_files(dir: &Path) -> Result<Vec<PathBuf>> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::{Dependency, Package, not_in_table, std_in_source, table, unexplained};
 
     const TABLE: &str = "# Crates\n\n| crate | may use |\n|---|---|\n| `store` | |\n| server | `store`, log |\n\nrest";
@@ -301,6 +322,7 @@ mod tests {
         Package {
             name: name.to_owned(),
             version: "1.0.0".to_owned(),
+            manifest_path: PathBuf::new(),
             source: None,
             dependencies: ours.chain(others).collect(),
             targets: Vec::new(),
