@@ -46,10 +46,7 @@ fn original() -> Vec<u8> {
     let key = |number: u32| [&number.to_be_bytes()[..], &[7; 1000]].concat();
     let deep = (0..20).map(|number| (key(number), vec![1; 10]));
     let large = (0..2_u8).map(|number| (vec![number], vec![2; 9_000]));
-    let buckets = [
-        (&b"deep"[..], deep.collect()),
-        (b"empty", Vec::new()),
-        (b"large", large.collect()),
-    ];
+    let buckets =
+        [(&b"deep"[..], deep.collect()), (b"empty", Vec::new()), (b"large", large.collect())];
     write(&buckets, Vec::new()).expect("memory")
 }

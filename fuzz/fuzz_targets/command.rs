@@ -10,9 +10,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         return;
     };
     // To be a command is to be valid, and to be written as it was read.
-    let limits = Limits {
-        max_txn_ops: usize::MAX,
-    };
+    let limits = Limits { max_txn_ops: usize::MAX };
     command.operation.check(limits).expect("a valid request");
     let entry = Proposal::new(command.id, command.wall, &command.operation).stamp(command.time);
     let again = Command::decode(&entry).expect("what was written is read");

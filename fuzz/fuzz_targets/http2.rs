@@ -36,11 +36,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
 fn respond(http2: &mut Connection, event: Event<'_>, how: u8) {
     let (stream, ended) = match event {
         Event::Request { stream, ended, .. } => (stream, ended),
-        Event::Data {
-            stream,
-            ended,
-            data,
-        } => {
+        Event::Data { stream, ended, data } => {
             http2.release(stream, data.len());
             (stream, ended)
         }
@@ -71,9 +67,7 @@ fn write(http2: &mut Connection, sent: &mut Vec<u8>) {
         let mut slices = [IoSlice::new(&[]); 3];
         let count = http2.output().slices(&mut slices);
         let before = sent.len();
-        slices[..count]
-            .iter()
-            .for_each(|slice| sent.extend_from_slice(slice));
+        slices[..count].iter().for_each(|slice| sent.extend_from_slice(slice));
         http2.output().advance(sent.len() - before);
     }
 }

@@ -9,9 +9,7 @@ const DIRECTORY: DirectoryId = DirectoryId([7; 16]);
 const SEGMENT_BYTES: u32 = 8 << 10;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    let config = Config {
-        segment_bytes: SEGMENT_BYTES,
-    };
+    let config = Config { segment_bytes: SEGMENT_BYTES };
     let files = MemoryDisk::default();
     for number in [1, 2] {
         prepare_segment(&files, DIRECTORY, number, SEGMENT_BYTES, Batches::Small).expect("memory");
@@ -19,17 +17,8 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     // Some batches of our own, and the input somewhere over them.
     let (mut journal, _) = Journal::open(files.clone(), DIRECTORY, config, None).expect("fresh");
     for index in 1..=3 {
-        let entry = Entry {
-            index,
-            term: 1,
-            kind: EntryKind::Normal,
-            data: vec![b'x'; 20].into(),
-        };
-        let hard = HardState {
-            term: 1,
-            vote: 1,
-            commit: index - 1,
-        };
+        let entry = Entry { index, term: 1, kind: EntryKind::Normal, data: vec![b'x'; 20].into() };
+        let hard = HardState { term: 1, vote: 1, commit: index - 1 };
         let mut positions = Vec::new();
         let appended = journal.append(Some(hard), &[entry], index - 1, &mut positions);
         appended.expect("memory");
@@ -40,12 +29,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         return;
     };
     let name = segment_name(1 + u32::from(segment & 1));
-    quorate_fuzz::overwrite(
-        &files,
-        &name,
-        usize::from(u16::from_le_bytes([low, high])),
-        bytes,
-    );
+    quorate_fuzz::overwrite(&files, &name, usize::from(u16::from_le_bytes([low, high])), bytes);
     let Ok((mut journal, recovered)) = Journal::open(files, DIRECTORY, config, None) else {
         return;
     };

@@ -57,14 +57,10 @@ fn rows(bytes: &[u8]) {
         while state.purge(100) {}
         let mut cursor = state.begin_walk();
         let mut rows = Vec::new();
-        while state.walk(&mut cursor, 1 << 16, &mut |row: &[u8]| {
-            rows.push(row.to_vec())
-        }) {}
+        while state.walk(&mut cursor, 1 << 16, &mut |row: &[u8]| rows.push(row.to_vec())) {}
         let mut again = Loader::default();
         for row in rows {
-            again
-                .row(Bytes::from(row))
-                .expect("what was walked is loaded");
+            again.row(Bytes::from(row)).expect("what was walked is loaded");
         }
         again.finish().expect("what was walked is loaded");
     }

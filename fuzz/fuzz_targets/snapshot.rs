@@ -13,8 +13,6 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let mut original = ORIGINAL.to_vec();
     quorate_fuzz::edit(&mut original, bytes);
     let scratch = SCRATCH.get_or_init(|| quorate_fuzz::scratch().expect("a temporary file"));
-    scratch
-        .write_all_at(&original, 0)
-        .expect("a temporary file");
+    scratch.write_all_at(&original, 0).expect("a temporary file");
     quorate_etcd_files::fuzz(scratch.try_clone().expect("a descriptor"));
 });

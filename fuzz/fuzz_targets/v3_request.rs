@@ -33,11 +33,7 @@ fn txn(bytes: &[u8]) {
     let Some(Ok(txn)) = request.map(|request| convert::txn(request, LIMITS)) else {
         return;
     };
-    let proposal = Proposal::new(
-        RequestId::default(),
-        UnixMs(0),
-        &Operation::Txn(Box::new(txn)),
-    );
+    let proposal = Proposal::new(RequestId::default(), UnixMs(0), &Operation::Txn(Box::new(txn)));
     let entry = proposal.stamp(ClusterTime(0));
     Command::decode(&entry).expect("a converted request is a valid command");
     quorate_fuzz::apply(&entry);

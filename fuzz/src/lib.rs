@@ -11,12 +11,8 @@ use quorate_store::{
 /// Applies an entry to a store with a key and to a new mirror, and then continues to use both.
 pub fn apply(entry: &Bytes) {
     let encode = |operation: Operation| {
-        let proposal = Proposal::requested_by(
-            &Requester::Member,
-            RequestId::default(),
-            UnixMs(0),
-            &operation,
-        );
+        let proposal =
+            Proposal::requested_by(&Requester::Member, RequestId::default(), UnixMs(0), &operation);
         proposal.stamp(ClusterTime(u64::MAX))
     };
     let put = encode(Operation::Put(Put {
@@ -45,20 +41,11 @@ pub fn apply(entry: &Bytes) {
             continue;
         }
         let (revision, v2) = (state.default_store().revision(), mirror::V2Tree::default());
-        let attempt = state
-            .default_store()
-            .mirror()
-            .map_or(0, |mirror| mirror.attempt);
-        let end = encode(Operation::Mirror(mirror::Change::End {
-            revision,
-            v2,
-            attempt,
-        }));
+        let attempt = state.default_store().mirror().map_or(0, |mirror| mirror.attempt);
+        let end = encode(Operation::Mirror(mirror::Change::End { revision, v2, attempt }));
         let revision = revision.to_wire();
-        let (expire, compact) = (
-            encode(Operation::Expire),
-            encode(Operation::Compact { revision }),
-        );
+        let (expire, compact) =
+            (encode(Operation::Expire), encode(Operation::Compact { revision }));
         for entry in [&end, &put, &put, &expire, &compact] {
             apply(&mut state, entry);
         }

@@ -14,21 +14,13 @@ use quorate_tools::{self as tools, workspace};
 pub(crate) fn build() -> Result<PathBuf> {
     let bin = BOOK.install()?;
     let mut build = Command::new(bin.join("mdbook"));
-    let built = build
-        .arg("build")
-        .arg(workspace::root().join("docs"))
-        .output()?;
+    let built = build.arg("build").arg(workspace::root().join("docs")).output()?;
     let messages = String::from_utf8_lossy(&built.stderr);
     let is_clean = built.status.success() && !messages.contains("WARN");
     ensure!(is_clean, "mdbook: {messages}");
     let book = workspace::root().join("target/book");
     let mut check = Command::new(bin.join("lychee"));
-    check.args([
-        "--offline",
-        "--include-fragments",
-        "--no-progress",
-        "--root-dir",
-    ]);
+    check.args(["--offline", "--include-fragments", "--no-progress", "--root-dir"]);
     tools::run(check.arg(&book).arg(&book))?;
     Ok(book.join("index.html"))
 }

@@ -128,10 +128,7 @@ impl Ci {
         reports.iter().for_each(|report| print!("{report}"));
         println!("{:11} {:5} s", "all", started.elapsed().as_secs());
         let failed = failed.join(" ");
-        ensure!(
-            failed.is_empty(),
-            "to repeat the failed steps: cargo xtask ci {failed}"
-        );
+        ensure!(failed.is_empty(), "to repeat the failed steps: cargo xtask ci {failed}");
         Ok(())
     }
 }
@@ -176,9 +173,7 @@ fn clippy() -> Result<()> {
         "--package=quorate-planted",
     ];
     selections.into_iter().try_for_each(|selection| {
-        run(cargo_check(&["clippy"])
-            .args(selection.split(' '))
-            .args(["--", "-Dwarnings"]))
+        run(cargo_check(&["clippy"]).args(selection.split(' ')).args(["--", "-Dwarnings"]))
     })
 }
 
@@ -189,9 +184,7 @@ fn doc() -> Result<()> {
     doc.args(["--examples", "--lib", "--bin=quorate?*", "--bin=[!q]*"]);
     // It is for contributors, who read private items, too.
     let flags = "-Dwarnings -Arustdoc::private_intra_doc_links";
-    run(doc
-        .arg("--document-private-items")
-        .env("RUSTDOCFLAGS", flags))
+    run(doc.arg("--document-private-items").env("RUSTDOCFLAGS", flags))
 }
 
 /// Checks the dependencies and the workflows. Advisories need the internet, and are left to

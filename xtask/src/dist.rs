@@ -16,11 +16,8 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest glibc with which the programs run.
 const GLIBC: &str = "2.28";
 /// The packages of the programs, and their sources.
-const PROGRAMS: [(&str, &str); 3] = [
-    ("quorate", "crates/server"),
-    ("quorate-ctl", "crates/ctl"),
-    ("quorate-fleet", "apps/fleet"),
-];
+const PROGRAMS: [(&str, &str); 3] =
+    [("quorate", "crates/server"), ("quorate-ctl", "crates/ctl"), ("quorate-fleet", "apps/fleet")];
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Dist {
@@ -86,10 +83,7 @@ fn commit() -> Result<String> {
 /// directory.
 fn build() -> Result<PathBuf> {
     let remap = |mapping| format!("--remap-path-prefix={mapping}");
-    let flags = path_mappings()?
-        .into_iter()
-        .map(remap)
-        .chain(profile_flag()?);
+    let flags = path_mappings()?.into_iter().map(remap).chain(profile_flag()?);
     tools::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
     programs()
 }
@@ -108,16 +102,9 @@ fn profile_flag() -> Result<Option<String>> {
         println!("building without a profile; `cargo xtask pgo` records one");
         return Ok(None);
     }
-    let unpacked = Command::new("xz")
-        .arg("-dc")
-        .arg(&archive)
-        .output()
-        .context("cannot start xz")?;
-    ensure!(
-        unpacked.status.success(),
-        "cannot unpack {}",
-        archive.display()
-    );
+    let unpacked =
+        Command::new("xz").arg("-dc").arg(&archive).output().context("cannot start xz")?;
+    ensure!(unpacked.status.success(), "cannot unpack {}", archive.display());
     let profile = workspace::target().join("server.profdata");
     // A newer file would rebuild every crate.
     if !fs::read(&profile).is_ok_and(|bytes| bytes == unpacked.stdout) {
@@ -182,22 +169,9 @@ fn list_components(dir: &Path) -> Result<()> {
     // It writes into the source directories.
     let copy = workspace::empty_dir("components")?;
     let mut copied = Command::new("cp");
-    copied.args([
-        "-r",
-        "Cargo.toml",
-        "Cargo.lock",
-        "crates",
-        "apps",
-        "testing",
-        "xtask",
-    ]);
+    copied.args(["-r", "Cargo.toml", "Cargo.lock", "crates", "apps", "testing", "xtask"]);
     tools::run(copied.arg(&copy).current_dir(workspace::root()))?;
-    let mut list = cargo(&[
-        "cyclonedx",
-        "--quiet",
-        "--format=json",
-        "--spec-version=1.6",
-    ]);
+    let mut list = cargo(&["cyclonedx", "--quiet", "--format=json", "--spec-version=1.6"]);
     list.arg("--no-build-deps").current_dir(&copy);
     tools::run(list.env("PATH", search_path(&[&bin])))?;
     for (package, source) in PROGRAMS {

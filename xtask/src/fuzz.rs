@@ -66,10 +66,7 @@ pub(crate) fn run(minutes: u64) -> Result<()> {
 }
 
 fn target_run(program: &Path, root: &Path, name: &Path, seconds: u64) -> Result<()> {
-    let (corpus, artifacts) = (
-        root.join("corpus").join(name),
-        root.join("artifacts").join(name),
-    );
+    let (corpus, artifacts) = (root.join("corpus").join(name), root.join("artifacts").join(name));
     std::fs::create_dir_all(&corpus)?;
     std::fs::create_dir_all(&artifacts)?;
     tools::run(

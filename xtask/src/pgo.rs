@@ -41,15 +41,8 @@ pub(crate) fn train() -> Result<()> {
 /// time.
 pub(crate) fn bench() -> Result<Command> {
     // Unlike `--package`, this reuses the dependencies of the README's build.
-    tools::run(&mut cargo(&[
-        "build",
-        "--release",
-        "--workspace",
-        "--bin=quorate-bench",
-    ]))?;
-    Ok(Command::new(
-        workspace::target().join("release/quorate-bench"),
-    ))
+    tools::run(&mut cargo(&["build", "--release", "--workspace", "--bin=quorate-bench"]))?;
+    Ok(Command::new(workspace::target().join("release/quorate-bench")))
 }
 
 /// Finds or installs the `llvm-profdata` of the compiler's version of LLVM.

@@ -50,9 +50,7 @@ impl Release {
             dist::profile_archive()?.exists(),
             "{VERSION} has no profile: run `cargo xtask pgo`, and commit the result"
         );
-        Step::value_variants()
-            .iter()
-            .try_for_each(|step| step.run())?;
+        Step::value_variants().iter().try_for_each(|step| step.run())?;
         println!(
             "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
              git tag v{VERSION} && git push origin v{VERSION}\n\n\
@@ -98,21 +96,10 @@ fn check_version() -> Result<()> {
     );
     let git = |args: &[&str]| tools::output(&mut tools::git(args));
     let changed = git(&["status", "--porcelain"])?;
-    ensure!(
-        changed.is_empty(),
-        "commit or remove these files first:\n{changed}"
-    );
+    ensure!(changed.is_empty(), "commit or remove these files first:\n{changed}");
     // The release workflow runs on the tag.
-    let tags = git(&[
-        "tag",
-        "--list",
-        &format!("v{VERSION}"),
-        "--no-contains=HEAD",
-    ])?;
-    ensure!(
-        tags.is_empty(),
-        "{VERSION} is already released: set a new version in Cargo.toml"
-    );
+    let tags = git(&["tag", "--list", &format!("v{VERSION}"), "--no-contains=HEAD"])?;
+    ensure!(tags.is_empty(), "{VERSION} is already released: set a new version in Cargo.toml");
     let changes = std::fs::read_to_string(workspace::root().join("CHANGELOG.md"))?;
     let heading = format!("## {VERSION} (2");
     ensure!(

@@ -59,9 +59,7 @@ impl Soak {
         let seed = self.seed.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() << 16);
         let mut parts = Part::value_variants().to_vec();
         parts.retain(|part| self.part.is_none_or(|only| only == *part));
-        parts
-            .into_iter()
-            .try_for_each(|part| self.run_part(part, seed))
+        parts.into_iter().try_for_each(|part| self.run_part(part, seed))
     }
 
     fn run_part(&self, part: Part, seed: u64) -> Result<()> {
@@ -84,8 +82,6 @@ impl Soak {
         tests.env("QUORATE_SOAK", self.minutes.to_string());
         tests.env("QUORATE_SEED", seed.to_string());
         // One at a time, because they print progress and measurements.
-        run(tests
-            .args(["--nocapture", "--test-threads=1"])
-            .args(filters.split(' ')))
+        run(tests.args(["--nocapture", "--test-threads=1"]).args(filters.split(' ')))
     }
 }

@@ -17,9 +17,7 @@ pub(crate) struct Programs {
 impl Programs {
     /// Returns their directory, after building them if none was given.
     pub(crate) fn directory(&self) -> Result<PathBuf> {
-        self.programs
-            .as_ref()
-            .map_or_else(build_release, |dir| Ok(dir.canonicalize()?))
+        self.programs.as_ref().map_or_else(build_release, |dir| Ok(dir.canonicalize()?))
     }
 }
 
@@ -49,11 +47,7 @@ pub(crate) fn command(target: &str, programs: &Path) -> Command {
 
 /// Like [`command`], but optimises the tests too. Otherwise their clients limit the load.
 pub(crate) fn optimised_command(target: &str, programs: &Path) -> Command {
-    let flags = [
-        "--release",
-        "--package=quorate-e2e",
-        "--package=quorate-interop",
-    ];
+    let flags = ["--release", "--package=quorate-e2e", "--package=quorate-interop"];
     cargo_test(target, programs, &flags)
 }
 

@@ -116,10 +116,7 @@ impl Agent {
             let name = key("machines", &self.id);
             let labels = json(&Labels::from_iter(self.flags.labels.clone()));
             let announce = || Contender::campaign(&name, session.lease(), labels.clone());
-            note!(
-                "{}: waiting for another agent to release this name",
-                self.id
-            );
+            note!("{}: waiting for another agent to release this name", self.id);
             let name = tokio::select! {
                 biased;
                 () = end() => return Ok(session.close().await?),
@@ -170,12 +167,8 @@ impl Agent {
                     let (stop, stopped) = watch::channel(());
                     let token = fleet.tokens[instance];
                     jobs.insert(instance.clone(), (token, Some(stop)));
-                    let job = Job {
-                        instance: instance.clone(),
-                        token,
-                        work: work.clone(),
-                        stopped,
-                    };
+                    let job =
+                        Job { instance: instance.clone(), token, work: work.clone(), stopped };
                     running.push(self.work(session, job));
                 }
             }
@@ -229,16 +222,11 @@ impl Agent {
             if run.is_none() {
                 txn.then.clear();
             }
-            retry(async || self.client.idempotent_txn(&txn).await)
-                .await
-                .succeeded
+            retry(async || self.client.idempotent_txn(&txn).await).await.succeeded
         };
         let mut is_assigned = report(Some(&run)).await;
         while is_assigned {
-            let running = Run {
-                state: State::Running,
-                ..run.clone()
-            };
+            let running = Run { state: State::Running, ..run.clone() };
             let on_running = async || _ = report(Some(&running)).await;
             let state = match self.command(lock, job, on_running).await {
                 Ok(code) => State::Exited { code },

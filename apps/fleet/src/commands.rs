@@ -132,10 +132,9 @@ fn describe(run: &Run) -> String {
         State::Starting => return format!("is starting on {machine}"),
         State::Running => return format!("is running on {machine} (restarts: {restarts})"),
         State::Exited { code } => format!("exited on {machine} with code {code}"),
-        State::Failed { error } => format!(
-            "failed on {machine}: {}",
-            error.replace(char::is_control, " ")
-        ),
+        State::Failed { error } => {
+            format!("failed on {machine}: {}", error.replace(char::is_control, " "))
+        }
     };
     if run.is_final {
         result
@@ -291,9 +290,7 @@ async fn output(client: &Client, instance: &Instance, lease: i64) -> Result<Byte
             Some(row) if row.modified > row.created => return Ok(row.value),
             Some(_) => {}
             None => {
-                return Err(Failure::error(
-                    "the lease expired before the agent responded",
-                ));
+                return Err(Failure::error("the lease expired before the agent responded"));
             }
         }
     }

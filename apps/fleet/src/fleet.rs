@@ -83,11 +83,7 @@ pub(crate) struct Fleet {
 impl Fleet {
     pub(crate) async fn read(client: &Client) -> Result<Self, Failure> {
         let key = Bytes::from_static(b"/fleet/");
-        let request = RangeRequest {
-            range_end: prefix_end(&key),
-            key,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { range_end: prefix_end(&key), key, ..RangeRequest::default() };
         let mut response = client.read(request).await?;
         // If several agents compete for a machine id or an instance, the oldest key wins.
         response.kvs.sort_by_key(|kv| kv.create_revision);

@@ -126,10 +126,7 @@ fn spawn(launch: &Launch) -> io::Result<Child> {
     let (program, arguments) =
         (launch.command.split_first()).ok_or_else(|| io::Error::other("the command is empty"))?;
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .env_clear()
-        .envs(&launch.environment);
+    command.args(arguments).env_clear().envs(&launch.environment);
     command.stdin(Stdio::null()).stdout(stderr());
     if let Some((user, group)) = launch.ids {
         // This also clears the supplementary groups.

@@ -143,9 +143,7 @@ impl Flags {
         }
         let owners = fs::read_dir(self.units())?.map(|entry| Ok(entry?.metadata()?.uid()));
         let owners = owners.collect::<io::Result<BTreeSet<_>>>()?;
-        let id = free_id(unit, &self.unit_ids, |id| {
-            !owners.contains(&id) && !has_name(id)
-        });
+        let id = free_id(unit, &self.unit_ids, |id| !owners.contains(&id) && !has_name(id));
         id.ok_or_else(|| {
             io::Error::other(format!(
                 "all of the agent's --unit-ids are in use: enlarge the range, or delete the \

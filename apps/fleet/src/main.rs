@@ -110,15 +110,12 @@ fn parse(
 
 fn main() -> ExitCode {
     let cli = parse(std::env::args_os().collect(), std::env::vars_os());
-    let Cli {
-        connection,
-        command,
-    } = cli.unwrap_or_else(|error| error.exit());
+    let Cli { connection, command } = cli.unwrap_or_else(|error| error.exit());
     let done = match command {
         Command::Keep => return keeper::keep().into(),
-        Command::Completion(completion) => std::io::stdout()
-            .write_all(&completion.script(command_line()))
-            .map_err(Failure::from),
+        Command::Completion(completion) => {
+            std::io::stdout().write_all(&completion.script(command_line())).map_err(Failure::from)
+        }
         command => runtime().and_then(|runtime| runtime.block_on(run(connection, command))),
     };
     done.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)

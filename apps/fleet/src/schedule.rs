@@ -48,9 +48,7 @@ pub(crate) fn schedule(units: &Units, machines: &BTreeMap<String, Labels>, now: 
             let machine = work.and_then(|work| machines.get_mut(&work.machine));
             match (unit, work, machine) {
                 (None, Some(work), machine) => {
-                    machine
-                        .into_iter()
-                        .for_each(|machine| machine.units.push(name));
+                    machine.into_iter().for_each(|machine| machine.units.push(name));
                     plan.insert(instance, work.clone());
                 }
                 (Some(unit), Some(work), Some(machine)) if machine.allows(name, unit, units) => {
@@ -63,9 +61,7 @@ pub(crate) fn schedule(units: &Units, machines: &BTreeMap<String, Labels>, now: 
         }
     }
     for (instance, name, unit) in unassigned {
-        let allowed = machines
-            .iter_mut()
-            .filter(|(_, m)| m.allows(name, unit, units));
+        let allowed = machines.iter_mut().filter(|(_, m)| m.allows(name, unit, units));
         if let Some((id, machine)) = allowed.min_by_key(|(_, machine)| machine.units.len()) {
             machine.units.push(name);
             plan.insert(instance, unit.on(id));
@@ -135,11 +131,8 @@ mod tests {
 
     impl World {
         fn new(units: &[(&str, &str)], machines: &[&str]) -> Self {
-            let mut world = Self {
-                units: Units::new(),
-                machines: BTreeMap::new(),
-                plan: Plan::new(),
-            };
+            let mut world =
+                Self { units: Units::new(), machines: BTreeMap::new(), plan: Plan::new() };
             for (name, fields) in units {
                 world.submit(name, fields);
             }
@@ -155,10 +148,8 @@ mod tests {
         fn join(&mut self, machine: &str) {
             let mut words = machine.split(' ');
             let id = words.next().unwrap().to_owned();
-            let label = |word: &str| {
-                word.split_once('=')
-                    .map(|(k, v)| (k.to_owned(), v.to_owned()))
-            };
+            let label =
+                |word: &str| word.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned()));
             self.machines.insert(id, words.filter_map(label).collect());
         }
 
@@ -173,10 +164,8 @@ mod tests {
 
     #[test]
     fn instances_are_spread_across_machines() {
-        let mut world = World::new(
-            &[("a", r#""count": 4"#), ("b", r#""count": 2"#)],
-            &["m1", "m2"],
-        );
+        let mut world =
+            World::new(&[("a", r#""count": 4"#), ("b", r#""count": 2"#)], &["m1", "m2"]);
         assert_eq!(world.run(), "a/1:m1 a/2:m2 a/3:m1 a/4:m2 b/1:m1 b/2:m2");
     }
 

@@ -98,12 +98,7 @@ impl FromStr for Unit {
         if unit.command.first().is_none_or(String::is_empty) {
             return Err(InvalidUnit::NoProgram);
         }
-        let work = (
-            &unit.command,
-            &unit.environment,
-            &unit.directory,
-            &unit.user,
-        );
+        let work = (&unit.command, &unit.environment, &unit.directory, &unit.user);
         if json(&work).len() > MAX_WORK_BYTES {
             return Err(InvalidUnit::CommandTooLong);
         }
@@ -139,10 +134,7 @@ pub(crate) struct Instance {
 impl Instance {
     /// The instances of `unit` with the numbers 1 to `count`.
     pub(crate) fn first(unit: &str, count: u32) -> impl Iterator<Item = Self> {
-        (1..=count).map(|number| Self {
-            unit: unit.to_owned(),
-            number,
-        })
+        (1..=count).map(|number| Self { unit: unit.to_owned(), number })
     }
 }
 

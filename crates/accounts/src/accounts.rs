@@ -93,10 +93,7 @@ struct Connection {
 impl Accounts {
     /// `pool_bytes` is the memory for the connections of all tenants.
     pub fn new(pool_bytes: u64) -> Self {
-        Self {
-            pool_bytes,
-            ..Self::default()
-        }
+        Self { pool_bytes, ..Self::default() }
     }
 
     /// Sets the time for the following calls. An earlier time is ignored.
@@ -149,9 +146,7 @@ impl Accounts {
 
     /// The memory that the connections of an account may use, in bytes.
     pub fn max_buffer_bytes(&self, id: AccountId) -> u64 {
-        self.accounts
-            .get(&id)
-            .map_or(0, |account| account.limits.buffer_bytes)
+        self.accounts.get(&id).map_or(0, |account| account.limits.buffer_bytes)
     }
 
     /// Adds a connection to an account, or moves it there with its buffers. [`Self::disconnect`]
@@ -177,9 +172,7 @@ impl Accounts {
         }
         let bytes = self.disconnect(connection);
         let account = self.accounts.get_mut(&id).expect("it was found above");
-        account
-            .connections
-            .insert(connection, Connection { address, bytes });
+        account.connections.insert(connection, Connection { address, bytes });
         account.buffer_bytes += CONNECTION_BYTES + bytes;
         self.used_bytes += CONNECTION_BYTES + bytes;
         self.owners.insert(connection, id);
@@ -202,8 +195,7 @@ impl Accounts {
 
     /// Whether the account of a connection may have this many more bytes.
     pub fn has_room(&self, connection: u64, bytes: u64) -> bool {
-        self.account_of(connection)
-            .is_some_and(|account| account.has_room(bytes))
+        self.account_of(connection).is_some_and(|account| account.has_room(bytes))
     }
 
     /// Whether the other connections of the same account use half of its memory. This one should
@@ -227,17 +219,10 @@ impl Accounts {
             return;
         };
         let account = self.accounts.get_mut(&id).expect("it has a connection");
-        let entry = account
-            .connections
-            .get_mut(&connection)
-            .expect("its owner has it");
+        let entry = account.connections.get_mut(&connection).expect("its owner has it");
         // A connection that was evicted, and has then moved, has lost its earlier bytes.
         let before = before.min(entry.bytes);
-        for bytes in [
-            &mut entry.bytes,
-            &mut account.buffer_bytes,
-            &mut self.used_bytes,
-        ] {
+        for bytes in [&mut entry.bytes, &mut account.buffer_bytes, &mut self.used_bytes] {
             *bytes = *bytes - before + after;
         }
         if after > before {
@@ -255,10 +240,7 @@ impl Accounts {
             } else if is_over_limit || planted!(EvictsRequester) {
                 (&grown, account)
             } else {
-                let largest = self
-                    .accounts
-                    .iter()
-                    .max_by_key(|(_, account)| account.buffer_bytes);
+                let largest = self.accounts.iter().max_by_key(|(_, account)| account.buffer_bytes);
                 largest.expect("there is an account")
             };
             self.evict(*id, account.largest_connection());
@@ -286,11 +268,7 @@ impl Accounts {
         if step != Step::Apply {
             account.time.add_slice(now, duration);
         }
-        let other = self
-            .last_steps
-            .into_iter()
-            .flatten()
-            .find(|(other, _)| *other != id);
+        let other = self.last_steps.into_iter().flatten().find(|(other, _)| *other != id);
         self.last_steps = [Some((id, now)), other];
         if may_rest
             && duration > LONG_STEP
@@ -298,11 +276,7 @@ impl Accounts {
         {
             self.rest_ends.retain(|_, end| *end > now + FREE_REST / 2);
             // An occasional long step costs no more because of what other tenants do.
-            let tenants = if self.rest_ends.contains_key(&id) {
-                self.rest_ends.len()
-            } else {
-                1
-            };
+            let tenants = if self.rest_ends.contains_key(&id) { self.rest_ends.len() } else { 1 };
             let end = account.time.add_rest(now, step, duration, tenants);
             self.rest_ends.insert(id, end);
         }
@@ -310,9 +284,7 @@ impl Accounts {
 
     /// When a connection of an account may take its next step.
     pub fn pace(&self, id: AccountId, step: Step) -> Pace {
-        self.accounts
-            .get(&id)
-            .map_or(Pace::Free, |account| account.time.pace(self.now, step))
+        self.accounts.get(&id).map_or(Pace::Free, |account| account.time.pace(self.now, step))
     }
 
     /// Charges applied entries, whichever member has proposed them (ACCOUNTS-3).
@@ -328,10 +300,7 @@ impl Accounts {
     /// # Errors
     /// [`Refusal::Backlog`].
     pub fn use_reserve(&mut self, id: AccountId, bytes: u64) -> Result<(), Refusal> {
-        let reserve = self
-            .accounts
-            .get_mut(&id)
-            .map(|account| &mut account.reserve);
+        let reserve = self.accounts.get_mut(&id).map(|account| &mut account.reserve);
         let reserve = reserve.filter(|reserve| reserve.delay(self.now).is_zero());
         reserve.ok_or(Refusal::Backlog)?.charge(self.now, bytes);
         Ok(())
@@ -350,9 +319,7 @@ impl Accounts {
     }
 
     pub(crate) fn may_write_upkeep(&self, id: AccountId) -> bool {
-        self.accounts
-            .get(&id)
-            .is_none_or(|account| account.upkeep.delay(self.now).is_zero())
+        self.accounts.get(&id).is_none_or(|account| account.upkeep.delay(self.now).is_zero())
     }
 
     pub(crate) fn charge_upkeep(&mut self, id: AccountId, bytes: u64) {
@@ -370,14 +337,12 @@ impl Accounts {
 
     /// The balance of an account.
     pub fn usage(&mut self, id: AccountId) -> Usage {
-        self.accounts
-            .get_mut(&id)
-            .map_or_else(Usage::default, |account| Usage {
-                connections: account.connections.len() as u64,
-                buffer_bytes: account.buffer_bytes,
-                total: *account.history.at(self.now),
-                last_minute: account.history.last_minute(self.now),
-            })
+        self.accounts.get_mut(&id).map_or_else(Usage::default, |account| Usage {
+            connections: account.connections.len() as u64,
+            buffer_bytes: account.buffer_bytes,
+            total: *account.history.at(self.now),
+            last_minute: account.history.last_minute(self.now),
+        })
     }
 }
 
@@ -394,10 +359,7 @@ impl Account {
             *bytes += CONNECTION_BYTES + connection.bytes;
             *largest = Some((connection.bytes, Reverse(*id))).max(*largest);
         }
-        let largest = addresses
-            .into_values()
-            .max()
-            .and_then(|(_, largest)| largest);
+        let largest = addresses.into_values().max().and_then(|(_, largest)| largest);
         let (_, Reverse(id)) = largest.expect("only connections fill an account");
         id
     }
@@ -411,11 +373,8 @@ mod tests {
     fn anonymous_connections_displace_only_those_of_their_own_address() {
         let mut accounts = Accounts::new(1 << 30);
         let id = accounts.open();
-        let limits = Limits {
-            connections: 10,
-            is_anonymous: true,
-            ..accounts.accounts[&id].limits
-        };
+        let limits =
+            Limits { connections: 10, is_anonymous: true, ..accounts.accounts[&id].limits };
         accounts.set_limits(id, limits);
         for connection in 0..1_000 {
             let address = [10, 0, 0, u8::from(connection > 0)].into();

@@ -19,11 +19,7 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     pub(crate) fn new(bytes_per_second: u64, burst_seconds: u64) -> Self {
-        Self {
-            bytes_per_second,
-            burst: Duration::from_secs(burst_seconds),
-            end: Duration::ZERO,
-        }
+        Self { bytes_per_second, burst: Duration::from_secs(burst_seconds), end: Duration::ZERO }
     }
 
     pub(crate) fn charge(&mut self, now: Duration, bytes: u64) {

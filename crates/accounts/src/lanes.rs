@@ -44,12 +44,7 @@ impl Weight {
     pub fn new(bytes: u64, response_bytes: u64, keys: u64, growth_bytes: u64) -> Self {
         let waiting = 1 + bytes / UNIT_BYTES;
         let work = keys / 16 + (response_bytes + growth_bytes) / UNIT_BYTES;
-        Self {
-            in_flight: waiting + work.min(WINDOW),
-            waiting,
-            bytes,
-            growth_bytes,
-        }
+        Self { in_flight: waiting + work.min(WINDOW), waiting, bytes, growth_bytes }
     }
 }
 
@@ -90,11 +85,7 @@ struct Lane<T> {
 
 impl<T> Default for Lanes<T> {
     fn default() -> Self {
-        Self {
-            lanes: BTreeMap::new(),
-            ready: VecDeque::new(),
-            waiting_weight: 0,
-        }
+        Self { lanes: BTreeMap::new(), ready: VecDeque::new(), waiting_weight: 0 }
     }
 }
 
@@ -147,11 +138,7 @@ impl<T> Lanes<T> {
         let lane = self.lanes.entry(id).or_insert(Lane::EMPTY);
         // LANES-3. Once the lanes have their part of the pool, only the short ones grow.
         let is_pool_full = self.waiting_weight * UNIT_BYTES >= accounts.pool_bytes / 4;
-        let max_weight = if is_pool_full {
-            WINDOW
-        } else {
-            MAX_LANE_WEIGHT
-        };
+        let max_weight = if is_pool_full { WINDOW } else { MAX_LANE_WEIGHT };
         if may_write && lane.waiting.is_empty() && lane.fits(weight, is_crowded) {
             id.begin(accounts, weight);
             lane.in_flight += weight.in_flight;
@@ -198,10 +185,7 @@ impl<T> Lanes<T> {
     /// Call this on every member, before [`Self::end`].
     pub fn applied(&self, accounts: &mut Accounts, account: AccountId, bytes: u64, time: Duration) {
         // A member that catches up has long steps without any fault of the tenant.
-        let has_clients = self.lanes.contains_key(&LaneId {
-            account,
-            is_upkeep: false,
-        });
+        let has_clients = self.lanes.contains_key(&LaneId { account, is_upkeep: false });
         accounts.charge_log(account, bytes);
         accounts.charge_step(account, Step::Apply, time, has_clients);
     }
@@ -225,11 +209,8 @@ impl<T> Lanes<T> {
     ) -> Option<(LaneId, Weight, T, Result<(), Refusal>)> {
         for _ in 0..self.ready.len() {
             let id = self.ready.pop_front()?;
-            let may_write = if planted!(ReleasesLaneInDebt) {
-                Ok(true)
-            } else {
-                id.may_write(accounts)
-            };
+            let may_write =
+                if planted!(ReleasesLaneInDebt) { Ok(true) } else { id.may_write(accounts) };
             if may_write == Ok(false) {
                 self.ready.push_back(id);
                 continue;
@@ -273,10 +254,7 @@ mod tests {
     }
 
     fn open(accounts: &mut Accounts) -> LaneId {
-        LaneId {
-            account: accounts.open(),
-            is_upkeep: false,
-        }
+        LaneId { account: accounts.open(), is_upkeep: false }
     }
 
     /// Offers `count` writes, and returns how many are proposed and how many wait.
@@ -312,21 +290,9 @@ mod tests {
         ] {
             let (mut accounts, mut lanes) = start();
             let (id, other) = (open(&mut accounts), open(&mut accounts));
-            assert_eq!(
-                flood(&mut accounts, &mut lanes, id, weight, 100_000),
-                expected
-            );
-            for id in [
-                other,
-                LaneId {
-                    is_upkeep: true,
-                    ..id
-                },
-            ] {
-                assert_eq!(
-                    lanes.submit(&mut accounts, id, weight, false),
-                    Ok(Decision::Propose)
-                );
+            assert_eq!(flood(&mut accounts, &mut lanes, id, weight, 100_000), expected);
+            for id in [other, LaneId { is_upkeep: true, ..id }] {
+                assert_eq!(lanes.submit(&mut accounts, id, weight, false), Ok(Decision::Propose));
             }
             assert_eq!(lanes.next(&mut accounts, false), None);
         }
@@ -338,10 +304,7 @@ mod tests {
             let ((mut accounts, mut lanes), weight) = (start(), Weight::new(4_096, 0, 0, 1));
             let (mut in_flight, mut next_numbers) = (VecDeque::new(), BTreeMap::new());
             for id in [open(&mut accounts), open(&mut accounts)] {
-                assert_eq!(
-                    flood(&mut accounts, &mut lanes, id, weight, 1_000),
-                    (64, 936)
-                );
+                assert_eq!(flood(&mut accounts, &mut lanes, id, weight, 1_000), (64, 936));
                 assert_eq!(lanes.growth_bytes(id), 1_000);
                 in_flight.extend([id; 64]);
                 next_numbers.insert(id, 64);
@@ -363,22 +326,12 @@ mod tests {
     #[test]
     fn a_flood_of_renewals_waits_for_its_own_rate() {
         let ((mut accounts, mut lanes), weight) = (start(), Weight::new(8 << 10, 0, 1_024, 0));
-        let id = LaneId {
-            is_upkeep: true,
-            ..open(&mut accounts)
-        };
-        assert_eq!(
-            flood(&mut accounts, &mut lanes, id, weight, 2_000),
-            (1, 1_999)
-        );
+        let id = LaneId { is_upkeep: true, ..open(&mut accounts) };
+        assert_eq!(flood(&mut accounts, &mut lanes, id, weight, 2_000), (1, 1_999));
         lanes.end(id, weight);
         for (seconds, expected) in [(0, 128), (1, 32), (2, 32)] {
             accounts.advance(Duration::from_secs(seconds));
-            let write = || {
-                lanes
-                    .next(&mut accounts, false)
-                    .map(|_| lanes.end(id, weight))
-            };
+            let write = || lanes.next(&mut accounts, false).map(|_| lanes.end(id, weight));
             assert_eq!(std::iter::from_fn(write).count(), expected);
         }
     }
@@ -389,17 +342,11 @@ mod tests {
         let [short, long] = [100, 1 << 20].map(|bytes| Weight::new(bytes, 0, 0, 0));
         for number in 0..100 {
             let id = open(&mut accounts);
-            assert_eq!(
-                lanes.submit(&mut accounts, id, long, true),
-                Ok(Decision::Wait)
-            );
+            assert_eq!(lanes.submit(&mut accounts, id, long, true), Ok(Decision::Wait));
             lanes.push(id, long, number);
         }
         let id = open(&mut accounts);
-        assert_eq!(
-            lanes.submit(&mut accounts, id, short, true),
-            Ok(Decision::Propose)
-        );
+        assert_eq!(lanes.submit(&mut accounts, id, short, true), Ok(Decision::Propose));
         for number in 0..100 {
             assert_eq!(lanes.next(&mut accounts, true), None);
             assert_eq!(lanes.next(&mut accounts, false).unwrap().2, number);
@@ -412,13 +359,7 @@ mod tests {
         for number in 0..100 {
             let id = open(&mut accounts);
             let waiting = if number < 8 { MAX_LANE_WEIGHT } else { WINDOW };
-            let admitted = flood(
-                &mut accounts,
-                &mut lanes,
-                id,
-                Weight::new(0, 0, 0, 0),
-                10_000,
-            );
+            let admitted = flood(&mut accounts, &mut lanes, id, Weight::new(0, 0, 0, 0), 10_000);
             assert_eq!(admitted, (WINDOW, waiting));
         }
     }

@@ -13,11 +13,7 @@ pub struct Turns<K, T> {
 
 impl<K, T> Default for Turns<K, T> {
     fn default() -> Self {
-        Self {
-            owners: VecDeque::new(),
-            items: BTreeMap::new(),
-            pushes_until_prune: 0,
-        }
+        Self { owners: VecDeque::new(), items: BTreeMap::new(), pushes_until_prune: 0 }
     }
 }
 

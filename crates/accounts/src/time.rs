@@ -68,11 +68,7 @@ impl ConnectionTime {
 
     /// The kind of its next step.
     pub fn next_step(&self, now: Duration, has_keep_alives: bool) -> Step {
-        if has_keep_alives && !self.is_heavy(now) {
-            Step::KeepAlive
-        } else {
-            Step::Connection
-        }
+        if has_keep_alives && !self.is_heavy(now) { Step::KeepAlive } else { Step::Connection }
     }
 }
 
@@ -149,25 +145,15 @@ mod tests {
         for (percent, expected) in [(12, Pace::Free), (13, Pace::InTurn), (100, Pace::InTurn)] {
             let mut time = ThreadTime::default();
             (1..=100_000).for_each(|number| time.add_slice(number * MS, MS * percent / 100));
-            assert_eq!(
-                time.pace(100_000 * MS, Step::Connection),
-                expected,
-                "{percent} %"
-            );
-            assert_eq!(
-                time.pace(100_000 * MS + MAX_BUSY_TIME, Step::Connection),
-                Pace::Free
-            );
+            assert_eq!(time.pace(100_000 * MS, Step::Connection), expected, "{percent} %");
+            assert_eq!(time.pace(100_000 * MS + MAX_BUSY_TIME, Step::Connection), Pace::Free);
         }
     }
 
     #[test]
     fn keep_alives_skip_rests_unless_their_connections_take_long_steps() {
         let mut time = ThreadTime::default();
-        for (step, expected) in [
-            (Step::Connection, Duration::ZERO),
-            (Step::KeepAlive, 500 * MS),
-        ] {
+        for (step, expected) in [(Step::Connection, Duration::ZERO), (Step::KeepAlive, 500 * MS)] {
             (0..100).for_each(|_| _ = time.add_rest(MS, step, 10 * MS, 1));
             assert_eq!(time.rest(MS, Step::Connection), 500 * MS);
             assert_eq!(time.rest(MS, Step::KeepAlive), expected);
@@ -197,10 +183,6 @@ mod tests {
             })
             .collect();
         assert_eq!((&rests[3..6], rests[999]), (&[0, 250, 500][..], 2_000));
-        assert_eq!(
-            time.pace(MS, Step::Connection),
-            Pace::Free,
-            "keep-alives and reads continue"
-        );
+        assert_eq!(time.pace(MS, Step::Connection), Pace::Free, "keep-alives and reads continue");
     }
 }

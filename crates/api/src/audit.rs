@@ -78,9 +78,7 @@ impl AuditEntry {
             is_authenticated: false,
             // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
             address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
-            tenant: connection
-                .as_ref()
-                .and_then(|open| open.tenant.get().cloned()),
+            tenant: connection.as_ref().and_then(|open| open.tenant.get().cloned()),
             is_operator: false,
             common_name: connection.and_then(|connection| connection.common_name.get().cloned()),
             request: String::new(),
@@ -104,10 +102,7 @@ impl AuditEntry {
     pub(crate) fn note_operator(&mut self, node: &StoreHandle) {
         if let Some(user) = node.logins().identities().operator() {
             self.set_claimed_user(user.map_or("anonymous", |name| name));
-            self.tenant = node
-                .scope()
-                .tenant()
-                .map(|tenant| tenant.name.as_str().into());
+            self.tenant = node.scope().tenant().map(|tenant| tenant.name.as_str().into());
             self.is_operator = true;
         }
     }

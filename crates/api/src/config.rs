@@ -73,11 +73,7 @@ impl AllowList {
     /// Creates the list. The item `*` allows everything.
     #[must_use]
     pub fn new(items: BTreeSet<String>) -> Self {
-        if items.contains("*") {
-            Self::All
-        } else {
-            Self::Only(items)
-        }
+        if items.contains("*") { Self::All } else { Self::Only(items) }
     }
 
     /// Whether an origin or host name is allowed. Ignores case.

@@ -125,10 +125,9 @@ fn refusal(
              proxy: start the member with --console=read or --console=write to allow remote \
              access\n",
         )),
-        _ if is_foreign => Some((
-            StatusCode::FORBIDDEN,
-            "cross-origin requests to the console are not allowed\n",
-        )),
+        _ if is_foreign => {
+            Some((StatusCode::FORBIDDEN, "cross-origin requests to the console are not allowed\n"))
+        }
         Console::ReadLocally | Console::Read | Console::Write => None,
     }
 }
@@ -157,9 +156,7 @@ fn refuse_call(
 
 /// The address of the client whose connection this task serves.
 fn client_ip() -> Option<IpAddr> {
-    CONNECTION
-        .try_with(|open| open.address.ip().to_canonical())
-        .ok()
+    CONNECTION.try_with(|open| open.address.ip().to_canonical()).ok()
 }
 
 async fn call(
@@ -175,11 +172,7 @@ async fn call(
             "the console is read-only: start this member with --console=write to allow changes\n";
         return refuse_call(gateway, path, StatusCode::FORBIDDEN, reason);
     }
-    let source = if is_read {
-        Source::ConsoleRead
-    } else {
-        Source::ConsoleChange
-    };
+    let source = if is_read { Source::ConsoleRead } else { Source::ConsoleChange };
     gateway.respond(path.as_bytes(), request, source).await
 }
 
@@ -208,18 +201,10 @@ mod tests {
             (Console::Write, None, None),
         ] {
             for from in ["127.0.0.1", "::1"] {
-                assert_eq!(
-                    refused(console, from, "/ui/", &[]),
-                    local,
-                    "{console:?} {from}"
-                );
+                assert_eq!(refused(console, from, "/ui/", &[]), local, "{console:?} {from}");
             }
             for from in ["10.0.0.1", "fe80::1"] {
-                assert_eq!(
-                    refused(console, from, "/ui/", &[]),
-                    remote,
-                    "{console:?} {from}"
-                );
+                assert_eq!(refused(console, from, "/ui/", &[]), remote, "{console:?} {from}");
             }
         }
     }
@@ -242,28 +227,18 @@ mod tests {
 
     #[test]
     fn console_4_a_forwarded_request_is_not_local() {
-        for name in [
-            "forwarded",
-            "x-forwarded-for",
-            "x-forwarded-proto",
-            "x-real-ip",
-            "via",
-        ] {
+        for name in ["forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip", "via"] {
             let refused = |console| refused(console, "127.0.0.1", "/ui/", &[(name, "a")]);
             assert_eq!(refused(Console::ReadLocally), Some(403), "{name}");
             assert_eq!(refused(Console::Read), None, "{name}");
         }
         let client = Some(IpAddr::from([127, 0, 0, 1]));
-        for (host, version) in [
-            ("db.example", http::Version::HTTP_11),
-            ("localhost", http::Version::HTTP_10),
-        ] {
+        for (host, version) in
+            [("db.example", http::Version::HTTP_11), ("localhost", http::Version::HTTP_10)]
+        {
             let request = Request::get("/ui/").header("host", host).version(version);
             let request = request.header("connection", "close");
-            assert!(
-                !is_local(client, &request.body(Body::empty()).unwrap()),
-                "{host}"
-            );
+            assert!(!is_local(client, &request.body(Body::empty()).unwrap()), "{host}");
         }
     }
 }

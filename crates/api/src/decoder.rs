@@ -118,10 +118,7 @@ pub(crate) async fn run_in_turn<T: Send + 'static>(
 }
 
 fn respond(request: &DecodeRequest) -> DecodeResponse {
-    let view = View {
-        secrets: request.show_secrets,
-        managed_fields: request.show_managed_fields,
-    };
+    let view = View { secrets: request.show_secrets, managed_fields: request.show_managed_fields };
     let (object, previous) = (decode(&request.value), decode(&request.previous));
     let mut objects = object.iter().chain(&previous).flatten();
     let mut response = DecodeResponse {
@@ -208,15 +205,10 @@ mod tests {
         while !calls.is_empty() {
             let mut permits = Vec::new();
             calls.retain_mut(|call| {
-                call.now_or_never()
-                    .map(|permit| permits.push(permit))
-                    .is_none()
+                call.now_or_never().map(|permit| permits.push(permit)).is_none()
             });
             assert_eq!(permits.len(), MAX_RECOVERIES);
-            assert_eq!(
-                decoder.calls.available_permits(),
-                MAX_CALLS - MAX_RECOVERIES
-            );
+            assert_eq!(decoder.calls.available_permits(), MAX_CALLS - MAX_RECOVERIES);
         }
     }
 

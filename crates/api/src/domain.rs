@@ -21,10 +21,7 @@ impl TenantDomain {
     pub fn parse(text: &str) -> Option<Self> {
         let name = normalize(text);
         // The last part of an IPv4 address is no domain.
-        let is_number = name
-            .rsplit('.')
-            .take(1)
-            .any(|label| label.parse::<u8>().is_ok());
+        let is_number = name.rsplit('.').take(1).any(|label| label.parse::<u8>().is_ok());
         let is_name = name.split('.').all(is_label) && !is_number;
         is_name.then(|| Self(format!(".{name}").into()))
     }
@@ -84,9 +81,7 @@ pub(crate) fn endpoints(host: &str) -> impl Iterator<Item = &str> {
 /// The name in a host or in a URL without a path: in lower case, without port and final dot.
 pub(crate) fn host_name(host: &str) -> String {
     let schemes = ["http://", "https://"].into_iter();
-    let host = schemes.fold(host, |host, scheme| {
-        host.strip_prefix(scheme).unwrap_or(host)
-    });
+    let host = schemes.fold(host, |host, scheme| host.strip_prefix(scheme).unwrap_or(host));
     let parts = host.rsplit_once(':');
     let parts = parts.filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
     normalize(parts.map_or(host, |(name, _)| name))

@@ -82,10 +82,7 @@ pub(crate) async fn check_create(node: &Node, last_check: &LastCheck) -> Result<
             // A restore must work while a member is down, also that of the only tenant.
             None => continue,
         };
-        for Listener {
-            url, is_for_peers, ..
-        } in listeners
-        {
+        for Listener { url, is_for_peers, .. } in listeners {
             if is_for_peers {
                 return Err(Exposure::PeerListener { member, url });
             }
@@ -123,22 +120,19 @@ async fn open_listeners(node: &Node) -> Vec<(String, Option<Vec<Listener>>)> {
     let has_started =
         |member: &MemberInfo| !member.name.is_empty() || member.id == node.member_id();
     // Ask the members concurrently, so that their timeouts do not add up.
-    let reports = members
-        .into_iter()
-        .filter(has_started)
-        .map(|member| async move {
-            let mut listeners = if member.id == node.member_id() {
-                Some(node.config().network_listeners.clone())
-            } else {
-                let report = node.inspector().status_of(member.id).await;
-                let status = report.and_then(|report| report.status);
-                status.map(|status| status.network_listeners)
-            };
-            if let Some(listeners) = &mut listeners {
-                listeners.retain(|listener| !listener.requires_certificate);
-            }
-            (member.name, listeners)
-        });
+    let reports = members.into_iter().filter(has_started).map(|member| async move {
+        let mut listeners = if member.id == node.member_id() {
+            Some(node.config().network_listeners.clone())
+        } else {
+            let report = node.inspector().status_of(member.id).await;
+            let status = report.and_then(|report| report.status);
+            status.map(|status| status.network_listeners)
+        };
+        if let Some(listeners) = &mut listeners {
+            listeners.retain(|listener| !listener.requires_certificate);
+        }
+        (member.name, listeners)
+    });
     join_all(reports).await
 }
 

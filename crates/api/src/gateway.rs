@@ -67,11 +67,7 @@ static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
         Policy::of(method).paths.iter().map(move |path| {
             let descriptor = descriptor(method);
             let (input, output) = (descriptor.input(), descriptor.output());
-            let route = Route {
-                method,
-                input,
-                output,
-            };
+            let route = Route { method, input, output };
             (*path, route)
         })
     });
@@ -80,8 +76,7 @@ static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
 
 /// Returns the part of a path after the gateway's prefix, if it has one.
 fn strip_prefix(path: &[u8]) -> Option<&[u8]> {
-    path.strip_prefix(b"/v3/")
-        .or_else(|| path.strip_prefix(b"/v3beta/"))
+    path.strip_prefix(b"/v3/").or_else(|| path.strip_prefix(b"/v3beta/"))
 }
 
 fn route(path: &[u8]) -> Option<&'static Route> {
@@ -155,10 +150,7 @@ impl Gateway {
         }
         let is_change = source == Source::ConsoleChange;
         // As in etcd, a certificate names no user in the gateway, but it does in the console.
-        let certificate = request
-            .extensions()
-            .get()
-            .filter(|_| source != Source::Gateway);
+        let certificate = request.extensions().get().filter(|_| source != Source::Gateway);
         let mut call = Call {
             api: self.api.with_source(source),
             certificate: certificate.cloned(),
@@ -168,9 +160,9 @@ impl Gateway {
         let response = match route.method {
             Method::Unary(_) => call.unary().await,
             // CONSOLE-3: the console's changes are audited only on the unary path.
-            Method::Stream(_) if is_change => Err(Status::unimplemented(
-                "the console does not support streaming writes",
-            )),
+            Method::Stream(_) if is_change => {
+                Err(Status::unimplemented("the console does not support streaming writes"))
+            }
             Method::Stream(_) => call.stream().await,
         };
         response.unwrap_or_else(|status| refused(&status))
@@ -314,9 +306,7 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     match timeout {
         // A timeout beyond the range of the clock counts as none.
         Some(timeout) => Ok(Instant::now().checked_add(timeout)),
-        None => Err(Status::invalid_argument(format!(
-            "invalid grpc-timeout: {text}"
-        ))),
+        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
     }
 }
 

@@ -105,15 +105,7 @@ impl Router {
             Role::Peer => peers::respond(node, request).await,
             Role::Metrics => {
                 let (method, uri) = (request.method(), request.uri());
-                admin::monitor(
-                    node,
-                    &self.config,
-                    self.role,
-                    method,
-                    uri.path(),
-                    uri.query(),
-                )
-                .await
+                admin::monitor(node, &self.config, self.role, method, uri.path(), uri.query()).await
             }
         };
         if let Some(allowed_origin) = allowed_origin {

@@ -72,10 +72,7 @@ impl Selection {
         let has_certificate = match self {
             // A Unix socket has no host name that could select the tenant.
             Self::Host { .. } if url.scheme.is_unix() => return None,
-            Self::Host {
-                host,
-                has_certificate,
-            } => {
+            Self::Host { host, has_certificate } => {
                 url.host = host.1.host(&host.0, member_name, &url.host);
                 *has_certificate
             }

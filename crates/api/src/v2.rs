@@ -48,14 +48,9 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         assert_eq!(path::is_clean(&path), clean == path);
         assert!(path::is_clean(&clean), "clean is clean");
         let escaped = path::escape(&clean);
-        assert_eq!(
-            path::unescape(escaped.as_bytes(), false).as_ref(),
-            Ok(&clean)
-        );
+        assert_eq!(path::unescape(escaped.as_bytes(), false).as_ref(), Ok(&clean));
         let key = clean.strip_suffix(b"/").unwrap_or(&clean);
-        drop(quorate_store::tree::Path::parse(Bytes::copy_from_slice(
-            key,
-        )));
+        drop(quorate_store::tree::Path::parse(Bytes::copy_from_slice(key)));
     }
     let mut form = form::Form::default();
     let query = part();
@@ -96,12 +91,7 @@ pub(crate) async fn respond(
     let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
     let span = trace::begin(node, request.method(), request.uri().path(), header);
     let status = Response::status;
-    trace::run(
-        span,
-        move || dispatch(node, cluster, selection, path, request),
-        status,
-    )
-    .await
+    trace::run(span, move || dispatch(node, cluster, selection, path, request), status).await
 }
 
 async fn dispatch(

@@ -25,11 +25,7 @@ pub(crate) const NOSNIFF: [(HeaderName, &str); 1] = [(header::X_CONTENT_TYPE_OPT
 pub(crate) fn text_response(status: StatusCode, text: impl Into<Body>) -> Response<Body> {
     let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
     let response = (status, kind, text.into()).into_response();
-    if status.is_client_error() {
-        (NOSNIFF, response).into_response()
-    } else {
-        response
-    }
+    if status.is_client_error() { (NOSNIFF, response).into_response() } else { response }
 }
 
 /// Adds the header by which our programs recognize an error.
@@ -66,10 +62,7 @@ pub(crate) fn redirect(clean: &[u8], request: &Request<Body>) -> Response<Body> 
     let mut body = Body::empty();
     if request.method() == Method::GET {
         // The query comes from the client. Escape `&` first, since the other escapes contain it.
-        let html = target
-            .replace('&', "&amp;")
-            .replace('<', "&lt;")
-            .replace('>', "&gt;");
+        let html = target.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         let html = html.replace('"', "&#34;").replace('\'', "&#39;");
         body = Body::from(format!("<a href=\"{html}\">Moved Permanently</a>.\n\n"));
     }

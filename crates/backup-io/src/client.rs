@@ -68,11 +68,7 @@ impl StoreClient {
         let payload =
             PutPayload::from_iter(self.envelope.seal(&name, content, (self.may_compress)()));
         let (path, is_conditional) = (Path::from(name), mode == PutMode::Create);
-        match self
-            .store
-            .put_opts(&path, payload.clone(), mode.into())
-            .await
-        {
+        match self.store.put_opts(&path, payload.clone(), mode.into()).await {
             Ok(_) => Ok(Response::Done),
             Err(Error::AlreadyExists { .. }) if is_conditional => Ok(Response::AlreadyExists),
             Err(Error::NotImplemented { .. }) if is_conditional => Ok(Response::ConditionsDisabled),
@@ -94,9 +90,7 @@ impl StoreClient {
         let objects = self.store.list_with_offset(Some(&prefix), &offset);
         let objects = objects.inspect_ok(|_| on_progress());
         let names = objects.map_ok(|object| String::from(object.location));
-        Ok(Response::Names(
-            names.try_collect().await.map_err(store_error)?,
-        ))
+        Ok(Response::Names(names.try_collect().await.map_err(store_error)?))
     }
 
     async fn delete(&self, names: Vec<String>, on_progress: &dyn Fn()) -> StoreResult {

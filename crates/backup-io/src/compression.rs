@@ -23,9 +23,7 @@ pub fn compress(content: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut compressor = Compressor::new(LEVEL).ok()?;
-    compressor
-        .set_parameter(CParameter::WindowLog(WINDOW_LOG))
-        .ok()?;
+    compressor.set_parameter(CParameter::WindowLog(WINDOW_LOG)).ok()?;
     let frame = compressor.compress(content).ok()?;
     (frame.len() <= content.len() / 8 * 7).then_some(frame)
 }
@@ -55,9 +53,7 @@ mod tests {
 
     #[test]
     fn content_longer_than_the_window_returns_unchanged() {
-        let content: Vec<_> = (0..3_u32 << WINDOW_LOG)
-            .map(|at| (at / 7 % 251) as u8)
-            .collect();
+        let content: Vec<_> = (0..3_u32 << WINDOW_LOG).map(|at| (at / 7 % 251) as u8).collect();
         let (frame, length) = (compress(&content).unwrap(), content.len() as u64);
         assert!(is_compressed(&frame) && frame.len() < content.len() / 10);
         assert!(decompress(&frame, length).unwrap() == content);
@@ -69,9 +65,6 @@ mod tests {
     fn short_and_random_content_is_left_alone() {
         let mut random = vec![0; 1 << 16];
         aws_lc_rs::rand::fill(&mut random).unwrap();
-        assert_eq!(
-            [compress(&random), compress(&[0; MIN_BYTES - 1])],
-            [None, None]
-        );
+        assert_eq!([compress(&random), compress(&[0; MIN_BYTES - 1])], [None, None]);
     }
 }

@@ -46,9 +46,7 @@ impl Location {
     /// [`BackupError::KeyChanged`].
     pub fn check_key(&self) -> Result<(), BackupError> {
         let file = self.key_file.as_ref();
-        file.map_or(Ok(()), |file| {
-            file.check_unchanged(&|path| std::fs::read(path))
-        })
+        file.map_or(Ok(()), |file| file.check_unchanged(&|path| std::fs::read(path)))
     }
 
     /// Whether the store may lack conditional writes. Only stores that imitate S3 do.

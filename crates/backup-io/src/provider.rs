@@ -183,10 +183,7 @@ mod tests {
     use super::*;
 
     fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        pairs
-            .iter()
-            .map(|&(name, value)| (name.into(), value.into()))
-            .collect()
+        pairs.iter().map(|&(name, value)| (name.into(), value.into())).collect()
     }
 
     #[test]

@@ -87,9 +87,7 @@ impl Disk for ScratchDisk {
 
     /// Reserves no blocks: a full disk only fails the restore.
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        self.with("extend", name, |file| {
-            file.set_len(bytes.max(file.metadata()?.len()))
-        })
+        self.with("extend", name, |file| file.set_len(bytes.max(file.metadata()?.len())))
     }
 
     fn sync(&self, name: &str) -> Result<(), DiskError> {
@@ -98,18 +96,14 @@ impl Disk for ScratchDisk {
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut files = self.0.borrow_mut();
-        let file = files
-            .remove(from)
-            .ok_or_else(|| failed("rename", &missing()))?;
+        let file = files.remove(from).ok_or_else(|| failed("rename", &missing()))?;
         files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let removed = self.0.borrow_mut().remove(name);
-        removed
-            .map(drop)
-            .ok_or_else(|| failed("remove", &missing()))
+        removed.map(drop).ok_or_else(|| failed("remove", &missing()))
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {

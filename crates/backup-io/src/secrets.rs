@@ -15,9 +15,7 @@ const SECRETS: [&str; 4] = ["_KEY", "_KEY_BASE64", "_SECRET", "_TOKEN"];
 pub(crate) fn environment() -> Vec<(String, String)> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let variables = std::env::vars_os();
-    variables
-        .map(|(name, value)| (text(name), text(value)))
-        .collect()
+    variables.map(|(name, value)| (text(name), text(value))).collect()
 }
 
 /// Adds the cause, which the text of an HTTP error omits: a refused connection, for example.
@@ -30,10 +28,7 @@ pub(crate) fn store_error(error: object_store::Error) -> BackupError {
     };
     let text = without_secrets(&text);
     let hints = [
-        (
-            "certificate",
-            "; install CA certificates, or point SSL_CERT_FILE to a CA bundle",
-        ),
+        ("certificate", "; install CA certificates, or point SSL_CERT_FILE to a CA bundle"),
         (
             "x-amz-checksum",
             "; if the store does not support checksums, set AWS_CHECKSUM_ALGORITHM=disabled",
@@ -61,10 +56,7 @@ fn remove_secrets(message: &str, variables: &[(String, String)]) -> String {
                 let (_, rest) = document.split_once(&format!("<{name}>"))?;
                 rest.split('<').next()
             };
-            let elements: Vec<_> = ["Code", "Message"]
-                .into_iter()
-                .filter_map(element)
-                .collect();
+            let elements: Vec<_> = ["Code", "Message"].into_iter().filter_map(element).collect();
             format!("{before}{}", elements.join(": "))
         }
         None => message.to_owned(),

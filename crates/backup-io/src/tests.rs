@@ -45,28 +45,19 @@ fn backup_1_a_changed_object_is_refused() {
         put(&repository, "a", b"secret");
         assert_eq!(get(&repository, "a").unwrap(), "secret");
         let stored = fs::read(&path).unwrap();
-        assert_eq!(
-            stored.windows(6).any(|bytes| bytes == b"secret"),
-            key.is_none()
-        );
+        assert_eq!(stored.windows(6).any(|bytes| bytes == b"secret"), key.is_none());
         for other in [None, Some("a"), Some("b")] {
             let read = get(&open(&directory, other), "a");
             assert_eq!(matches!(read, Err(BackupError::Key(_))), other != key);
         }
         fs::rename(&path, directory.path().join("b")).unwrap();
-        assert!(matches!(
-            get(&repository, "b"),
-            Err(BackupError::Corrupt(..))
-        ));
+        assert!(matches!(get(&repository, "b"), Err(BackupError::Corrupt(..))));
         for at in 0..stored.len() {
             let mut flipped = stored.clone();
             flipped[at] ^= 1;
             for changed in [&flipped[..], &stored[..at]] {
                 fs::write(&path, changed).unwrap();
-                assert!(matches!(
-                    get(&repository, "a"),
-                    Err(BackupError::Corrupt(..))
-                ));
+                assert!(matches!(get(&repository, "a"), Err(BackupError::Corrupt(..))));
             }
         }
     }
@@ -79,10 +70,7 @@ fn an_object_is_compressed_only_once_all_members_can_read_that() {
         let writer = location(&directory, key).create_compressed(move || may_compress);
         put(&writer.unwrap(), "a", &content);
         let stored = fs::read(directory.path().join("a")).unwrap();
-        assert_eq!(
-            (stored[8] == 2, stored.len() < 200),
-            (may_compress, may_compress)
-        );
+        assert_eq!((stored[8] == 2, stored.len() < 200), (may_compress, may_compress));
         assert_eq!(get(&open(&directory, key), "a").unwrap(), content);
     }
 }
@@ -90,10 +78,7 @@ fn an_object_is_compressed_only_once_all_members_can_read_that() {
 #[test]
 fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
     let directory = TempDir::new().unwrap();
-    let (location, path) = (
-        location(&directory, Some("a")),
-        directory.path().join("key"),
-    );
+    let (location, path) = (location(&directory, Some("a")), directory.path().join("key"));
     put(&location.open().unwrap(), "a", b"secret");
     fs::write(&path, "b".repeat(32)).unwrap();
     let error = location.clone().check_key().unwrap_err();
@@ -135,16 +120,10 @@ fn a_directory_supports_conditions_listing_and_deleting() {
     let repository = open(&directory, None);
     let execute = |request| repository.0.execute(request).unwrap();
     let create = |name: &str| execute(Request::PutIfAbsent(name.into(), Vec::new()));
-    assert_eq!(
-        ["log/1", "log/3", "log/4"].map(create),
-        [const { Response::Done }; 3]
-    );
+    assert_eq!(["log/1", "log/3", "log/4"].map(create), [const { Response::Done }; 3]);
     assert_eq!(create("log/1"), Response::AlreadyExists);
     execute(Request::Delete(vec!["log/0".into(), "log/4".into()]));
-    assert_eq!(
-        execute(Request::Get("log/4".into())),
-        Response::Object(None)
-    );
+    assert_eq!(execute(Request::Get("log/4".into())), Response::Object(None));
     let names = execute(Request::List("log".into(), "log/2".into()));
     assert_eq!(names, Response::Names(vec!["log/3".into()]));
 }
@@ -159,36 +138,14 @@ fn parallel_downloads_keep_their_order() {
     }
     let names: Vec<_> = names.into_iter().cycle().take(100 * DOWNLOADS).collect();
     let responses = repository.0.get_all(names.clone()).map(Result::unwrap);
-    assert!(
-        responses.eq(names
-            .into_iter()
-            .map(|name| Response::Object(Some(name.into()))))
-    );
+    assert!(responses.eq(names.into_iter().map(|name| Response::Object(Some(name.into())))));
 }
 
 #[test]
 fn a_url_has_a_known_scheme_and_no_credentials() {
-    let is_valid = |url: &str| {
-        Location {
-            url: url.into(),
-            key_file: None,
-        }
-        .check()
-        .is_ok()
-    };
-    assert!(
-        ["b", "file:///b", "s3://b", "gs://b/", "az://b/c/d"]
-            .into_iter()
-            .all(is_valid)
-    );
-    let invalid = [
-        "file://b",
-        "s3://",
-        "s3:/b",
-        "s3://u:p@b",
-        "s3://b/c?region=r",
-        "https://b",
-    ];
+    let is_valid = |url: &str| Location { url: url.into(), key_file: None }.check().is_ok();
+    assert!(["b", "file:///b", "s3://b", "gs://b/", "az://b/c/d"].into_iter().all(is_valid));
+    let invalid = ["file://b", "s3://", "s3:/b", "s3://u:p@b", "s3://b/c?region=r", "https://b"];
     assert!(!invalid.into_iter().any(is_valid));
 }
 
@@ -204,10 +161,7 @@ fn a_backup_of_format_1_is_restored() {
     let catalog = repository.catalog().unwrap();
     let restored = restore(&repository, &catalog, RecoveryTarget::Latest, &mut journal).unwrap();
     journal.sync().unwrap();
-    let version = restored
-        .state_machine
-        .default_store()
-        .version_at(b"k", restored.head.revision);
+    let version = restored.state_machine.default_store().version_at(b"k", restored.head.revision);
     let values = DiskValues(disk);
     let value = version.unwrap().read(b"k", &values).unwrap();
     assert_eq!(value, &b"too long to be inline 30"[..]);

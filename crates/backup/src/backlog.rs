@@ -31,19 +31,12 @@ struct Entries {
 impl Backlog {
     /// If the backup is more than `max_entries` behind, its log gets a gap.
     pub fn new(max_entries: usize) -> Self {
-        Self {
-            max_entries,
-            entries: Mutex::default(),
-        }
+        Self { max_entries, entries: Mutex::default() }
     }
 
     /// Records entries that the member has applied. One without a location must come again with it.
     pub fn add(&self, applied: &[Committed]) {
-        let Entries {
-            first,
-            locations,
-            unsynced,
-        } = &mut *self.lock();
+        let Entries { first, locations, unsynced } = &mut *self.lock();
         for entry in applied {
             let location = entry.location.unwrap_or_default();
             if unsynced.remove(&entry.index).is_some() {
@@ -144,12 +137,7 @@ mod tests {
         for location in [None, Some(quorate_log::EntryAt { segment, offset })] {
             for index in [7, 8] {
                 let (term, data) = (1, data.clone());
-                backlog.add(&[Committed {
-                    index,
-                    term,
-                    data,
-                    location,
-                }]);
+                backlog.add(&[Committed { index, term, data, location }]);
             }
             assert_eq!(backlog.read(7, &Log), Some((1, data[..].into())));
             assert_eq!(backlog.lock().unsynced.is_empty(), location.is_some());
@@ -169,21 +157,15 @@ mod tests {
         }
         for (segment, first) in [(0, 1), (2, 3), (9, 4)] {
             backlog.forget_segment(segment);
-            assert_eq!(
-                (1..=5).find(|index| backlog.get(*index).is_some()),
-                Some(first)
-            );
+            assert_eq!((1..=5).find(|index| backlog.get(*index).is_some()), Some(first));
         }
     }
 
     #[test]
     fn backlog_keeps_the_newest_consecutive_entries() {
         let backlog = Backlog::new(5);
-        let terms = || {
-            (0..1_000)
-                .filter_map(|index| Some(backlog.get(index)?.0))
-                .collect::<Vec<_>>()
-        };
+        let terms =
+            || (0..1_000).filter_map(|index| Some(backlog.get(index)?.0)).collect::<Vec<_>>();
         add(&backlog, (2..4).chain(7..10));
         assert_eq!(terms(), [7, 8, 9]);
         add(&backlog, 10..510);

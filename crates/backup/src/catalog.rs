@@ -57,11 +57,7 @@ impl Point {
     }
 
     fn new(index: u64, revision: u64, time: u64) -> Self {
-        Self {
-            index,
-            revision,
-            time: UnixMs(time),
-        }
+        Self { index, revision, time: UnixMs(time) }
     }
 }
 

@@ -29,10 +29,7 @@ impl CopyUpload {
     pub fn new(repository: Repository, point: Point, digest: u64, part_bytes: usize) -> Self {
         Self {
             repository,
-            copy: FullCopy {
-                point,
-                ..FullCopy::default()
-            },
+            copy: FullCopy { point, ..FullCopy::default() },
             digest,
             part: Vec::new(),
             part_bytes,
@@ -103,8 +100,7 @@ impl Repository {
             pause();
             Ok(Vec::new())
         };
-        self.read_copy(copy, digest, &Loader::digest_only, &mut discard)
-            .map(drop)
+        self.read_copy(copy, digest, &Loader::digest_only, &mut discard).map(drop)
     }
 
     /// Rebuilds the selected stores, or all of them. Compares the digest of all stores.

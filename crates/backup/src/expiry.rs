@@ -56,11 +56,7 @@ enum ExpiryState {
 
 impl Expiry {
     pub(crate) fn new(oldest: Option<ClusterTime>, leftovers: Leftovers) -> Self {
-        Self {
-            oldest,
-            leftovers,
-            ..Self::default()
-        }
+        Self { oldest, leftovers, ..Self::default() }
     }
 
     pub(crate) fn distrust_newest(mut self, distrusts: bool) -> Self {
@@ -86,10 +82,7 @@ impl Expiry {
             Step::Send(request) => Step::Send(generation.add_prefix(request)),
             Step::Done(()) => {
                 self.state = ExpiryState::PutListing;
-                self.leftovers
-                    .listing
-                    .take()
-                    .map_or(Step::Done(()), Step::Send)
+                self.leftovers.listing.take().map_or(Step::Done(()), Step::Send)
             }
         })
     }

@@ -283,12 +283,7 @@ struct Output<'a> {
 
 impl<'a> Output<'a> {
     fn new(emit: &'a mut dyn FnMut(HistoryEvent)) -> Self {
-        Self {
-            emit,
-            writes: Vec::new(),
-            bytes: 0,
-            next: None,
-        }
+        Self { emit, writes: Vec::new(), bytes: 0, next: None }
     }
 
     fn push(&mut self, write: LoggedWrite) {

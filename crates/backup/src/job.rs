@@ -87,10 +87,7 @@ impl Job {
             return Err(BackupError::Abandoned);
         }
         if name.split('/').any(|folder| folder == FULL) {
-            state.leftovers = Leftovers {
-                parts: Vec::new(),
-                listing: Some(request.clone()),
-            };
+            state.leftovers = Leftovers { parts: Vec::new(), listing: Some(request.clone()) };
         } else {
             state.leftovers.parts.push(name.to_owned());
         }

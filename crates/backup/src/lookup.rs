@@ -38,13 +38,7 @@ enum LookupState {
 
 impl Lookup {
     pub(crate) fn new(cluster_id: u64, owner: Owner) -> Self {
-        Self {
-            state: LookupState::Start,
-            cluster_id,
-            owner,
-            pending: Vec::new(),
-            newer: None,
-        }
+        Self { state: LookupState::Start, cluster_id, owner, pending: Vec::new(), newer: None }
     }
 
     /// # Errors

@@ -106,10 +106,8 @@ impl Response {
         let Self::Names(names) = self else {
             unreachable!("{self:?} is not the response to a list")
         };
-        let mut numbers: Vec<_> = names
-            .iter()
-            .filter_map(|text| parse_name(folder, text))
-            .collect();
+        let mut numbers: Vec<_> =
+            names.iter().filter_map(|text| parse_name(folder, text)).collect();
         numbers.sort_unstable();
         numbers
     }
@@ -117,10 +115,7 @@ impl Response {
 
 /// The name of an object. Names sort by their first number.
 pub(crate) fn name(folder: &str, numbers: &[u64]) -> String {
-    let rest: String = numbers[1..]
-        .iter()
-        .map(|number| format!("-{number}"))
-        .collect();
+    let rest: String = numbers[1..].iter().map(|number| format!("-{number}")).collect();
     format!("{folder}/{:020}{rest}", numbers[0])
 }
 

@@ -44,9 +44,8 @@ pub fn restore_store<D: Disk>(
     let no_tenant = || BackupError::NoTenant(name.to_owned());
     let state = restored.state_machine.state();
     let (id, store) = tenant_store(state, name).ok_or_else(no_tenant)?;
-    let (_, _, head) = (restored.tenants.heads.iter())
-        .find(|(other, ..)| *other == id)
-        .ok_or_else(no_tenant)?;
+    let (_, _, head) =
+        (restored.tenants.heads.iter()).find(|(other, ..)| *other == id).ok_or_else(no_tenant)?;
     (restored.store, restored.head) = match target {
         RecoveryTarget::Revision(revision) => (id, head_at(state, store, Revision::new(revision))),
         RecoveryTarget::Latest | RecoveryTarget::Time(_) => (id, head.clone()),
@@ -88,25 +87,13 @@ pub fn last_state<D: Disk>(
         };
         let visit = &mut |_: &ReplicatedState, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
-        match replay_until(
-            backup,
-            Scope::Tenant(name),
-            until,
-            journal,
-            &mut visit_entry,
-            visit,
-        ) {
+        match replay_until(backup, Scope::Tenant(name), until, journal, &mut visit_entry, visit) {
             Ok(_) => {}
             Err(NotCovered(_) | Corrupt(..)) => may_be_outdated = true,
             Err(error) => return Err(error),
         }
         if let Some((tenant, revision, is_frozen)) = state {
-            return Ok(Some(LastState {
-                tenant,
-                revision,
-                is_frozen,
-                may_be_outdated,
-            }));
+            return Ok(Some(LastState { tenant, revision, is_frozen, may_be_outdated }));
         }
     }
     Ok(None)
@@ -117,10 +104,7 @@ pub fn last_state<D: Disk>(
 fn tenant_store<'a>(state: &'a ReplicatedState, name: &str) -> Option<(StoreId, &'a Store)> {
     let id = state.find_by_name(name)?;
     let store = state.get(id)?;
-    store
-        .mirror()
-        .is_none_or(|mirror| mirror.is_frozen)
-        .then_some((id, store))
+    store.mirror().is_none_or(|mirror| mirror.is_frozen).then_some((id, store))
 }
 
 /// Finds the last log entry after which a tenant exists, or the one that has written its revision.
@@ -160,14 +144,8 @@ fn find_entry<D: Disk>(
         };
         let visit = &mut |_: &ReplicatedState, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
-        let replayed = replay_until(
-            backup,
-            Scope::Tenant(name),
-            until,
-            journal,
-            &mut visit_entry,
-            visit,
-        );
+        let replayed =
+            replay_until(backup, Scope::Tenant(name), until, journal, &mut visit_entry, visit);
         last_id = last_id.or(period_id);
         let (exact, first) = entries_by_id.remove(&last_id).unwrap_or_default();
         if last_id.is_some() && !matches!(error, Corrupt(..)) {

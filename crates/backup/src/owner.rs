@@ -43,9 +43,7 @@ impl Owner {
     /// Ignores the id 0, of members that have not started yet. Returns `None` if no other is left.
     pub(crate) fn new(cluster_id: u64, directories: &[u128]) -> Option<Self> {
         let ids = directories.iter().filter(|id| **id != 0);
-        let hashes: Vec<_> = ids
-            .flat_map(|id| Sha256::digest(id.to_le_bytes()))
-            .collect();
+        let hashes: Vec<_> = ids.flat_map(|id| Sha256::digest(id.to_le_bytes())).collect();
         let content = [&CLUSTER_TAG[..], &cluster_id.to_le_bytes(), &hashes].concat();
         (!hashes.is_empty()).then_some(Self(content))
     }

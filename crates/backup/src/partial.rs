@@ -6,10 +6,7 @@ use quorate_store::command::Proposal;
 use quorate_store::{Command, Operation, ReplayStep, ReplicatedState, Selection};
 
 /// The location of something that was not written, and is never read.
-pub(crate) const NOWHERE: EntryAt = EntryAt {
-    segment: 1,
-    offset: 0,
-};
+pub(crate) const NOWHERE: EntryAt = EntryAt { segment: 1, offset: 0 };
 
 /// Returns the entries up to the first change of the tenants, after which stores may have other
 /// owners. A skipped command is replaced by a tick at [`NOWHERE`], so that the index and the time

@@ -112,11 +112,7 @@ impl Repository {
         }
         // Rounded up, so that a late upload that only some founders see changes nothing.
         let revision = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
-        Ok(Founding {
-            generation,
-            revision,
-            id,
-        })
+        Ok(Founding { generation, revision, id })
     }
 
     /// Registers a cluster as planned. Any number of its founders may do so at the same time.
@@ -125,10 +121,7 @@ impl Repository {
     /// [`BackupError::GenerationTaken`]: plan again. Those of the store.
     pub fn register(&self, founding: Founding, cluster_id: u64) -> Result<(), BackupError> {
         let generation = founding.generation;
-        let new_registration = Registration {
-            cluster_id,
-            founding,
-        };
+        let new_registration = Registration { cluster_id, founding };
         // A store may ignore the condition, so do not rely on it alone.
         if self.registration(generation)?.is_none() {
             let name = Registration::name(generation);
@@ -156,9 +149,8 @@ impl Repository {
         cluster_id: u64,
     ) -> Result<Generation, BackupError> {
         let (registrations, next) = self.registrations()?;
-        if let Some(registration) = registrations
-            .iter()
-            .rfind(|registration| registration.cluster_id == cluster_id)
+        if let Some(registration) =
+            registrations.iter().rfind(|registration| registration.cluster_id == cluster_id)
         {
             return Ok(registration.founding.generation);
         }
@@ -265,11 +257,7 @@ impl Repository {
         cluster_id: u64,
         revision: u64,
     ) -> Result<Generation, BackupError> {
-        let founding = Founding {
-            generation,
-            revision,
-            id: cluster_id,
-        };
+        let founding = Founding { generation, revision, id: cluster_id };
         self.register(founding, cluster_id).map(|()| generation)
     }
 

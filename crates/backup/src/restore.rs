@@ -35,11 +35,7 @@ const UNKNOWN_TTL_S: i64 = 60;
 /// Number of compacted changes that are purged in one step.
 const PURGE_CHANGES: usize = if cfg!(test) { 2 } else { 100_000 };
 /// The boundary of a target that is not a time.
-const NO_BOUNDARY: Boundary = Boundary {
-    reached: u64::MAX,
-    next: u64::MAX,
-    jump: None,
-};
+const NO_BOUNDARY: Boundary = Boundary { reached: u64::MAX, next: u64::MAX, jump: None };
 
 /// A restored state, whose long values are in the journal.
 #[derive(Debug)]
@@ -192,9 +188,7 @@ pub(crate) fn replay_until<D: Disk, B>(
     let end = if last == u64::MAX { end } else { last };
     let mut chunks = catalog.log_after(state_machine.applied().0);
     chunks.retain(|chunk| chunk.first <= end);
-    let mut chunks = chunks
-        .iter()
-        .zip(repository.get_all(chunks.iter().map(LogChunk::name)));
+    let mut chunks = chunks.iter().zip(repository.get_all(chunks.iter().map(LogChunk::name)));
     // The default store may be a stub, whose revision stands still.
     let mut logged_revision = 0;
     loop {
@@ -264,10 +258,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             catalog,
             scope,
             target: RecoveryTarget::Latest,
-            boundary: Boundary {
-                next: last.saturating_add(1),
-                ..NO_BOUNDARY
-            },
+            boundary: Boundary { next: last.saturating_add(1), ..NO_BOUNDARY },
             repetition: None,
             journal,
             selection: scope.selection(),
@@ -358,12 +349,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
         visit: &mut dyn FnMut(&StateMachine),
     ) -> Result<Option<Revision>, BackupError> {
         let (name, applied) = (chunk.name(), state_machine.applied().0);
-        let committed = |(index, (term, data))| Committed {
-            index,
-            term,
-            data,
-            location: None,
-        };
+        let committed = |(index, (term, data))| Committed { index, term, data, location: None };
         let mut entries: Vec<_> = (chunk.first..).zip(entries).map(committed).collect();
         entries.retain(|entry| entry.index > applied);
         let count = entries.partition_point(|entry| entry.index < self.boundary.next);
@@ -469,9 +455,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             RecoveryTarget::Time(time) => Some(time),
             RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
                 let write = state.default_store().changes(revision).next();
-                write
-                    .filter(|write| write.revision == revision)
-                    .map(|write| write.wall)
+                write.filter(|write| write.revision == revision).map(|write| write.wall)
             }
         };
         let is_revision_of_copy =
@@ -537,14 +521,9 @@ impl<'a, D: Disk> Recovery<'a, D> {
     /// The last revision up to a time, by the history of a store.
     fn revision_at(&mut self, store: &Store, time: UnixMs) -> Option<Revision> {
         let changes = store.changes(store.oldest());
-        let mut writes: Vec<_> = changes
-            .map(|change| (change.revision, change.wall))
-            .collect();
+        let mut writes: Vec<_> = changes.map(|change| (change.revision, change.wall)).collect();
         writes.dedup_by_key(|(revision, _)| *revision);
-        let cut = majority_cut(
-            &writes.iter().map(|(_, wall)| *wall).collect::<Vec<_>>(),
-            time,
-        );
+        let cut = majority_cut(&writes.iter().map(|(_, wall)| *wall).collect::<Vec<_>>(), time);
         self.boundary.jump = self.boundary.jump.max(cut.jump);
         let (revision, wall) = writes[..cut.position].last()?;
         // Imported changes have no time.
@@ -581,8 +560,7 @@ pub(crate) fn head_at(state: &ReplicatedState, store: &Store, revision: Revision
     let mut ended: BTreeSet<_> = versions.map(|version| version.expiry.lease()).collect();
     ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
     let (ttl_s, ends) = (UNKNOWN_TTL_S, None);
-    head.leases
-        .extend(ended.into_iter().map(|id| LeaseTime { id, ttl_s, ends }));
+    head.leases.extend(ended.into_iter().map(|id| LeaseTime { id, ttl_s, ends }));
     head.leases.sort_by_key(|lease| lease.id);
     head
 }

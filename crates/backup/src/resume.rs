@@ -118,19 +118,9 @@ impl Comparison {
             pair[1].first.max(copied) <= pair[0].end.index && !planted!(IgnoresChunksOfClone)
         };
         let overlapping = catalog.log.windows(2).filter(overlaps).flatten();
-        let mut pending: Vec<_> = overlapping
-            .chain(catalog.log.last())
-            .rev()
-            .copied()
-            .collect();
+        let mut pending: Vec<_> = overlapping.chain(catalog.log.last()).rev().copied().collect();
         pending.dedup();
-        Self {
-            state: ComparisonState::Start,
-            pending,
-            catalog,
-            applied,
-            distrusts_log: false,
-        }
+        Self { state: ComparisonState::Start, pending, catalog, applied, distrusts_log: false }
     }
 
     /// # Errors
@@ -162,10 +152,7 @@ impl Comparison {
                     return Ok(Step::Send(Request::Put(CONFLICT.into(), content)));
                 }
                 let after_revision = self.catalog.log.last().map(|chunk| chunk.end.revision);
-                tracing::warn!(
-                    after_revision,
-                    "cannot resume backup log: taking a full copy"
-                );
+                tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
                 self.distrusts_log = true;
                 self.start_new_log()
             }
@@ -216,11 +203,9 @@ fn matches_log(
         decoded => decoded?.entries,
     };
     // The last entry is not enough: clones begin a term with the same empty one.
-    let compared = (chunk.first..)
-        .zip(entries)
-        .filter_map(|(index, (term, command))| {
-            let (local_term, at) = backlog.get(index)?;
-            Some(term == local_term && Value::verifies(&at, &command))
-        });
+    let compared = (chunk.first..).zip(entries).filter_map(|(index, (term, command))| {
+        let (local_term, at) = backlog.get(index)?;
+        Some(term == local_term && Value::verifies(&at, &command))
+    });
     Ok(compared.min())
 }

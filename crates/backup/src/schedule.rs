@@ -83,10 +83,7 @@ struct KnownCopy {
 
 impl Schedule {
     pub(crate) fn new(config: WriterConfig) -> Self {
-        Self {
-            config,
-            ..Self::default()
-        }
+        Self { config, ..Self::default() }
     }
 
     /// Returns whether a full copy may start now. The leader asks after each upload of the log.
@@ -133,13 +130,8 @@ impl Schedule {
         };
         let job = Job::new(self.config.stall_timeout * (ABANDON_FACTOR << self.doublings));
         self.last_kind = Some(kind);
-        self.running = Some(RunningJob {
-            job: job.clone(),
-            kind,
-            began: now,
-            steps: 0,
-            advanced: now,
-        });
+        self.running =
+            Some(RunningJob { job: job.clone(), kind, began: now, steps: 0, advanced: now });
         Some((kind, job))
     }
 
@@ -192,11 +184,8 @@ impl Schedule {
             (None, _) => {}
             (Some(running), Err(error)) => self.fail(&running, error, now),
             (Some(running), Ok(index)) => {
-                self.newest = Some(KnownCopy {
-                    index,
-                    since: running.began,
-                    ..KnownCopy::default()
-                });
+                self.newest =
+                    Some(KnownCopy { index, since: running.began, ..KnownCopy::default() });
                 (self.copy_failure, self.is_damaged) = (None, false);
                 (self.has_expired, self.next_expiry) = (false, now);
             }
@@ -257,11 +246,8 @@ impl Schedule {
             JobKind::Copy => self.copy_failure = Some((error, now + backoff)),
             JobKind::Expiry => {
                 let count = self.expiry_failure.take().map_or(0, |(count, _)| count);
-                let error = if is_stall(&error) {
-                    error
-                } else {
-                    BackupError::Expiry(error.into())
-                };
+                let error =
+                    if is_stall(&error) { error } else { BackupError::Expiry(error.into()) };
                 self.expiry_failure = Some((count.saturating_add(1), error));
                 self.has_expired = false;
                 self.next_expiry = now + backoff.max(self.config.retry_pause.0);
@@ -330,10 +316,7 @@ mod tests {
             copy_interval: Duration::from_secs(1_000),
             ..WriterConfig::default()
         });
-        let copy = Point {
-            time: UnixMs(5_000_000),
-            ..Point::default()
-        };
+        let copy = Point { time: UnixMs(5_000_000), ..Point::default() };
         if is_local {
             let (_, job) = round(&mut schedule, 0).unwrap();
             schedule.copy_ended(&job, Ok(copy.index), Duration::ZERO);
@@ -349,11 +332,7 @@ mod tests {
         for is_local in [true, false] {
             for wrong in [0, 99_999] {
                 let glitch = |second| {
-                    if second % 50 == 7 {
-                        wrong
-                    } else {
-                        5_000 + second
-                    }
+                    if second % 50 == 7 { wrong } else { 5_000 + second }
                 };
                 assert_eq!(due_at(is_local, glitch), Some(1_000));
             }

@@ -40,11 +40,7 @@ pub(crate) fn locate(
     time: UnixMs,
 ) -> Result<Boundary, BackupError> {
     let (log, chunks) = (&catalog.log[..], BTreeMap::new());
-    let mut search = Search {
-        repository,
-        log,
-        chunks,
-    };
+    let mut search = Search { repository, log, chunks };
     let end_time = |position: &usize| log[*position].end.time;
     let (earlier, later): (Vec<_>, Vec<_>) = (0..log.len()).partition(|at| end_time(at) <= time);
     let (first_later, last_earlier) = (later.first().copied(), earlier.last().copied());
@@ -91,11 +87,7 @@ impl Search<'_> {
                 Some(middle) => self.read_around(*middle)?,
                 None => {
                     let (reached, jump) = (self.end_of_log_from(last).min(next - 1), cut.jump);
-                    return Ok(Boundary {
-                        reached,
-                        next,
-                        jump,
-                    });
+                    return Ok(Boundary { reached, next, jump });
                 }
             }
         }

@@ -45,11 +45,7 @@ impl Repository {
         let hash = Sha256::new_with_prefix(uploads.concat());
         let hash = hash.chain_update(heartbeat.unwrap_or_default()).finalize();
         let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");
-        Ok(Some(Survey {
-            generation,
-            index: end.index,
-            activity: u64::from_le_bytes(*bytes),
-        }))
+        Ok(Some(Survey { generation, index: end.index, activity: u64::from_le_bytes(*bytes) }))
     }
 
     /// Lists the newest full copy of a generation, and the log from there on.

@@ -83,16 +83,9 @@ impl ObjectStore for MemoryStore {
 }
 
 fn journal() -> Journal<MemoryDisk> {
-    let (disk, config) = (
-        MemoryDisk::default(),
-        Config {
-            segment_bytes: 1 << 16,
-        },
-    );
+    let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 1 << 16 });
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
-    Journal::open(disk, identity.directory, config, None)
-        .unwrap()
-        .0
+    Journal::open(disk, identity.directory, config, None).unwrap().0
 }
 
 impl Source {
@@ -113,12 +106,7 @@ impl Source {
         let mut source = Self::new();
         for revision in (5..=30).step_by(5) {
             source.write_up_to(revision, 0);
-            source.apply(
-                &Operation::Compact {
-                    revision: revision as i64,
-                },
-                10 * revision,
-            );
+            source.apply(&Operation::Compact { revision: revision as i64 }, 10 * revision);
             source.upload();
             if revision % 10 == 5 {
                 source.copy(0).finish(&|| {}).unwrap();
@@ -149,21 +137,10 @@ impl Source {
         let proposal = Proposal::for_store(store, requester, id, wall, operation);
         let data = proposal.stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
-        let location = EntryAt {
-            segment: index as u32,
-            offset: 0,
-        };
+        let location = EntryAt { segment: index as u32, offset: 0 };
         self.log.0.push(data.clone());
         self.state_machine
-            .apply(
-                &[Committed {
-                    index,
-                    term,
-                    data,
-                    location: Some(location),
-                }],
-                &self.log,
-            )
+            .apply(&[Committed { index, term, data, location: Some(location) }], &self.log)
             .unwrap();
     }
 
@@ -197,10 +174,7 @@ impl Source {
         let digest = self.state_machine.state().digest() ^ digest_error;
         let mut upload = CopyUpload::new(self.repository.clone(), self.now(), digest, 1 << 16);
         let mut frames = Vec::new();
-        while sending
-            .frame(&self.state_machine, &self.log, (2, 100), &mut frames)
-            .unwrap()
-        {}
+        while sending.frame(&self.state_machine, &self.log, (2, 100), &mut frames).unwrap() {}
         for frame in [sending.head(), frames, sending.end().unwrap()] {
             upload.add(&frame).unwrap();
         }
@@ -229,24 +203,17 @@ impl Source {
 
     fn count(&self, folder: &str) -> usize {
         let objects = self.store.0.borrow();
-        objects
-            .keys()
-            .filter(|name| name.starts_with(folder))
-            .count()
+        objects.keys().filter(|name| name.starts_with(folder)).count()
     }
 
     fn expire(&self, oldest: u64) {
         let mut expiry = Expiry::new(Some(ClusterTime(oldest)), Default::default());
-        self.repository
-            .run(|response| expiry.step(response))
-            .unwrap();
+        self.repository.run(|response| expiry.step(response)).unwrap();
     }
 
     fn newest(&self) -> Catalog {
         let mut listing = TailListing::default();
-        self.repository
-            .run(|response| listing.step(response))
-            .unwrap()
+        self.repository.run(|response| listing.step(response)).unwrap()
     }
 
     fn claims(&self, cluster_id: u64, directories: &[u128]) -> bool {
@@ -257,13 +224,7 @@ impl Source {
 
     /// Whether a member that has applied this index, and has an empty backlog, may continue.
     fn may_continue(&self, index: u64) -> bool {
-        let (applied, backlog) = (
-            Point {
-                index,
-                ..self.now()
-            },
-            Backlog::new(1),
-        );
+        let (applied, backlog) = (Point { index, ..self.now() }, Backlog::new(1));
         let mut comparison = Comparison::new(self.newest(), applied);
         let step = |response| comparison.step(response, &backlog);
         self.repository.run(step).is_ok()
@@ -279,15 +240,8 @@ fn restore_checked(
     let restored = restore(repository, &repository.catalog()?, target, &mut journal)?;
     journal.sync()?;
     let (revision, values) = (restored.head.revision, DiskValues(journal.disk().clone()));
-    let version = restored
-        .state_machine
-        .default_store()
-        .version_at(b"k", revision)
-        .unwrap();
-    assert_eq!(
-        version.read(b"k", &values).unwrap(),
-        value(revision.get()).as_bytes()
-    );
+    let version = restored.state_machine.default_store().version_at(b"k", revision).unwrap();
+    assert_eq!(version.read(b"k", &values).unwrap(), value(revision.get()).as_bytes());
     Ok(restored)
 }
 
@@ -336,10 +290,7 @@ fn backup_3_every_revision_and_time_is_restored() {
     }
     assert_eq!(source.revision_at(Latest), Some(33));
     for target in [Revision(4), Revision(34), Time(UnixMs(49))] {
-        assert!(matches!(
-            source.restore(target),
-            Err(BackupError::NotCovered(_))
-        ));
+        assert!(matches!(source.restore(target), Err(BackupError::NotCovered(_))));
     }
 }
 
@@ -355,10 +306,7 @@ fn a_gap_is_filled_from_the_history_in_the_next_copy() {
     let targets = [Revision(32), Time(UnixMs(325)), Latest];
     assert_eq!(targets.map(|at| source.revision_at(at)), [None; 3]);
     source.copy(0).finish(&|| {}).unwrap();
-    assert_eq!(
-        targets.map(|at| source.revision_at(at)),
-        [32, 32, 36].map(Some)
-    );
+    assert_eq!(targets.map(|at| source.revision_at(at)), [32, 32, 36].map(Some));
     assert_eq!(source.restore(Revision(32)).unwrap().head.leases[0].id, 7);
     assert_eq!(source.catalog().periods().len(), 2);
 }
@@ -386,9 +334,7 @@ fn a_replay_shows_each_write_before_its_compaction_is_purged() {
         let mut revisions = Vec::new();
         let mut visit = |state: &quorate_store::ReplicatedState, values: &dyn Values| {
             let store = state.default_store();
-            let next = revisions
-                .last()
-                .map_or(store.revision().get(), |last| last + 1);
+            let next = revisions.last().map_or(store.revision().get(), |last| last + 1);
             for revision in next..=store.revision().get() {
                 let version = store.version_at(b"k", quorate_store::Revision::new(revision));
                 let found = version.unwrap().read(b"k", values).unwrap();
@@ -401,10 +347,7 @@ fn a_replay_shows_each_write_before_its_compaction_is_purged() {
         let is_complete = replay(backup, None, position, &mut journal(), &mut visit).is_ok();
         (revisions[0], revisions[revisions.len() - 1], is_complete)
     };
-    assert_eq!(
-        [0, 1, 2].map(replayed),
-        [(5, 15, true), (15, 25, true), (25, 30, true)]
-    );
+    assert_eq!([0, 1, 2].map(replayed), [(5, 15, true), (15, 25, true), (25, 30, true)]);
     source.truncate(&catalog.copies[1].part_name(0));
     assert_eq!(replayed(1), (5, 25, true));
     source.truncate(&catalog.log[5].name());
@@ -468,10 +411,7 @@ fn the_newest_objects_include_the_end_of_a_log_that_lags() {
     source.write_up_to(32, 0);
     let copy = source.copy(0).finish(&|| {}).unwrap();
     let newest = source.newest();
-    assert_eq!(
-        (newest.copies, newest.log.last().unwrap().end.revision),
-        (vec![copy], 30)
-    );
+    assert_eq!((newest.copies, newest.log.last().unwrap().end.revision), (vec![copy], 30));
     source.repository.delete(copy.part_names()).unwrap();
     assert_eq!(source.newest().copies, []);
 }
@@ -479,10 +419,7 @@ fn the_newest_objects_include_the_end_of_a_log_that_lags() {
 #[test]
 fn a_conflict_holds_until_the_log_grows() {
     let mut source = Source::filled();
-    assert_eq!(
-        [99, 7, 99].map(|index| source.may_continue(index)),
-        [true, false, false]
-    );
+    assert_eq!([99, 7, 99].map(|index| source.may_continue(index)), [true, false, false]);
     source.write_up_to(31, 0);
     source.upload();
     assert!(source.may_continue(99));

@@ -53,11 +53,7 @@ pub(crate) struct Repetition {
 
 impl Repetition {
     pub(crate) fn new(target: UnixMs) -> Self {
-        Self {
-            target,
-            last: None,
-            passed: None,
-        }
+        Self { target, last: None, passed: None }
     }
 
     /// Takes the next reading in the order of the log.
@@ -121,11 +117,7 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
             at.saturating_sub(1).max(position)
         };
         let is_before = i128::from(readings[neighbour].time.0) + reading.offset() <= target;
-        if is_before == (at < position) {
-            0
-        } else {
-            reading.offset() - offsets[at]
-        }
+        if is_before == (at < position) { 0 } else { reading.offset() - offsets[at] }
     });
     let jump = errors.chain(step).chain(doubts);
     let jump = jump.map(i128::unsigned_abs).max();
@@ -193,11 +185,7 @@ fn runs(readings: &[Reading]) -> Vec<Run<'_>> {
     let levels: Vec<_> = levels.map(|offsets| offsets[0]).collect();
     let level = |reading: &Reading| levels.partition_point(|low| *low <= reading.offset()) - 1;
     let runs = readings.chunk_by(|one, next| level(one) == level(next));
-    runs.map(|readings| Run {
-        readings,
-        level: level(&readings[0]),
-    })
-    .collect()
+    runs.map(|readings| Run { readings, level: level(&readings[0]) }).collect()
 }
 
 /// Which runs belong to the best sequence whose offsets never shrink.
@@ -307,9 +295,7 @@ mod tests {
     fn a_time_that_a_clock_has_shown_before_it_was_set_back_is_noticed() {
         for (clocks, is_repeated) in [("......", false), ("--....", false), (".++...", true)] {
             let mut repetition = Repetition::new(before(6));
-            readings(clocks)
-                .into_iter()
-                .for_each(|reading| repetition.add(reading));
+            readings(clocks).into_iter().for_each(|reading| repetition.add(reading));
             let hour = Duration::from_secs(3_600);
             assert_eq!(repetition.jump(), is_repeated.then_some(hour), "{clocks}");
         }
@@ -318,10 +304,7 @@ mod tests {
     #[test]
     fn without_cluster_times_the_majority_decides() {
         for (clocks, position) in [(".+.....", 5), ("......-", 3), ("....", 2)] {
-            let walls: Vec<_> = readings(clocks)
-                .iter()
-                .map(|reading| reading.wall)
-                .collect();
+            let walls: Vec<_> = readings(clocks).iter().map(|reading| reading.wall).collect();
             let cut = majority_cut(&walls, before(position));
             assert_eq!(cut.position, position, "{clocks}");
             assert_eq!(cut.jump.is_some(), clocks != "....", "{clocks}");

@@ -84,10 +84,7 @@ enum Phase {
 
 impl Uploader {
     pub(crate) fn new(config: WriterConfig) -> Self {
-        Self {
-            config,
-            ..Self::default()
-        }
+        Self { config, ..Self::default() }
     }
 
     /// The full copy from which the uploaded log can be restored.
@@ -332,9 +329,5 @@ fn begin_upload(member: &MemberView<'_>) -> Result<Phase, BackupError> {
     if member.role == MemberRole::Quarantined {
         return Err(BackupError::NotLeader);
     }
-    Ok(Phase::Uploading(Upload {
-        end: member.applied,
-        digest: member.digest,
-        began: member.now,
-    }))
+    Ok(Phase::Uploading(Upload { end: member.applied, digest: member.digest, began: member.now }))
 }

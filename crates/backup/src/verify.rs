@@ -51,9 +51,5 @@ pub fn verify<D: Disk>(
         problems.push(format!("the trial restore failed: {error}"));
         0
     });
-    Ok(Verified {
-        catalog,
-        revision,
-        problems,
-    })
+    Ok(Verified { catalog, revision, problems })
 }

@@ -90,11 +90,7 @@ impl Failure {
 
     fn new(code: u8, text: impl Into<String>) -> Self {
         let text = text.into();
-        Self {
-            code,
-            text,
-            reason: None,
-        }
+        Self { code, text, reason: None }
     }
 }
 
@@ -151,11 +147,7 @@ mod tests {
                 2,
                 "no available endpoints: set --endpoints",
             ),
-            (
-                no_key.build().unwrap_err(),
-                128,
-                "--cert and --key must both be set",
-            ),
+            (no_key.build().unwrap_err(), 128, "--cert and --key must both be set"),
             (Status::invalid_argument(login).into(), 2, login),
             (Status::not_found("ours").into(), 1, "ours (NotFound)"),
         ];

@@ -29,12 +29,7 @@ pub struct ConnectionFlags {
     #[arg(short, long, value_name = "DOMAIN")]
     pub discovery_srv: Option<String>,
     /// Service name suffix, if the domain has SRV records for several clusters.
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        value_name = "NAME"
-    )]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME")]
     pub discovery_srv_name: String,
     /// Accept non-TLS endpoints from SRV records.
     ///
@@ -60,12 +55,7 @@ pub struct ConnectionFlags {
     #[arg(long, default_value_t = 0, value_name = "BYTES")]
     pub max_recv_bytes: usize,
     /// Authenticate with this token instead of --user and --password.
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        value_name = "TOKEN"
-    )]
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TOKEN")]
     pub auth_jwt_token: String,
     /// User, as NAME or NAME:PASSWORD. Prompts for the password if omitted.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -98,10 +88,8 @@ pub struct ConnectionFlags {
 
 /// An empty name, as from a variable that is not set, must not mean the default store.
 fn tenant_name(text: &str) -> Result<String, &'static str> {
-    let is_name = !text.is_empty()
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_name =
+        !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     is_name
         .then(|| text.to_owned())
         .ok_or("a tenant name must consist of letters, digits and hyphens")
@@ -205,10 +193,7 @@ pub fn flags_from_variables(
         let mut known = command.get_arguments();
         if known.all(|arg| arg.get_long() != Some(&name)) {
             if !OTHER_VARIABLES.contains(&suffix) {
-                note!(
-                    "warning: ignoring {}: there is no --{name} flag",
-                    variable.display()
-                );
+                note!("warning: ignoring {}: there is no --{name} flag", variable.display());
             }
             continue;
         }
@@ -268,11 +253,7 @@ mod tests {
 
     #[test]
     fn zero_timeouts_and_an_empty_domain_count_as_not_set() {
-        let flags = [
-            "--dial-timeout=0",
-            "--keepalive-timeout=0",
-            "--discovery-srv=",
-        ];
+        let flags = ["--dial-timeout=0", "--keepalive-timeout=0", "--discovery-srv="];
         let resolved = crate::runtime().unwrap().block_on(parse(&flags).resolve());
         let resolved = resolved.map_err(|failure| failure.text).unwrap();
         assert_eq!(resolved.dial_timeout, Duration::from_secs(5));

@@ -40,9 +40,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
 pub fn machine_id() -> Result<String, Failure> {
     let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     match id.trim() {
-        "" => Err(Failure::error(
-            "/etc/machine-id is missing or empty: set --machine",
-        )),
+        "" => Err(Failure::error("/etc/machine-id is missing or empty: set --machine")),
         id => Ok(id.to_owned()),
     }
 }

@@ -24,10 +24,7 @@ pub fn without_hidden(mut error: clap::Error, root: &Command) -> clap::Error {
     if names.is_empty() {
         error.remove(ContextKind::SuggestedSubcommand);
     } else {
-        error.insert(
-            ContextKind::SuggestedSubcommand,
-            ContextValue::Strings(names),
-        );
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
     }
     error
 }
@@ -38,10 +35,7 @@ pub fn with_restore_tip(mut error: clap::Error) -> clap::Error {
     if matches!(name, Some(ContextValue::String(name)) if name == "restore") {
         let tip = "to restore a snapshot or continuous backup, run `quorate restore`";
         error.remove(ContextKind::SuggestedSubcommand);
-        error.insert(
-            ContextKind::Suggested,
-            ContextValue::StyledStrs(vec![tip.into()]),
-        );
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }

@@ -62,10 +62,7 @@ impl Client {
     /// # Errors
     /// As [`Self::new`].
     pub fn member(&self, endpoint: &str) -> Result<Self, Error> {
-        Self::new(Settings {
-            endpoints: vec![endpoint.to_owned()],
-            ..self.settings().clone()
-        })
+        Self::new(Settings { endpoints: vec![endpoint.to_owned()], ..self.settings().clone() })
     }
 
     /// Returns a clone with another request timeout.
@@ -80,10 +77,7 @@ impl Client {
     /// # Errors
     /// If no member is reached, or the login fails.
     pub async fn connect(&self) -> Result<(), Error> {
-        self.links
-            .connect(deadline_after(self.timeout))
-            .await
-            .map(drop)
+        self.links.connect(deadline_after(self.timeout)).await.map(drop)
     }
 
     /// Sends later requests to the next endpoint, after a new login. Those in flight continue.
@@ -200,15 +194,10 @@ impl Client {
             if !can_retry || Instant::now() + RETRY_PAUSE >= deadline {
                 break error;
             }
-            self.settings()
-                .notify(Notice::Debug(&format!("{error}; retrying")));
+            self.settings().notify(Notice::Debug(&format!("{error}; retrying")));
             sleep(RETRY_PAUSE).await;
         };
-        Err(if may_be_executed {
-            error.possibly_executed()
-        } else {
-            error
-        })
+        Err(if may_be_executed { error.possibly_executed() } else { error })
     }
 
     /// Returns the body at a path of the first endpoint, such as `/metrics`.
@@ -237,11 +226,7 @@ impl Client {
         let response = timeout(self.timeout, self.links.transport.http(endpoint, request)).await;
         let response = response.unwrap_or_else(|_| Err("timed out".into()));
         response.map_err(|error| {
-            Error::new(
-                ErrorKind::OutcomeUnknown,
-                None,
-                format!("cannot {action}: {error}"),
-            )
+            Error::new(ErrorKind::OutcomeUnknown, None, format!("cannot {action}: {error}"))
         })
     }
 }
@@ -264,6 +249,5 @@ async fn unary<R: Unary>(
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unavailable(format!("the connection is not ready: {error}")))?;
     let path = PathAndQuery::from_static(R::PATH);
-    grpc.unary(Request::new(request), path, ProstCodec::default())
-        .await
+    grpc.unary(Request::new(request), path, ProstCodec::default()).await
 }

@@ -109,11 +109,8 @@ impl Error {
 
     /// Makes [`Self::may_be_executed`] true, and changes nothing else.
     pub(crate) fn possibly_executed(mut self) -> Self {
-        self.kind = if self.is_temporary() {
-            ErrorKind::OutcomeUnknown
-        } else {
-            ErrorKind::BadResponse
-        };
+        self.kind =
+            if self.is_temporary() { ErrorKind::OutcomeUnknown } else { ErrorKind::BadResponse };
         self
     }
 
@@ -134,19 +131,13 @@ impl Error {
 
     /// Whether any attempt of the request may have changed the store.
     pub fn may_be_executed(&self) -> bool {
-        matches!(
-            self.kind,
-            ErrorKind::OutcomeUnknown | ErrorKind::BadResponse
-        )
+        matches!(self.kind, ErrorKind::OutcomeUnknown | ErrorKind::BadResponse)
     }
 
     /// Whether the same request may succeed later. Before you repeat a write, also check
     /// [`Self::may_be_executed`].
     pub fn is_temporary(&self) -> bool {
-        matches!(
-            self.kind,
-            ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
-        )
+        matches!(self.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown)
     }
 }
 
@@ -157,15 +148,11 @@ impl From<Status> for Error {
         let (header, text) = (Reason::of_status(&status), status.message());
         let reason = header.or_else(|| etcd_reason(text));
         let is_from_server = REFUSAL_PREFIXES.iter().any(|start| text.starts_with(start));
-        let is_rejected = matches!(
-            reason,
-            Some(R::NoLeader | R::LeaderChanged | R::Stalled | R::InvalidToken)
-        );
+        let is_rejected =
+            matches!(reason, Some(R::NoLeader | R::LeaderChanged | R::Stalled | R::InvalidToken));
         let is_broken = std::error::Error::source(&status).is_some();
-        let is_cut_short = matches!(
-            code,
-            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled
-        );
+        let is_cut_short =
+            matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled);
         // The leader's refusal of a membership change has the code Unavailable, but is final.
         let fails_over = is_rejected || (is_broken || is_cut_short) && reason != Some(R::Unhealthy);
         let kind = match (reason, code) {
@@ -182,13 +169,7 @@ impl From<Status> for Error {
             (None, Code::Unknown) if !is_from_server => ErrorKind::BadResponse,
             _ => ErrorKind::Refused,
         };
-        let error = Self {
-            kind,
-            reason,
-            message: describe(&status),
-            fails_over,
-            code: Some(code),
-        };
+        let error = Self { kind, reason, message: describe(&status), fails_over, code: Some(code) };
         // etcd may apply a write before it finds the quota exceeded. Quorate refuses it first.
         if reason == Some(R::NoSpace) && header.is_none() {
             return error.possibly_executed();

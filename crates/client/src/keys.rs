@@ -47,10 +47,7 @@ impl Client {
     /// Reads all keys with this prefix in one request. Also returns the revision of the store.
     pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<(Vec<Row>, i64), Error> {
         let (key, range_end) = prefix_range(prefix.as_ref());
-        let request = RangeRequest {
-            range_end,
-            ..RangeRequest::of(key)
-        };
+        let request = RangeRequest { range_end, ..RangeRequest::of(key) };
         let response = self.read(request).await?;
         let revision = response.header.unwrap_or_default().revision;
         Ok((response.kvs.into_iter().map(Row::from).collect(), revision))
@@ -108,11 +105,7 @@ impl Events {
             start_revision,
             ..WatchCreateRequest::default()
         });
-        Self {
-            watcher,
-            pending: VecDeque::new(),
-            cancellation: None,
-        }
+        Self { watcher, pending: VecDeque::new(), cancellation: None }
     }
 
     /// Waits for the next change, also while no member is reachable. Cancel safe.
@@ -139,10 +132,7 @@ fn event(event: mvccpb::Event) -> Event {
     let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
     match kind {
         EventType::Put => Event::Put(kv.into()),
-        EventType::Delete => Event::Delete {
-            key: kv.key,
-            revision: kv.mod_revision,
-        },
+        EventType::Delete => Event::Delete { key: kv.key, revision: kv.mod_revision },
     }
 }
 

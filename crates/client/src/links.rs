@@ -56,11 +56,7 @@ impl Link {
 
 impl Links {
     pub(crate) fn new(transport: Transport) -> Self {
-        Self {
-            transport,
-            tenant: TenantBinding::default(),
-            current: Mutex::default(),
-        }
+        Self { transport, tenant: TenantBinding::default(), current: Mutex::default() }
     }
 
     /// The link for the next request. It may not be connected yet.
@@ -132,8 +128,7 @@ impl Links {
         let deadline = deadline.min(deadline_after(self.settings().dial_timeout));
         let socket = link.socket.get_or_init(|| async {
             let socket = self.transport.connect(endpoint).await?;
-            self.settings()
-                .notify(Notice::Debug(&format!("connected to {endpoint}")));
+            self.settings().notify(Notice::Debug(&format!("connected to {endpoint}")));
             Ok(socket)
         });
         let timed_out = io::Error::from(io::ErrorKind::TimedOut);
@@ -145,10 +140,7 @@ impl Links {
         self.fail_over(link);
         let wait_reason = match error.kind() {
             io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut => None,
-            _ => timeout_at(deadline, self.transport.wait_reason(endpoint))
-                .await
-                .ok()
-                .flatten(),
+            _ => timeout_at(deadline, self.transport.wait_reason(endpoint)).await.ok().flatten(),
         };
         let (reason, text) = wait_reason.unzip();
         Err(DialFailure {
@@ -210,10 +202,7 @@ impl Links {
     fn replace(&self, link: &Arc<Link>, endpoint: usize) {
         let mut current = self.lock();
         if Arc::ptr_eq(&current, link) {
-            *current = Arc::new(Link {
-                endpoint,
-                ..Link::default()
-            });
+            *current = Arc::new(Link { endpoint, ..Link::default() });
         }
     }
 
@@ -237,29 +226,20 @@ fn is_interrupted(error: &Error) -> bool {
 
 /// Whatever has happened to a login, the request after it was not sent.
 fn not_sent(mut error: Error) -> Error {
-    error.kind = if error.is_temporary() {
-        ErrorKind::Unavailable
-    } else {
-        ErrorKind::Refused
-    };
+    error.kind = if error.is_temporary() { ErrorKind::Unavailable } else { ErrorKind::Refused };
     error
 }
 
 /// Keeps one failure for each endpoint.
 fn record(failures: &mut Vec<DialFailure>, failure: DialFailure, deadline: Instant) {
-    let index = failures
-        .iter()
-        .position(|earlier| earlier.endpoint == failure.endpoint);
+    let index = failures.iter().position(|earlier| earlier.endpoint == failure.endpoint);
     match index {
         None => failures.push(failure),
         // An attempt that the deadline has cut short has learned less.
         Some(_) if Instant::now() >= deadline => {}
         Some(index) => {
             let is_running = failure.is_running || failures[index].is_running;
-            failures[index] = DialFailure {
-                is_running,
-                ..failure
-            };
+            failures[index] = DialFailure { is_running, ..failure };
         }
     }
 }

@@ -199,11 +199,7 @@ impl Drop for Attempt<'_> {
 }
 
 fn expired() -> Error {
-    Error::new(
-        ErrorKind::SessionExpired,
-        None,
-        "the lease expired while waiting",
-    )
+    Error::new(ErrorKind::SessionExpired, None, "the lease expired while waiting")
 }
 
 async fn contend(client: &Client, mut contender: Contender) -> Result<LockGrant, Error> {

@@ -29,11 +29,9 @@ pub struct Credentials {
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in [
-            ("token", &self.token),
-            ("quorate-tenant", &self.tenant),
-            (JOB_HEADER, &self.job),
-        ] {
+        for (name, value) in
+            [("token", &self.token), ("quorate-tenant", &self.tenant), (JOB_HEADER, &self.job)]
+        {
             if let Some(value) = value {
                 request.metadata_mut().insert(name, value.clone());
             }
@@ -70,11 +68,8 @@ pub(crate) async fn log_in(
     settings: &Settings,
     binding: &TenantBinding,
 ) -> Result<Credentials, Status> {
-    let mut credentials = Credentials {
-        token: token(channel.clone(), settings).await?,
-        tenant: None,
-        job: None,
-    };
+    let mut credentials =
+        Credentials { token: token(channel.clone(), settings).await?, tenant: None, job: None };
     // An etcd or an older member would ignore the headers, and serve its only store.
     let mut inspect = InspectClient::new(Connection::new(channel.clone(), credentials.clone()));
     if let Some(id) = settings.job {
@@ -85,9 +80,7 @@ pub(crate) async fn log_in(
     let Some(name) = &settings.tenant else {
         return Ok(credentials);
     };
-    let response = inspect
-        .tenants(TenantsRequest { name: name.clone() })
-        .await?;
+    let response = inspect.tenants(TenantsRequest { name: name.clone() }).await?;
     let current = response.get_ref().tenants.first();
     let instance = binding.resolve(current.map_or(0, |tenant| tenant.instance));
     let header = format!("{name}/{instance:x}").parse();

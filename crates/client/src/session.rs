@@ -61,28 +61,17 @@ impl Client {
         let ttl = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
         let sent_at = uptime();
         let response = self.write(LeaseGrantRequest { ttl, id: 0 }).await?;
-        let (lease, ttl) = (
-            response.id,
-            Duration::from_secs(response.ttl.unsigned_abs()),
-        );
+        let (lease, ttl) = (response.id, Duration::from_secs(response.ttl.unsigned_abs()));
         let countdown = watch::Sender::new(Countdown::new(ttl, sent_at));
         let renewal = Task::spawn(renew(self.clone(), lease, countdown.clone()));
-        Ok(Session {
-            client: self.clone(),
-            lease,
-            ttl,
-            countdown,
-            renewal: Arc::new(renewal),
-        })
+        Ok(Session { client: self.clone(), lease, ttl, countdown, renewal: Arc::new(renewal) })
     }
 
     /// Renews any lease once. A TTL of 0 in the response means that the lease does not exist.
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let rpc = |connection| async move {
             let requests = stream::iter([LeaseKeepAliveRequest { id }]);
-            let responses = LeaseClient::new(connection)
-                .lease_keep_alive(requests)
-                .await?;
+            let responses = LeaseClient::new(connection).lease_keep_alive(requests).await?;
             let response = responses.into_inner().message().await?;
             let response =
                 response.ok_or_else(|| Status::unavailable("the server closed the stream"))?;
@@ -100,9 +89,7 @@ impl Session {
 
     /// Writes a key that is deleted when the session ends, and returns the revision of the write.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Error> {
-        self.client
-            .put_with_lease(bytes(key), bytes(value), self.lease)
-            .await
+        self.client.put_with_lease(bytes(key), bytes(value), self.lease).await
     }
 
     /// Time for which the lease cannot expire, minus a reserve of a tenth of the TTL. It needs no
@@ -133,16 +120,10 @@ impl Session {
     /// If the lease may still exist. It then expires after its TTL.
     pub async fn close(self) -> Result<(), Error> {
         self.abandon();
-        match self
-            .client
-            .read(LeaseRevokeRequest { id: self.lease })
-            .await
-        {
+        match self.client.read(LeaseRevokeRequest { id: self.lease }).await {
             Err(error) if error.reason != Some(Reason::LeaseNotFound) => {
-                let text = format!(
-                    "cannot release the lock: {error}; it expires in {:?}",
-                    self.ttl
-                );
+                let text =
+                    format!("cannot release the lock: {error}; it expires in {:?}", self.ttl);
                 Err(Error::new(error.kind, None, text))
             }
             _ => Ok(()),

@@ -61,11 +61,7 @@ impl Transport {
         settings.endpoints.retain(|endpoint| !endpoint.is_empty());
         if settings.endpoints.is_empty() {
             let text = "no available endpoints: set `endpoints`";
-            return Err(Error::new(
-                ErrorKind::InvalidSettings,
-                Some(Reason::NoEndpoints),
-                text,
-            ));
+            return Err(Error::new(ErrorKind::InvalidSettings, Some(Reason::NoEndpoints), text));
         }
         // Messages and results contain the endpoints.
         let has_login = |endpoint: &String| {
@@ -95,11 +91,7 @@ impl Transport {
         } else {
             None
         };
-        Ok(Self {
-            settings,
-            tls,
-            tls_by_default,
-        })
+        Ok(Self { settings, tls, tls_by_default })
     }
 
     /// Connects and waits for the server's first bytes: the kernel also accepts connections for a
@@ -133,9 +125,9 @@ impl Transport {
         let lacks_certificate = is_secure && self.settings.cert.is_none();
         match first_bytes.await {
             Ok(false) => Ok(Socket { channel, alive }),
-            Ok(true) => Err(refused(
-                "the server requires TLS for gRPC: use an https URL and `cacert`",
-            )),
+            Ok(true) => {
+                Err(refused("the server requires TLS for gRPC: use an https URL and `cacert`"))
+            }
             Err(_) if lacks_certificate => Err(refused(
                 "the server closed the connection: if it requires a client certificate, use `cert` \
                  and `key`",
@@ -208,9 +200,7 @@ fn parse(endpoint: &str, tls_by_default: bool) -> Result<Url, UrlError> {
     let scheme = if tls_by_default { "https" } else { "http" };
     let (scheme, rest) = endpoint.split_once("://").unwrap_or((scheme, endpoint));
     let address = rest.split('/').next().unwrap_or_default();
-    let in_brackets = address
-        .strip_prefix('[')
-        .and_then(|rest| rest.split_once(']'));
+    let in_brackets = address.strip_prefix('[').and_then(|rest| rest.split_once(']'));
     Url::parse(&match in_brackets {
         Some((host, port)) if !host.contains(':') => format!("{scheme}://{host}{port}"),
         _ if address.starts_with(':') => format!("{scheme}://127.0.0.1{address}"),
@@ -284,10 +274,7 @@ mod tests {
             ("unixs://localhost:m1", "localhost:m1", "localhost"),
         ] {
             let url = parse(endpoint, false).expect("a socket");
-            assert_eq!(
-                (&url.authority()[..], url.server_name()),
-                ("localhost", name)
-            );
+            assert_eq!((&url.authority()[..], url.server_name()), ("localhost", name));
             assert!(url.scheme.is_unix() && url.host == path);
         }
     }
@@ -312,10 +299,7 @@ mod tests {
             let url = parse(endpoint, false).expect("an endpoint");
             let found = (&url.authority()[..], url.scheme.is_secure());
             assert_eq!(found, (address, is_secure));
-            assert!(
-                written.contains(endpoint.as_str()),
-                "as {written:?} is written"
-            );
+            assert!(written.contains(endpoint.as_str()), "as {written:?} is written");
         }
     }
 

@@ -137,11 +137,7 @@ impl Watcher {
         let result = self.client.call_on_link(rpc, true).await;
         match result {
             Ok(((sender, responses), link)) => {
-                self.stream = Some(Stream {
-                    sender,
-                    responses,
-                    link,
-                });
+                self.stream = Some(Stream { sender, responses, link });
             }
             // Watchers run until they are stopped, so they also wait for a server.
             Err(error) if error.fails_over => {

@@ -79,10 +79,7 @@ pub(crate) fn moment(text: &str) -> Result<Moment, &'static str> {
     let time = time::parse_rfc3339(text).or(duration::parse(text).ok().map(ago));
     match (text.parse(), time) {
         (Ok(revision @ 1..), _) => Ok(Moment { revision, time: 0 }),
-        (Err(_), Some(time)) => Ok(Moment {
-            revision: 0,
-            time: time.max(1),
-        }),
+        (Err(_), Some(time)) => Ok(Moment { revision: 0, time: time.max(1) }),
         _ => Err(
             "expected a duration such as 10m or 2d, a timestamp such as 2026-12-24T18:30:00Z, or a \
              positive revision",
@@ -106,9 +103,7 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "l" => Ok(false),
         "s" => Ok(true),
-        other => Err(Failure::feature(format!(
-            "unknown consistency flag {other:?}"
-        ))),
+        other => Err(Failure::feature(format!("unknown consistency flag {other:?}"))),
     }
 }
 

@@ -21,11 +21,7 @@ use crate::print::{Format, Printer};
 
 /// Command-line client for Quorate and etcd 3.
 #[derive(Parser)]
-#[command(
-    name = "quoratectl",
-    args_override_self = true,
-    infer_subcommands = true
-)]
+#[command(name = "quoratectl", args_override_self = true, infer_subcommands = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     globals: Globals,
@@ -41,22 +37,13 @@ impl Cli {
         if let Some(failure) = self.failure {
             return Err(failure);
         }
-        let Globals {
-            connection,
-            write_out,
-            hex,
-            decode,
-            show_secrets,
-            show_managed_fields,
-        } = self.globals;
+        let Globals { connection, write_out, hex, decode, show_secrets, show_managed_fields } =
+            self.globals;
         let simple = Printer::new(Format::Simple, hex);
         if let Some(done) = self.command.run_locally(&simple, command) {
             return done;
         }
-        let view = View {
-            secrets: show_secrets,
-            managed_fields: show_managed_fields,
-        };
+        let view = View { secrets: show_secrets, managed_fields: show_managed_fields };
         let print = Printer::new(Format::parse(&write_out)?, hex).with_view(view, decode)?;
         let client = Client::new(connection.resolve().await?)?;
         self.command.run(&Context { client, print }).await
@@ -118,11 +105,7 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
         }
         let flag = find_flag(root, &text);
         let is_global = |flag: &Arg| root.get_arguments().any(|arg| std::ptr::eq(arg, flag));
-        let to = if flag.is_some_and(is_global) {
-            &mut before_command
-        } else {
-            &mut moved
-        };
+        let to = if flag.is_some_and(is_global) { &mut before_command } else { &mut moved };
         to.push(word);
         let has_value = text.contains('=') || !text.starts_with("--") && text.len() > 2;
         // Switches only accept `--flag=value`.
@@ -132,11 +115,7 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
             to.extend(words.next());
         }
     }
-    before_command
-        .into_iter()
-        .chain(moved)
-        .chain(words)
-        .collect()
+    before_command.into_iter().chain(moved).chain(words).collect()
 }
 
 /// Finds the flag that an argument names (`--prefix`, `--rev=3` or `-w`), also in subcommands.
@@ -144,19 +123,10 @@ fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let name = word.split('=').next().unwrap_or_default();
     let is_named = |arg: &&Arg| match name.strip_prefix("--") {
         Some(long) => arg.get_long() == Some(long),
-        None => arg
-            .get_short()
-            .is_some_and(|letter| name[1..].starts_with(letter)),
+        None => arg.get_short().is_some_and(|letter| name[1..].starts_with(letter)),
     };
-    let in_subcommands = || {
-        command
-            .get_subcommands()
-            .find_map(|command| find_flag(command, word))
-    };
-    command
-        .get_arguments()
-        .find(is_named)
-        .or_else(in_subcommands)
+    let in_subcommands = || command.get_subcommands().find_map(|command| find_flag(command, word));
+    command.get_arguments().find(is_named).or_else(in_subcommands)
 }
 
 /// Whether clap prints the help because a subcommand is missing.

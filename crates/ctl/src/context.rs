@@ -16,12 +16,7 @@ pub(crate) struct Globals {
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
     /// Output format. Not every command supports every format.
-    #[arg(
-        short,
-        long,
-        default_value = "simple",
-        value_name = "simple|json|fields|table|protobuf"
-    )]
+    #[arg(short, long, default_value = "simple", value_name = "simple|json|fields|table|protobuf")]
     pub(crate) write_out: String,
     /// Print keys and values in hex.
     #[arg(long)]

@@ -119,12 +119,7 @@ impl BackupLocation {
             // No entry follows this index, so no log is downloaded.
             match all.end_of_cluster(cluster_id, (u64::MAX, 0)) {
                 Err(BackupError::OtherCluster) => Ok(None),
-                _ if selected
-                    .generation
-                    .is_some_and(|generation| generation != newest) =>
-                {
-                    Ok(None)
-                }
+                _ if selected.generation.is_some_and(|generation| generation != newest) => Ok(None),
                 end => Ok(Some(end?.map_or(0, |(end, _)| end.index))),
             }
         });
@@ -162,17 +157,12 @@ pub(crate) async fn read_store<T: Send + 'static>(
         let backup = Backup::open(&location, tenant).map_err(failed)?;
         let result = work(&backup)?;
         // An empty result must not hide a wrong name.
-        match backup
-            .tenant
-            .clone()
-            .filter(|_| backup.tenant_id.get().is_none())
-        {
+        match backup.tenant.clone().filter(|_| backup.tenant_id.get().is_none()) {
             Some(name) => Err(backup.explain(BackupError::NoTenant(name))),
             None => Ok(result),
         }
     });
-    done.await
-        .map_err(|error| Failure::error(error.to_string()))?
+    done.await.map_err(|error| Failure::error(error.to_string()))?
 }
 
 impl Backup {
@@ -270,9 +260,7 @@ impl Backup {
         };
         // A store that was just deleted has the last writes of its tenant.
         let is_named = |store: &&Store| {
-            store
-                .tenant()
-                .is_some_and(|tenant| tenant.is_listed() && tenant.name == *name)
+            store.tenant().is_some_and(|tenant| tenant.is_listed() && tenant.name == *name)
         };
         let store_id = state.find_by_name(name);
         let store = store_id.and_then(|id| state.get(id));
@@ -310,11 +298,7 @@ impl Backup {
     fn explain(&self, error: BackupError) -> Failure {
         let periods = self.catalog.periods().into_iter();
         let periods = periods.map(|(first, last)| {
-            format!(
-                "\nrestorable: {} to {}",
-                self.describe(first),
-                self.describe(last)
-            )
+            format!("\nrestorable: {} to {}", self.describe(first), self.describe(last))
         });
         match &error {
             BackupError::NotCovered(_) => failed(format!("{error}{}", periods.collect::<String>())),
@@ -367,53 +351,36 @@ impl Backup {
         for position in self.copy_before(since)..count {
             let mut journal = ScratchDisk::journal().map_err(failed)?;
             let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
-            let flow = replay(
-                backup,
-                tenant,
-                position,
-                &mut journal,
-                &mut |state, values| {
-                    let store = match self.select(state) {
-                        Ok(Some(store)) => store,
-                        Ok(None) => return ControlFlow::Continue(()),
-                        Err(failure) => return ControlFlow::Break(Err(failure)),
-                    };
-                    (revision, ends_with_damage) = (revision.max(store.revision()), false);
-                    let oldest = store.oldest_unpurged();
-                    match visit(Source {
-                        store,
-                        values,
-                        oldest,
-                    }) {
-                        Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
-                        result => ControlFlow::Break(result),
-                    }
-                },
-            );
+            let flow = replay(backup, tenant, position, &mut journal, &mut |state, values| {
+                let store = match self.select(state) {
+                    Ok(Some(store)) => store,
+                    Ok(None) => return ControlFlow::Continue(()),
+                    Err(failure) => return ControlFlow::Break(Err(failure)),
+                };
+                (revision, ends_with_damage) = (revision.max(store.revision()), false);
+                let oldest = store.oldest_unpurged();
+                match visit(Source { store, values, oldest }) {
+                    Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+                    result => ControlFlow::Break(result),
+                }
+            });
             match flow {
                 Ok(ControlFlow::Continue(())) => {}
                 Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd::Complete),
                 Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
                     if position + 1 == count {
-                        note(format_args!(
-                            "the latest writes are missing because {error}"
-                        ));
+                        note(format_args!("the latest writes are missing because {error}"));
                         return Ok(ReplayEnd::CutShort(self.gap_after(revision)));
                     }
                     ends_with_damage = true;
                     (self.first_damaged)
                         .update(|first| first.into_iter().chain([revision.next()]).min());
-                    note(format_args!(
-                        "continuing with the next full copy because {error}"
-                    ));
+                    note(format_args!("continuing with the next full copy because {error}"));
                 }
                 Err(error) => return Err(self.explain(error)),
             }
         }
-        note(format_args!(
-            "the backup ends with {}",
-            self.describe(self.end())
-        ));
+        note(format_args!("the backup ends with {}", self.describe(self.end())));
         Ok(if ends_with_damage {
             ReplayEnd::CutShort(self.gap_after(revision))
         } else {
@@ -440,19 +407,12 @@ impl Backup {
     /// a lower bound.
     fn gap_after(&self, revision: Revision) -> Gap {
         let first_revision = revision.next().to_wire();
-        let logged = self
-            .catalog
-            .log
-            .last()
-            .map_or(0, |chunk| chunk.end.revision);
+        let logged = self.catalog.log.last().map_or(0, |chunk| chunk.end.revision);
         let last_revision = match self.tenant {
             None => logged.max(self.end().revision).cast_signed(),
             Some(_) => 0,
         };
-        Gap {
-            first_revision,
-            last_revision: last_revision.max(first_revision),
-        }
+        Gap { first_revision, last_revision: last_revision.max(first_revision) }
     }
 }
 

@@ -6,23 +6,14 @@ use clap::Command;
 
 /// Every command, by task.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
-    (
-        "Read and write keys",
-        &["get", "put", "del", "txn", "watch", "lease"],
-    ),
-    (
-        "Check the cluster",
-        &["status", "doctor", "endpoint", "alarm"],
-    ),
+    ("Read and write keys", &["get", "put", "del", "txn", "watch", "lease"]),
+    ("Check the cluster", &["status", "doctor", "endpoint", "alarm"]),
     ("Analyze load and usage", &["top", "du", "clients", "check"]),
     ("See what changed", &["history", "changes", "deletions"]),
     ("Get data back", &["undo", "recover"]),
     ("Back up and copy", &["backup", "snapshot", "make-mirror"]),
     ("Manage members", &["member", "cluster", "move-leader"]),
-    (
-        "Maintain and upgrade",
-        &["compaction", "defrag", "upgrade", "downgrade"],
-    ),
+    ("Maintain and upgrade", &["compaction", "defrag", "upgrade", "downgrade"]),
     ("Control access", &["auth", "user", "role"]),
     ("Coordinate processes", &["lock", "elect", "reboot-lock"]),
     ("Manage tenants (preview)", &["tenant", "job"]),

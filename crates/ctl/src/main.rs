@@ -33,11 +33,7 @@ fn main() -> ExitCode {
         Err(error) if error.use_stderr() && !cli::is_help(&error) => {
             // An error here cannot be reported.
             let _ = error.print();
-            return ExitCode::from(if cli::is_extra_argument(&error) {
-                128
-            } else {
-                1
-            });
+            return ExitCode::from(if cli::is_extra_argument(&error) { 128 } else { 1 });
         }
         Err(help) => write!(std::io::stdout(), "{}", help.render()).map_err(Failure::from),
     };

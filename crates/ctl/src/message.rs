@@ -115,11 +115,7 @@ fn hex_id(field: &FieldDescriptor, value: &Value) -> Option<String> {
 
 /// A lease id in 16 characters. A negative one has a sign, so that `lease revoke` can parse it.
 pub(crate) fn lease_hex(id: i64) -> String {
-    if id < 0 {
-        format!("-{:015x}", id.unsigned_abs())
-    } else {
-        format!("{id:016x}")
-    }
+    if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
 /// `"Revision" : 2`, a line per field, including zeros. Fields of a previous key start with `Prev`.
@@ -156,9 +152,7 @@ impl FieldLines {
                     let _ = writeln!(self.out, "\"Roles\" :{}", roles.collect::<String>());
                 }
                 (_, _, Value::List(items)) => {
-                    items
-                        .iter()
-                        .for_each(|item| self.value(&field, item, prefix));
+                    items.iter().for_each(|item| self.value(&field, item, prefix));
                 }
                 (_, _, value) => self.value(&field, value, prefix),
             }

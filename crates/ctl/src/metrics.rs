@@ -28,10 +28,7 @@ impl Metrics {
             let labels = labels.filter_map(|label| label.split_once('='));
             let labels = labels.map(|(name, value)| (name.to_owned(), value.replace('"', "")));
             let samples = metrics.0.entry(name.to_owned()).or_default();
-            samples.push(Sample {
-                labels: labels.collect(),
-                value,
-            });
+            samples.push(Sample { labels: labels.collect(), value });
         }
         metrics
     }
@@ -112,10 +109,7 @@ up 1
         assert_eq!(metrics.total("up"), Some(1.0));
         assert_eq!(metrics.total("down"), None);
         let by_method = metrics.by("requests", "method");
-        assert_eq!(
-            by_method,
-            BTreeMap::from([("Put", 8.0), ("Range", 2_000.0)])
-        );
+        assert_eq!(by_method, BTreeMap::from([("Put", 8.0), ("Range", 2_000.0)]));
         let put = metrics.buckets("h", &[("method", "Put")]);
         assert_eq!(put, [(0.001, 90.0), (0.002, 98.0), (f64::INFINITY, 100.0)]);
         assert_eq!(quantile(&put, 0.9), Some(0.001));

@@ -45,12 +45,7 @@ pub(crate) struct Printer {
 
 impl Printer {
     pub(crate) fn new(format: Format, hex: bool) -> Self {
-        Self {
-            format,
-            hex,
-            view: View::default(),
-            decodes: false,
-        }
+        Self { format, hex, view: View::default(), decodes: false }
     }
 
     pub(crate) fn with_view(self, view: View, decodes: bool) -> Result<Self, Failure> {
@@ -58,11 +53,7 @@ impl Printer {
             let text = "--decode prints YAML and requires `--write-out=simple`";
             return Err(Failure::arguments(text));
         }
-        Ok(Self {
-            view,
-            decodes,
-            ..self
-        })
+        Ok(Self { view, decodes, ..self })
     }
 
     /// Prints a response. `simple` writes the human-readable form.
@@ -73,10 +64,7 @@ impl Printer {
     ) -> Result<(), Failure> {
         match self.format {
             Format::Simple => {
-                let mut text = Text {
-                    bytes: Vec::new(),
-                    printer: *self,
-                };
+                let mut text = Text { bytes: Vec::new(), printer: *self };
                 simple(&mut text);
                 self.bytes(&text.bytes)
             }
@@ -117,9 +105,7 @@ impl Printer {
     ) -> Result<(), Failure> {
         match self.format {
             Format::Table => self.rows(items, row),
-            _ => self.response(response, |out| {
-                out.bytes.extend(columns(items, row).bytes())
-            }),
+            _ => self.response(response, |out| out.bytes.extend(columns(items, row).bytes())),
         }
     }
 
@@ -210,9 +196,7 @@ pub(crate) fn columns<T: Default>(items: &[T], row: impl Fn(&T) -> Row) -> Strin
     let (heading, mut rows) = cells(items, row);
     rows.insert(0, heading.into_iter().map(str::to_owned).collect());
     let width = |column: usize| rows.iter().map(|row| row[column].width()).max();
-    let widths: Vec<_> = (0..rows[0].len())
-        .map(|column| width(column).unwrap_or(0))
-        .collect();
+    let widths: Vec<_> = (0..rows[0].len()).map(|column| width(column).unwrap_or(0)).collect();
     let line = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths);
         let cells = cells.map(|(cell, width)| pad(cell, 0, *width) + "  ");

@@ -16,10 +16,7 @@ impl Progress {
             let _ = write!(stderr(), "{text}");
         }
         let updated = Instant::now();
-        Self {
-            is_visible,
-            updated,
-        }
+        Self { is_visible, updated }
     }
 
     /// Replaces the text, at most five times per second.

@@ -44,8 +44,7 @@ impl Connections {
         member: u64,
         purpose: Purpose,
     ) -> impl Iterator<Item = (ConnectionId, &Connection)> {
-        self.iter()
-            .filter(move |(_, open)| open.member == member && open.purpose == purpose)
+        self.iter().filter(move |(_, open)| open.member == member && open.purpose == purpose)
     }
 
     pub(crate) fn dial(
@@ -75,9 +74,8 @@ impl Connections {
         purpose: Purpose,
     ) -> Option<ConnectionId> {
         let links = self.with(member, Purpose::Link);
-        let url = links
-            .filter(|(_, link)| link.peer.is_some())
-            .find_map(|(_, link)| link.url.clone())?;
+        let url =
+            links.filter(|(_, link)| link.peer.is_some()).find_map(|(_, link)| link.url.clone())?;
         Some(self.dial(host, member, &url, purpose))
     }
 

@@ -225,16 +225,9 @@ impl Driver {
                 upkeep.decide(now, state, member, space),
             )
         });
-        for_stores.extend(
-            compactions
-                .iter()
-                .map(|early| (early.store, early.operation())),
-        );
+        for_stores.extend(compactions.iter().map(|early| (early.store, early.operation())));
         let memory = upkeep.memory_use();
-        host.report(Event::Resources {
-            memory,
-            compactions,
-        });
+        host.report(Event::Resources { memory, compactions });
         for operation in operations {
             host.report(Event::Propose(StoreId::DEFAULT, operation));
         }
@@ -306,10 +299,8 @@ impl Driver {
         match effect {
             Effect::Persist(persist) => host.log(LogRequest::Persist(persist)),
             Effect::Apply(batch) => {
-                self.applied_bytes += batch
-                    .iter()
-                    .map(|entry| entry.data.len() as u64)
-                    .sum::<u64>();
+                self.applied_bytes +=
+                    batch.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
                 host.apply(batch, out)?;
             }
             Effect::Send { member, frame } => host.send(member, frame),
@@ -376,10 +367,7 @@ fn report_divergence(host: &mut impl Host, members: Vec<u64>, index: u64) {
     let is_split = members.is_empty();
     host.report(Event::Diverged { members, index });
     if is_split {
-        let alarm = Alarm {
-            member: 0,
-            kind: AlarmKind::Corrupt,
-        };
+        let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
         let (raise, by) = (true, AlarmBy::Member);
         let operation = Operation::Alarm { alarm, raise, by };
         host.report(Event::Propose(StoreId::DEFAULT, operation));
@@ -494,19 +482,12 @@ impl Driver {
             Task::Checkpoint { recent_bytes } => {
                 let walk = host.write(|state| Walk::begin(state, HoldPurpose::Checkpoint));
                 let (response, position) = channel();
-                host.log(LogRequest::PositionFor {
-                    applied: walk.index(),
-                    recent_bytes,
-                    response,
-                });
+                host.log(LogRequest::PositionFor { applied: walk.index(), recent_bytes, response });
                 let handle = self.checkpoint.insert(JobHandle::with_hold(walk.revoker()));
                 let job = Kind::Checkpoint(SaveJob::new(settings, walk, position));
                 host.spawn(Job::new(handle, job));
             }
-            Task::Reclaim {
-                value_segments,
-                min_bytes,
-            } => {
+            Task::Reclaim { value_segments, min_bytes } => {
                 let (segments, size) = (value_segments.into_iter(), settings.segment_bytes);
                 match host.read(|state| Reclaim::choose(state.state(), segments, size, min_bytes)) {
                     Some(round) => {
@@ -525,11 +506,7 @@ impl Driver {
                     std::mem::forget(walk.clone());
                 }
                 let (response, position) = channel();
-                host.log(LogRequest::Install {
-                    index: walk.index(),
-                    hard,
-                    response,
-                });
+                host.log(LogRequest::Install { index: walk.index(), hard, response });
                 incoming.handle = JobHandle::default();
                 let job = Kind::SaveState(SaveJob::new(settings, walk, position), state);
                 host.spawn(Job::new(&incoming.handle, job));
@@ -588,13 +565,8 @@ impl Driver {
     /// Each job or transfer with its peer, and its ticks without progress.
     fn idle_ticks(&self) -> impl Iterator<Item = (Work, u64, u64)> {
         let local = |work, handle: &Option<JobHandle>| Some((work, 0, handle.as_ref()?.idle.ticks));
-        let incoming = (self.incoming.as_ref()).map(|incoming| {
-            (
-                Work::ReceiveState,
-                incoming.peer,
-                incoming.handle.idle.ticks,
-            )
-        });
+        let incoming = (self.incoming.as_ref())
+            .map(|incoming| (Work::ReceiveState, incoming.peer, incoming.handle.idle.ticks));
         let outgoing = self.outgoing.idle_ticks();
         (local(Work::Checkpoint, &self.checkpoint).into_iter())
             .chain(local(Work::Reclaim, &self.reclaim))
@@ -640,10 +612,7 @@ impl Driver {
         let waits = purge.into_iter().chain(joins);
         let log = host.member(|member, _| {
             let consensus = member.consensus();
-            [
-                (Work::Log, consensus.disk_wait_ms()),
-                (Work::ReadLog, consensus.fetch_wait_ms()),
-            ]
+            [(Work::Log, consensus.disk_wait_ms()), (Work::ReadLog, consensus.fetch_wait_ms())]
         });
         let stuck: Vec<_> = (self.idle_ticks())
             .chain(log.map(|(work, wait_ms)| (work, 0, settings.ticks(wait_ms))))
@@ -670,10 +639,7 @@ impl Driver {
 
     /// What stuck work waits for.
     fn cause(&self, host: &mut impl Host, work: Work) -> String {
-        let is_installing = self
-            .incoming
-            .as_ref()
-            .is_some_and(|state| state.is_complete);
+        let is_installing = self.incoming.as_ref().is_some_and(|state| state.is_complete);
         match work {
             Work::Purge => {
                 let holds = host.read(|state| state.holds().map(HoldPurpose::name).collect());

@@ -121,10 +121,7 @@ pub enum Event {
     /// The member has a command of its own for this store. The host proposes it like a client's.
     Propose(StoreId, Operation),
     /// See [`quorate_member::Upkeep::check_resources`]. The compactions are proposed next.
-    Resources {
-        memory: MemoryUse,
-        compactions: Vec<EarlyCompaction>,
-    },
+    Resources { memory: MemoryUse, compactions: Vec<EarlyCompaction> },
     /// The log takes no new commands for now, because a blocked purge fills the memory (DRIVER-5).
     Throttled,
     /// A checkpoint is durable.
@@ -132,11 +129,7 @@ pub enum Event {
     /// Some segments no longer have live values.
     Reclaimed,
     /// A link cannot be dialled. Reported once for each URL, until the reason changes.
-    DialFailed {
-        peer: u64,
-        url: String,
-        reason: String,
-    },
+    DialFailed { peer: u64, url: String, reason: String },
     /// The link to a peer has lost its connection.
     Disconnected { peer: u64, reason: String },
     /// This member has begun to send its state at this index.
@@ -144,11 +137,7 @@ pub enum Event {
     /// The peer has installed that state, or does not need it.
     Sent { peer: u64, took_ms: u64 },
     /// An attempt has failed, and will be repeated.
-    Failed {
-        work: Work,
-        peer: u64,
-        reason: String,
-    },
+    Failed { work: Work, peer: u64, reason: String },
     /// Work has become stuck. Reported once, until it makes progress again.
     Stuck(Problem),
 }

@@ -65,10 +65,7 @@ pub(crate) enum Outcome {
 
 impl<D: Disk> Job<D> {
     pub(crate) fn new(handle: &JobHandle, kind: Kind<D>) -> Self {
-        Self {
-            progress: handle.progress.clone(),
-            kind: Box::new(kind),
-        }
+        Self { progress: handle.progress.clone(), kind: Box::new(kind) }
     }
 
     /// The work that it belongs to.
@@ -105,9 +102,9 @@ impl<D: Disk> Job<D> {
     fn advance(&mut self, worker: &mut impl Worker<Disk = D>) -> ControlFlow<Outcome, bool> {
         let is_cancelled = self.progress.is_cancelled.load(Relaxed);
         match &mut *self.kind {
-            Kind::Checkpoint(job) => job
-                .step(worker, None, is_cancelled)
-                .map_break(Outcome::Checkpoint),
+            Kind::Checkpoint(job) => {
+                job.step(worker, None, is_cancelled).map_break(Outcome::Checkpoint)
+            }
             Kind::SaveState(job, state) => job
                 .step(worker, Some(state), is_cancelled)
                 .map_break(|result| Outcome::SaveState(result, std::mem::take(state))),

@@ -54,9 +54,7 @@ struct Liveness {
 
 impl Links {
     pub(crate) fn is_up(&self, member: u64) -> bool {
-        self.0
-            .get(&member)
-            .is_some_and(|link| link.writer.is_some())
+        self.0.get(&member).is_some_and(|link| link.writer.is_some())
     }
 
     /// Keeps links to these peers only. Returns the connections to close. A removed member that has
@@ -74,12 +72,8 @@ impl Links {
                 Link::default()
             });
             if link.urls != urls {
-                link = Link {
-                    urls,
-                    writer: link.writer,
-                    liveness: link.liveness,
-                    ..Link::default()
-                };
+                link =
+                    Link { urls, writer: link.writer, liveness: link.liveness, ..Link::default() };
             }
             self.0.insert(member, link);
         }

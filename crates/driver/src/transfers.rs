@@ -134,9 +134,7 @@ impl Outgoing {
         };
         let attempt = self.0.remove(&peer).expect("it has this connection");
         context.connections.close(context.host, id, None);
-        context
-            .failures
-            .clear(Work::SendState, |other| other == peer);
+        context.failures.clear(Work::SendState, |other| other == peer);
         let (member, ok) = (peer, true);
         context.inputs.push(Input::StateSent { member, ok });
         let took_ms = attempt.age_ticks * context.settings.tick_ms;
@@ -273,8 +271,7 @@ impl Incoming {
 
     pub(crate) fn tick(&mut self, context: &mut Context<impl Host>) {
         let id = self.connection;
-        self.handle
-            .tick(context.connections.progress(context.host, id));
+        self.handle.tick(context.connections.progress(context.host, id));
         let sender = context.connections.get(id).and_then(|open| open.peer);
         if self.handle.idle.ticks == 0 && sender.is_some_and(|peer| peer.has_keepalives) {
             context.host.signal(id, Bytes::from_static(PROGRESS));

@@ -167,8 +167,7 @@ impl Failures {
 
     /// Forgets the failures with all peers that `is_resolved` selects.
     pub(crate) fn clear(&mut self, work: Work, is_resolved: impl Fn(u64) -> bool) {
-        self.0
-            .retain(|(kind, peer), _| *kind != work || !is_resolved(*peer));
+        self.0.retain(|(kind, peer), _| *kind != work || !is_resolved(*peer));
     }
 
     /// Forgets failures that were not retried for `max_ticks`: the work is no longer needed.

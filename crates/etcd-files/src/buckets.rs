@@ -129,11 +129,7 @@ pub(crate) fn decode_revision_key(key: &[u8]) -> Option<(u64, u64, bool)> {
         [TOMBSTONE] => true,
         _ => return None,
     };
-    Some((
-        u64::from_be_bytes(*revision),
-        u64::from_be_bytes(*sub),
-        is_tombstone,
-    ))
+    Some((u64::from_be_bytes(*revision), u64::from_be_bytes(*sub), is_tombstone))
 }
 
 /// The value of a version.
@@ -145,10 +141,7 @@ pub fn key_value(
     version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Vec<u8>, ValueError> {
-    let mut head = KeyValue {
-        key: Bytes::copy_from_slice(key),
-        ..KeyValue::default()
-    };
+    let mut head = KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() };
     if version.count == 0 {
         return Ok(head.encode_to_vec());
     }
@@ -163,10 +156,7 @@ pub fn key_value(
         encode_varint(version.value.len() as u64, &mut out);
         out.extend_from_slice(&version.read(key, values)?);
     }
-    let tail = KeyValue {
-        lease: version.expiry.lease(),
-        ..KeyValue::default()
-    };
+    let tail = KeyValue { lease: version.expiry.lease(), ..KeyValue::default() };
     tail.encode_raw(&mut out);
     Ok(out)
 }
@@ -195,10 +185,7 @@ pub(crate) fn key_value_bytes(key: &[u8], version: &KeyVersion) -> usize {
 /// The alarm of a key; `None` for an alarm of unknown kind.
 pub(crate) fn decode_alarm_key(key: &[u8]) -> Option<Alarm> {
     let message = AlarmMember::decode(key).ok()?;
-    Some(Alarm {
-        member: message.member_id,
-        kind: convert::alarm_kind(message.alarm)?,
-    })
+    Some(Alarm { member: message.member_id, kind: convert::alarm_kind(message.alarm)? })
 }
 
 /// Key and value of a member.
@@ -245,10 +232,7 @@ impl QuorateHead {
         if revision > Revision::MAX_LOADED.get() {
             return Err(DecodeError::Bad("revision"));
         }
-        let head = Self {
-            revision: Revision::new(revision),
-            time: ClusterTime(read.u64()?),
-        };
+        let head = Self { revision: Revision::new(revision), time: ClusterTime(read.u64()?) };
         read.finish()?;
         Ok(head)
     }
@@ -323,10 +307,7 @@ pub(crate) fn has_v2_row(version: &KeyVersion) -> bool {
 
 impl V2Row {
     pub(crate) fn of(version: &KeyVersion) -> Self {
-        Self {
-            v2_event: version.v2_event,
-            deadline: version.expiry.deadline().copied(),
-        }
+        Self { v2_event: version.v2_event, deadline: version.expiry.deadline().copied() }
     }
 
     /// Returns [`V2_ROW_BYTES`] bytes.
@@ -336,9 +317,7 @@ impl V2Row {
         bytes.bool(self.v2_event.covered);
         bytes.bool(self.v2_event.refresh);
         bytes.bool(self.deadline.is_some());
-        let (at, expiration_ms) = self
-            .deadline
-            .map_or((0, 0), |due| (due.at.0, due.expiration.0));
+        let (at, expiration_ms) = self.deadline.map_or((0, 0), |due| (due.at.0, due.expiration.0));
         bytes.u64(at);
         bytes.u64(expiration_ms);
         bytes
@@ -347,20 +326,10 @@ impl V2Row {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut read = Read::new(Bytes::copy_from_slice(bytes));
         let action = Action::from_number(read.u8()?).ok_or(DecodeError::Bad("action"))?;
-        let v2_event = V2Event {
-            action,
-            covered: read.bool()?,
-            refresh: read.bool()?,
-        };
+        let v2_event = V2Event { action, covered: read.bool()?, refresh: read.bool()? };
         let has_deadline = read.bool()?;
-        let deadline = Deadline {
-            at: ClusterTime(read.u64()?),
-            expiration: UnixMs(read.u64()?),
-        };
+        let deadline = Deadline { at: ClusterTime(read.u64()?), expiration: UnixMs(read.u64()?) };
         read.finish()?;
-        Ok(Self {
-            v2_event,
-            deadline: has_deadline.then_some(deadline),
-        })
+        Ok(Self { v2_event, deadline: has_deadline.then_some(deadline) })
     }
 }

@@ -135,16 +135,7 @@ impl DataDir {
         if time_ns == 0 {
             time_ns = modified_ns(&wal_dir);
         }
-        Ok((
-            database,
-            Self {
-                log,
-                applied,
-                snapshot,
-                time_ns,
-                v2,
-            },
-        ))
+        Ok((database, Self { log, applied, snapshot, time_ns, v2 }))
     }
 
     /// Returns the cluster at the end of the log. `None` if the log ends before `database`, so that

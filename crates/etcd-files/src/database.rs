@@ -48,14 +48,8 @@ pub(crate) struct Row {
 
 impl Metadata {
     pub(crate) fn read(database: &Database<File>) -> Result<Self, ImportError> {
-        let mut metadata = Self {
-            compacted: -1,
-            auth: auth(database)?,
-            ..Self::default()
-        };
-        for_each(database, buckets::META, |key, value| {
-            metadata.meta_item(key, value)
-        })?;
+        let mut metadata = Self { compacted: -1, auth: auth(database)?, ..Self::default() };
+        for_each(database, buckets::META, |key, value| metadata.meta_item(key, value))?;
         for_each(database, buckets::MEMBERS, |_, _| {
             metadata.members += 1;
             Ok(())
@@ -63,10 +57,7 @@ impl Metadata {
         for_each(database, buckets::LEASE, |key, value| {
             let row = LeaseRow::decode(value).map_err(|error| invalid("lease", error))?;
             if row.id == 0 || key != row.id.to_be_bytes() {
-                return Err(invalid(
-                    "lease",
-                    format!("ID mismatch for lease {:x}", row.id),
-                ));
+                return Err(invalid("lease", format!("ID mismatch for lease {:x}", row.id)));
             }
             metadata.leases.insert(row.id, row);
             Ok(())
@@ -77,9 +68,7 @@ impl Metadata {
             metadata.alarms.push(alarm);
             Ok(())
         })?;
-        for_each(database, buckets::QUORATE, |key, value| {
-            metadata.quorate_item(key, value)
-        })?;
+        for_each(database, buckets::QUORATE, |key, value| metadata.quorate_item(key, value))?;
         Ok(metadata)
     }
 
@@ -190,11 +179,7 @@ impl Metadata {
                 deadline => Expiry::from_deadline(deadline),
             },
         };
-        Ok(Row {
-            key: kv.key,
-            version,
-            value,
-        })
+        Ok(Row { key: kv.key, version, value })
     }
 }
 
@@ -258,11 +243,7 @@ fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
         return Err(invalid("authUsers", problem));
     }
     let auth = Auth::imported(is_enabled, revision, roles, users);
-    Ok(if guests_revision == Some(revision) {
-        auth.with_guests()
-    } else {
-        auth
-    })
+    Ok(if guests_revision == Some(revision) { auth.with_guests() } else { auth })
 }
 
 fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImportError> {

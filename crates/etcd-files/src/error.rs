@@ -62,8 +62,5 @@ pub enum ImportError {
 
 /// An error in the bucket of this name.
 pub(crate) fn invalid(bucket: &'static str, problem: impl ToString) -> ImportError {
-    ImportError::Bucket {
-        bucket,
-        problem: problem.to_string(),
-    }
+    ImportError::Bucket { bucket, problem: problem.to_string() }
 }

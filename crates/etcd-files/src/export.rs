@@ -95,13 +95,9 @@ pub fn export<D: Disk>(
     }
     let revision = header.head.revision.get();
     let mut writer = SnapshotWriter::new((store, &values), header);
-    write(&mut writer, path).map_err(|error| ExportError::Write {
-        path: path.to_owned(),
-        error,
-    })?;
-    let tenants = state
-        .stores(StoreId(1))
-        .filter_map(|(_, store)| store.tenant());
+    write(&mut writer, path)
+        .map_err(|error| ExportError::Write { path: path.to_owned(), error })?;
+    let tenants = state.stores(StoreId(1)).filter_map(|(_, store)| store.tenant());
     let tenants = tenants.filter(|other| tenant.is_none() && other.is_listed());
     Ok(Exported {
         tenants: tenants.map(|tenant| tenant.name.clone()).collect(),

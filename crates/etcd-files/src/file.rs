@@ -66,10 +66,7 @@ pub enum FileError {
 /// # Errors
 /// [`FileError`].
 pub fn open(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> {
-    let io = |error| FileError::Io {
-        path: path.to_owned(),
-        error,
-    };
+    let io = |error| FileError::Io { path: path.to_owned(), error };
     let mut file = File::open(path).map_err(io)?;
     let bytes = file.metadata().map_err(io)?.len();
     match (check, is_hashed(bytes)) {
@@ -86,10 +83,7 @@ pub fn open(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> 
         }
         (HashCheck::IfPresent, false) | (HashCheck::Skipped, _) => {}
     }
-    Database::open(file).map_err(|error| FileError::Read {
-        path: path.to_owned(),
-        error,
-    })
+    Database::open(file).map_err(|error| FileError::Read { path: path.to_owned(), error })
 }
 
 /// A snapshot that is being received. Its SHA-256 is computed meanwhile.
@@ -196,14 +190,7 @@ mod tests {
     #[test]
     fn a_download_is_incomplete_without_its_full_hash() {
         let snapshot = [&[7; 100][..], &Sha256::digest([7; 100])].concat();
-        for (piece, length) in [
-            (1, 132),
-            (50, 132),
-            (132, 132),
-            (50, 131),
-            (50, 100),
-            (1, 0),
-        ] {
+        for (piece, length) in [(1, 132), (50, 132), (132, 132), (50, 131), (50, 100), (1, 0)] {
             let mut download = Download::new(tempfile::tempfile().expect("a file"));
             for bytes in snapshot[..length].chunks(piece) {
                 download.append(bytes).expect("free space");

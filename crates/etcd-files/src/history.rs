@@ -54,11 +54,7 @@ impl<'a> History<'a> {
     /// The leases, with the TTLs that were granted.
     pub fn leases(&self) -> Vec<Lease> {
         let rows = self.metadata.leases.values();
-        rows.map(|row| Lease {
-            id: row.id,
-            ttl: row.ttl_s.max(1),
-        })
-        .collect()
+        rows.map(|row| Lease { id: row.id, ttl: row.ttl_s.max(1) }).collect()
     }
 
     /// What [`Self::versions`] cannot express in a snapshot of Quorate: the directories of the v2
@@ -84,16 +80,10 @@ impl<'a> History<'a> {
             }
         };
         let (mut loader, mut rows) = (Loader::default(), Vec::new());
-        let without_keys = Head {
-            revision: head.revision,
-            compacted: -1,
-            ..Head::default()
-        };
+        let without_keys = Head { revision: head.revision, compacted: -1, ..Head::default() };
         without_keys.rows(&mut |row| rows.push(Bytes::copy_from_slice(row)));
         rows.into_iter().try_for_each(|row| loader.row(row))?;
-        state_rows(self.database, &mut |row| {
-            Ok(loader.row(Bytes::copy_from_slice(row))?)
-        })?;
+        state_rows(self.database, &mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))?;
         let store = loader.finish()?.into_default_store();
         let entries = View::new(&store, head.revision).entries_below(b"");
         let dirs: BTreeMap<_, _> = entries

@@ -65,11 +65,7 @@ impl Options {
             let auth = std::mem::take(&mut head.auth);
             let (users, roles) = (auth.users().len(), auth.roles().len());
             if auth.is_enabled() || users + roles > 0 {
-                let was = if auth.is_enabled() {
-                    "enabled"
-                } else {
-                    "disabled"
-                };
+                let was = if auth.is_enabled() { "enabled" } else { "disabled" };
                 notes.push(format!(
                     "skipped {users} users and {roles} roles (--without-auth); authentication was \
                      {was}"
@@ -116,9 +112,7 @@ pub fn import<D: Disk>(
     let term = data_dir.as_ref().map(DataDir::term);
     if let Some(mut data_dir) = data_dir {
         import.replay(&data_dir)?;
-        let Metadata {
-            applied, members, ..
-        } = import.metadata;
+        let Metadata { applied, members, .. } = import.metadata;
         import.notes.extend(data_dir.notes(applied, members));
         if let Some(v2) = data_dir.take_v2(import.metadata.time())? {
             import.add_v2(v2, options)?;
@@ -155,9 +149,8 @@ impl<'a, D: Disk> Import<'a, D> {
     fn begin(database: &'a Database<File>, target: Target<D>) -> Result<Self, ImportError> {
         let mut metadata = Metadata::read(database)?;
         let unknown = unknown_buckets(database)?.into_iter();
-        let mut notes: Vec<_> = unknown
-            .map(|name| format!("skipped unknown bucket {name:?}"))
-            .collect();
+        let mut notes: Vec<_> =
+            unknown.map(|name| format!("skipped unknown bucket {name:?}")).collect();
         let (disk, directory) = (target.disk, target.directory);
         let (journal, _) = Journal::open(disk, directory, JournalConfig::default(), None)?;
         let mut keys = Keys::new(journal);
@@ -165,9 +158,7 @@ impl<'a, D: Disk> Import<'a, D> {
         keys.flush()?;
         let detached = keys.detach_leases(|id| metadata.leases.contains_key(&id));
         if detached > 0 {
-            notes.push(format!(
-                "detached {detached} keys from leases that do not exist"
-            ));
+            notes.push(format!("detached {detached} keys from leases that do not exist"));
         }
         Ok(Self {
             database,

@@ -21,9 +21,7 @@ use super::wal::Entry;
 
 /// Segments from this number on are not files: each is one command in memory.
 const IN_MEMORY: u32 = 1 << 31;
-const NO_LIMIT: Limits = Limits {
-    max_txn_ops: usize::MAX,
-};
+const NO_LIMIT: Limits = Limits { max_txn_ops: usize::MAX };
 
 /// A store with its values.
 #[derive(Default)]
@@ -64,10 +62,7 @@ impl Values for Memory<'_> {
 impl<'a> Replay<'a> {
     /// Begins with a store whose values are in `journal`.
     pub(crate) fn new(store: Store, journal: &'a dyn Values) -> Self {
-        let values = Memory {
-            segments: Vec::new(),
-            journal: Some(journal),
-        };
+        let values = Memory { segments: Vec::new(), journal: Some(journal) };
         Self { store, values }
     }
 
@@ -186,9 +181,7 @@ impl<'a> Replay<'a> {
         let changes = self.store.changes(revision.next());
         let files = changes.filter(|change| matches!(change.kind, KeyKind::Key));
         files.filter_map(|change| {
-            let version = self
-                .store
-                .version_written_at(&change.key, change.revision)?;
+            let version = self.store.version_written_at(&change.key, change.revision)?;
             Some(self.row(&change.key, version))
         })
     }
@@ -198,10 +191,7 @@ impl<'a> Replay<'a> {
         Ok(Row {
             key: Bytes::copy_from_slice(key),
             value: Bytes::from(version.read(key, &self.values)?.into_owned()),
-            version: KeyVersion {
-                value: Value::empty(),
-                ..version.clone()
-            },
+            version: KeyVersion { value: Value::empty(), ..version.clone() },
         })
     }
 }

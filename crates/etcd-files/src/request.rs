@@ -171,28 +171,22 @@ impl Request {
     pub(crate) fn read(data: Bytes) -> Result<Self, DecodeError> {
         Self::decode(data.clone()).or_else(|error| match V2Request::decode(data) {
             // Many v3 requests can be decoded as a v2 request without a method.
-            Ok(request) if !request.method.is_empty() => Ok(Self {
-                header: None,
-                action: Some(Action::V2(request)),
-            }),
+            Ok(request) if !request.method.is_empty() => {
+                Ok(Self { header: None, action: Some(Action::V2(request)) })
+            }
             Ok(_) | Err(_) => Err(error),
         })
     }
 
     /// The auth revision of its client's login; 0 without one.
     pub(crate) fn auth_revision(&self) -> u64 {
-        self.header
-            .as_ref()
-            .map_or(0, |header| header.auth_revision)
+        self.header.as_ref().map_or(0, |header| header.auth_revision)
     }
 
     /// Whether it can change the v2 store.
     pub(crate) fn is_v2(&self) -> bool {
         use Action::{SetClusterVersion, SetMemberAttributes, V2};
-        matches!(
-            self.action,
-            Some(V2(_) | SetClusterVersion(_) | SetMemberAttributes(_))
-        )
+        matches!(self.action, Some(V2(_) | SetClusterVersion(_) | SetMemberAttributes(_)))
     }
 
     /// The command on the v3 store, with its client. `None` if there is none or it can never be
@@ -206,10 +200,9 @@ impl Request {
     ) -> Result<Option<(Requester, Operation)>, DecodeError> {
         let user = match self.header.unwrap_or_default() {
             header if header.username.is_empty() => Requester::Anonymous,
-            header => Requester::User {
-                name: header.username.into(),
-                revision: header.auth_revision,
-            },
+            header => {
+                Requester::User { name: header.username.into(), revision: header.auth_revision }
+            }
         };
         Ok(match self.action {
             Some(Action::Txn(data)) => {
@@ -252,9 +245,7 @@ impl LeaseCheckpoints {
             let left_ms = u64::try_from(lease.remaining_s).ok()?.saturating_mul(1_000);
             (left_ms > 0).then(|| (lease.id, ClusterTime(time.0.saturating_add(left_ms))))
         };
-        Operation::LeaseEnds {
-            leases: self.checkpoints.into_iter().filter_map(end).collect(),
-        }
+        Operation::LeaseEnds { leases: self.checkpoints.into_iter().filter_map(end).collect() }
     }
 }
 
@@ -317,11 +308,7 @@ impl Action {
             }
             Self::RoleGrantPermission(request) => {
                 let (range, access) = convert::access(request.perm?)?;
-                Change::GrantPermission {
-                    role: request.name,
-                    range,
-                    access,
-                }
+                Change::GrantPermission { role: request.name, range, access }
             }
             Self::RoleRevokePermission(request) => Change::RevokePermission {
                 role: request.role,
@@ -339,10 +326,7 @@ fn alarm(request: &pb::AlarmRequest) -> Option<Operation> {
         AlarmAction::Deactivate => false,
     };
     Some(Operation::Alarm {
-        alarm: Alarm {
-            member: request.member_id,
-            kind: convert::alarm_kind(request.alarm)?,
-        },
+        alarm: Alarm { member: request.member_id, kind: convert::alarm_kind(request.alarm)? },
         raise,
         by: AlarmBy::Client,
     })

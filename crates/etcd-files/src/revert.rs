@@ -66,11 +66,7 @@ impl<D: Disk> StoppedMember<D> {
         let (applied, time) = ((INDEX, TERM), opened.state_machine.time());
         let (member, cluster) = (identity.member, identity.cluster);
         Ok(Self {
-            header: SnapshotHeader {
-                applied,
-                time,
-                head,
-            },
+            header: SnapshotHeader { applied, time, head },
             ids: Ids { member, cluster },
             opened,
             values,
@@ -84,10 +80,7 @@ impl<D: Disk> StoppedMember<D> {
     /// [`ExportError::Write`].
     pub fn write_for_etcd(self, snap_dir: &Path, wal_dir: &Path) -> Result<u64, ExportError> {
         let member = &self.header.head.members[0];
-        let conf = ConfState {
-            voters: vec![member.id],
-            learners: Vec::new(),
-        };
+        let conf = ConfState { voters: vec![member.id], learners: Vec::new() };
         let path = snap_dir.join(format!("{TERM:016x}-{INDEX:016x}.snap"));
         create(&path, |file| Ok(file.write_all(&snapshot(member, &conf))?))?;
         // The cluster keeps its id, so clients expect that its term does not go back.
@@ -122,17 +115,9 @@ fn create(
 }
 
 fn first_entry(member: &MemberInfo) -> Entry {
-    let addition = MemberChange {
-        kind: 0,
-        member: member.id,
-        context: buckets::member(member).1.into(),
-    };
-    Entry {
-        kind: 1,
-        term: TERM,
-        index: INDEX,
-        data: addition.encode_to_vec().into(),
-    }
+    let addition =
+        MemberChange { kind: 0, member: member.id, context: buckets::member(member).1.into() };
+    Entry { kind: 1, term: TERM, index: INDEX, data: addition.encode_to_vec().into() }
 }
 
 /// A `.snap` file. Up to 3.5, etcd reads its members from the v2 store in it.
@@ -153,11 +138,7 @@ fn snapshot(member: &MemberInfo, conf: &ConfState) -> Vec<u8> {
     let store = json!({"Root": node("/", "", top), "CurrentIndex": 1, "CurrentVersion": 2});
     let snapshot = Snapshot {
         data: store.to_string().into(),
-        metadata: SnapshotMetadata {
-            conf: conf.clone(),
-            index: INDEX,
-            term: TERM,
-        },
+        metadata: SnapshotMetadata { conf: conf.clone(), index: INDEX, term: TERM },
     };
     let data = snapshot.encode_to_vec();
     let (crc, data) = (crc_fast::crc32_iscsi(&data), data.into());

@@ -27,20 +27,13 @@ struct Case {
 
 impl Case {
     fn new() -> Self {
-        Self {
-            parent: tempfile::tempdir().unwrap(),
-            disk: MemoryDisk::default(),
-        }
+        Self { parent: tempfile::tempdir().unwrap(), disk: MemoryDisk::default() }
     }
 
     fn target(&self) -> Target<MemoryDisk> {
         let config = JournalConfig::default();
         let identity = Identity::create(&self.disk, config, [7; 16], 1, 2).unwrap();
-        Target {
-            disk: self.disk.clone(),
-            directory: identity.directory,
-            members: Vec::new(),
-        }
+        Target { disk: self.disk.clone(), directory: identity.directory, members: Vec::new() }
     }
 
     /// A file with these buckets, in the order of their names.
@@ -66,10 +59,7 @@ impl Case {
 
 /// The keys at a revision: `KEY=VALUE CREATE/MODIFIED/VERSION LEASE`.
 fn keys_at(store: &Store, values: &DiskValues<MemoryDisk>, revision: u64) -> Vec<String> {
-    let all = KeyRange {
-        start: vec![0].into(),
-        end: quorate_store::KeyEnd::Open,
-    };
+    let all = KeyRange { start: vec![0].into(), end: quorate_store::KeyEnd::Open };
     let rows = store.scan(&all, Revision::new(revision));
     let show = |row: quorate_store::Row<'_>| {
         let kv = Store::key_value(row.key, row.version, values).unwrap();
@@ -122,22 +112,13 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
     let (lease, details) = store.leases().first_key_value().expect("a lease");
     let leased = format!("c=x 6/6/1 {lease:x}");
     assert_eq!(keys_at(store, &values, 6), ["a=3 2/4/2 0", &leased]);
-    assert_eq!(
-        (details.ttl_s, details.keys.len(), store.leases().len()),
-        (3_600, 1, 1)
-    );
+    assert_eq!((details.ttl_s, details.keys.len(), store.leases().len()), (3_600, 1, 1));
 }
 
 #[test]
 fn a_long_history_of_one_key_survives_import_and_export() {
     const LAST: i64 = 52_000;
-    let version = |revision| {
-        kv(
-            "a",
-            &format!("{revision:0130}"),
-            (2, revision, revision - 1),
-        )
-    };
+    let version = |revision| kv("a", &format!("{revision:0130}"), (2, revision, revision - 1));
     let rows = (2..=LAST).map(|revision| put(revision as u64, 0, version(revision)));
     let case = Case::new();
     let database = case.file(&[(buckets::KEY, rows.collect())]);
@@ -148,9 +129,7 @@ fn a_long_history_of_one_key_survives_import_and_export() {
     let exported = open(&path, HashCheck::Required).unwrap();
     let mut expected = (2..=LAST).map(version);
     let mut history = crate::History::new(&exported).unwrap();
-    history
-        .versions(&mut |found, _| assert_eq!(Some(found), expected.next()))
-        .unwrap();
+    history.versions(&mut |found, _| assert_eq!(Some(found), expected.next())).unwrap();
     assert_eq!(expected.next(), None);
 }
 
@@ -164,21 +143,14 @@ fn a_directory_without_its_checkpoint_is_not_treated_as_empty() {
             case.disk.remove(&name).unwrap();
         }
     }
-    let error = case
-        .opened()
-        .map(|_| ())
-        .expect_err("it is not opened")
-        .to_string();
+    let error = case.opened().map(|_| ()).expect_err("it is not opened").to_string();
     assert!(error.contains("no valid checkpoint covers"), "{error}");
 }
 
 #[test]
 fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
     let case = Case::new();
-    let leased = KeyValue {
-        lease: 5,
-        ..kv("l", "x", (4, 4, 1))
-    };
+    let leased = KeyValue { lease: 5, ..kv("l", "x", (4, 4, 1)) };
     let large = "v".repeat(5_000);
     let keys = vec![
         put(2, 0, kv("k", &large, (2, 2, 1))),
@@ -187,10 +159,7 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
         put(4, 0, leased),
         tombstone(5, "m"),
         // As etcdutl's --bump-revision leaves it.
-        (
-            buckets::revision_key(Revision::new(90), 0, false),
-            Vec::new(),
-        ),
+        (buckets::revision_key(Revision::new(90), 0, false), Vec::new()),
     ];
     let scheduled = buckets::revision_key(Revision::new(4), 0, false);
     let finished = buckets::revision_key(Revision::new(2), 0, false);
@@ -198,25 +167,17 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
         (buckets::FINISHED_COMPACTION.to_vec(), finished),
         (buckets::SCHEDULED_COMPACTION.to_vec(), scheduled),
     ];
-    let database = case.file(&[
-        (buckets::KEY, keys),
-        (b"lasers", Vec::new()),
-        (buckets::META, meta),
-    ]);
+    let database =
+        case.file(&[(buckets::KEY, keys), (b"lasers", Vec::new()), (buckets::META, meta)]);
     let imported = case.import(&database, Options::default()).unwrap();
-    let notes = [
-        "skipped unknown bucket \"lasers\"",
-        "detached 1 keys from leases that do not exist",
-    ];
+    let notes =
+        ["skipped unknown bucket \"lasers\"", "detached 1 keys from leases that do not exist"];
     assert_eq!(imported.notes, notes);
     let (state_machine, values) = case.opened().unwrap();
     let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (90, 4));
     let retained = ["k=2 2/3/2 0", "l=x 4/4/1 0"];
-    assert_eq!(
-        keys_at(store, &values, 4),
-        [retained[0], retained[1], "m=1 2/2/1 0"]
-    );
+    assert_eq!(keys_at(store, &values, 4), [retained[0], retained[1], "m=1 2/2/1 0"]);
     assert_eq!(keys_at(store, &values, 5), retained);
 }
 
@@ -224,11 +185,8 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
 fn a_raised_revision_is_compacted() {
     let case = Case::new();
     let database = open(Path::new(GOLDEN), HashCheck::Required).unwrap();
-    let mut options = Options {
-        bump_revision: u64::MAX,
-        mark_compacted: true,
-        ..Options::default()
-    };
+    let mut options =
+        Options { bump_revision: u64::MAX, mark_compacted: true, ..Options::default() };
     let error = case.import(&database, options).unwrap_err();
     assert!(matches!(error, ImportError::Revision(_)), "{error}");
     // A store at this revision would have no revision left for its second write.
@@ -248,17 +206,11 @@ fn a_raised_revision_is_compacted() {
 fn users_are_imported_unless_excluded() {
     use quorate_store::auth::{Access, User};
     use quorate_store::{Auth, KeyRange};
-    let read = Access {
-        read: true,
-        write: false,
-    };
+    let read = Access { read: true, write: false };
     let range = KeyRange::from_parts("a".into(), "b".into());
     let roles = [("r1".to_owned(), [(range, read)].into())];
     let user = |password: Option<&str>| User::new(password.map(str::to_owned), ["r1".to_owned()]);
-    let users = [
-        ("al".to_owned(), user(Some("hash"))),
-        ("cn".to_owned(), user(None)),
-    ];
+    let users = [("al".to_owned(), user(Some("hash"))), ("cn".to_owned(), user(None))];
     let auth = Auth::imported(true, 7, roles, users);
     let [head, roles, users] = super::users::items(&auth);
     let keys = vec![put(2, 0, kv("k", "1", (2, 2, 1)))];
@@ -277,10 +229,7 @@ fn users_are_imported_unless_excluded() {
 
     let case = Case::new();
     let database = case.file(&buckets);
-    let options = Options {
-        without_auth: true,
-        ..Options::default()
-    };
+    let options = Options { without_auth: true, ..Options::default() };
     let notes = case.import(&database, options).unwrap().notes;
     assert!(notes[0].contains("2 users and 1 roles"), "{notes:?}");
     let (state_machine, _) = case.opened().unwrap();
@@ -298,10 +247,7 @@ fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
         let database = case.file(&[(buckets::AUTH, head), (buckets::KEY, keys)]);
         case.import(&database, Options::default()).unwrap();
         let (state_machine, _) = case.opened().unwrap();
-        assert_eq!(
-            state_machine.default_store().auth().has_guests(),
-            has_guests
-        );
+        assert_eq!(state_machine.default_store().auth().has_guests(), has_guests);
     }
 }
 
@@ -309,20 +255,13 @@ fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
 fn errors_name_the_bucket_and_the_item() {
     let good = || put(2, 0, kv("k", "1", (2, 2, 1)));
     let lease = |id: i64| {
-        let row = LeaseRow {
-            id,
-            ttl_s: 10,
-            ..LeaseRow::default()
-        };
+        let row = LeaseRow { id, ttl_s: 10, ..LeaseRow::default() };
         (5_i64.to_be_bytes().to_vec(), row.encode_to_vec())
     };
     let keys = |items: KeyValues| (buckets::KEY, items);
     for (buckets, expected) in [
         (vec![(buckets::META, Vec::new())], "bucket key: missing"),
-        (
-            vec![keys(vec![(b"abc".to_vec(), Vec::new())])],
-            "a key is not a revision: [97, 98, 99]",
-        ),
+        (vec![keys(vec![(b"abc".to_vec(), Vec::new())])], "a key is not a revision: [97, 98, 99]"),
         (
             vec![keys(vec![good(), tombstone(2, "k")])],
             "bucket key: revision 2.0: duplicate revision",
@@ -335,10 +274,7 @@ fn errors_name_the_bucket_and_the_item() {
             vec![keys(vec![put(2, 0, kv("k", "1", (2, 2, 9)))])],
             "revision 2.0: the key's version does not match",
         ),
-        (
-            vec![keys(vec![put(2, 0, kv("k", "1", (-1, 2, 1)))])],
-            "revision 2.0: negative number",
-        ),
+        (vec![keys(vec![put(2, 0, kv("k", "1", (-1, 2, 1)))])], "revision 2.0: negative number"),
         (
             vec![keys(vec![(good().0, b"\xff\xff".to_vec())])],
             "bucket key: revision 2.0: failed to decode",
@@ -348,59 +284,41 @@ fn errors_name_the_bucket_and_the_item() {
             "bucket lease: ID mismatch for lease 6",
         ),
         (
-            vec![
-                (buckets::ALARM, vec![(b"\x10\x09".to_vec(), Vec::new())]),
-                keys(vec![good()]),
-            ],
+            vec![(buckets::ALARM, vec![(b"\x10\x09".to_vec(), Vec::new())]), keys(vec![good()])],
             "bucket alarm: unknown alarm type",
         ),
         (
             vec![
                 keys(vec![good()]),
-                (
-                    buckets::META,
-                    vec![(buckets::FINISHED_COMPACTION.to_vec(), vec![1])],
-                ),
+                (buckets::META, vec![(buckets::FINISHED_COMPACTION.to_vec(), vec![1])]),
             ],
             "bucket meta: invalid compaction revision",
         ),
         (
             vec![
                 keys(vec![good()]),
-                (
-                    buckets::QUORATE,
-                    vec![(buckets::QUORATE_HEAD.to_vec(), vec![9])],
-                ),
+                (buckets::QUORATE, vec![(buckets::QUORATE_HEAD.to_vec(), vec![9])]),
             ],
             "bucket quorate: format version 9 is newer",
         ),
         (
             vec![
                 keys(vec![good()]),
-                (
-                    buckets::QUORATE,
-                    vec![(buckets::row_key(0).to_vec(), vec![5])],
-                ),
+                (buckets::QUORATE, vec![(buckets::row_key(0).to_vec(), vec![5])]),
             ],
             "cannot open the new data directory",
         ),
         (
             vec![
                 keys(vec![good()]),
-                (
-                    buckets::QUORATE,
-                    vec![(buckets::row_key(0).to_vec(), vec![9])],
-                ),
+                (buckets::QUORATE, vec![(buckets::row_key(0).to_vec(), vec![9])]),
             ],
             "bucket quorate: unexpected row type",
         ),
     ] {
         let case = Case::new();
         let database = case.file(&buckets);
-        let error = case
-            .import(&database, Options::default())
-            .unwrap_err()
-            .to_string();
+        let error = case.import(&database, Options::default()).unwrap_err().to_string();
         assert!(error.contains(expected), "{error} instead of {expected}");
     }
 }
@@ -411,10 +329,7 @@ fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
     use quorate_store::auth::{Access, Role, User};
 
     let (range, read, write) = (KeyRange::point(vec![1; 1 << 20].into()), true, true);
-    let role = (
-        "r".to_owned(),
-        Role::from([(range, Access { read, write })]),
-    );
+    let role = ("r".to_owned(), Role::from([(range, Access { read, write })]));
     let user = |number| (format!("u{number:04}"), User::new(None, ["r".to_owned()]));
     let [_, roles, _] = crate::users::items(&Auth::imported(false, 1, [role], []));
     let [_, _, users] = crate::users::items(&Auth::imported(false, 1, [], (0..5_000).map(user)));

@@ -36,10 +36,8 @@ pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
     }
     let is_enabled = vec![u8::from(auth.is_enabled())];
     let revision = auth.revision().to_be_bytes().to_vec();
-    let mut head = vec![
-        (AUTH_ENABLED.to_vec(), is_enabled),
-        (AUTH_REVISION.to_vec(), revision.clone()),
-    ];
+    let mut head =
+        vec![(AUTH_ENABLED.to_vec(), is_enabled), (AUTH_REVISION.to_vec(), revision.clone())];
     if auth.has_guests() {
         head.push((AUTH_V2_GUESTS.to_vec(), revision));
     }

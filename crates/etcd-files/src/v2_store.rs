@@ -70,10 +70,7 @@ pub(crate) struct V2Contents {
 impl V2Store {
     /// Reads the snapshot that was taken after the log entry `snapshot`.
     pub(crate) fn read(snapshot: u64, json: &[u8]) -> Result<Self, ImportError> {
-        let mut store = Self {
-            snapshot,
-            ..Self::default()
-        };
+        let mut store = Self { snapshot, ..Self::default() };
         // Snapshots of etcd 3.8 and later are empty.
         if !json.is_empty() {
             let snapshot: Snapshot = serde_json::from_slice(json).map_err(invalid)?;
@@ -137,11 +134,9 @@ impl V2Store {
         let (dir, recursive) = (request.dir, request.recursive);
         let has_condition = condition != Condition::default();
         Some(match (&*request.method, request.prev_exist) {
-            ("POST", _) | ("PUT", Some(false)) => Op::Create {
-                dir,
-                in_order: request.method == "POST",
-                write,
-            },
+            ("POST", _) | ("PUT", Some(false)) => {
+                Op::Create { dir, in_order: request.method == "POST", write }
+            }
             ("PUT", _) if has_condition => Op::CompareAndSwap { condition, write },
             ("PUT", Some(true)) => Op::Update { write },
             ("PUT", None) if self.is_of_removed_member(&request.path) => return None,
@@ -157,8 +152,7 @@ impl V2Store {
         let time = (ClusterTime(now_ns), UnixMs(now_ns / MS_NS));
         let is_due = |due| due <= time.0;
         while self.replay.store.next_deadline().is_some_and(is_due) {
-            self.replay
-                .apply(&Requester::Member, &Operation::Expire, time)?;
+            self.replay.apply(&Requester::Member, &Operation::Expire, time)?;
         }
         Ok(())
     }
@@ -170,22 +164,11 @@ impl V2Store {
         let attributes = format!("{member}/raftAttributes");
         let removed = format!("/0/removed_members/{:x}", change.member);
         let context: Json = serde_json::from_slice(&change.context).unwrap_or_default();
-        let write = Write {
-            value: Blob::new(Bytes::new()),
-            ttl_s: None,
-            refresh: false,
-        };
-        let create = Op::Create {
-            dir: false,
-            in_order: false,
-            write: write.clone(),
-        };
+        let write = Write { value: Blob::new(Bytes::new()), ttl_s: None, refresh: false };
+        let create = Op::Create { dir: false, in_order: false, write: write.clone() };
         let now = (ClusterTime(0), UnixMs(0));
         if change.kind == REMOVE {
-            let delete = Op::Delete {
-                dir: true,
-                recursive: true,
-            };
+            let delete = Op::Delete { dir: true, recursive: true };
             if self.apply(member.as_bytes(), delete, now)? {
                 self.apply(removed.as_bytes(), create, now)?;
             }
@@ -210,9 +193,8 @@ impl V2Store {
 
     /// Whether `path` has the attributes of a removed member. etcd ignores a write to them.
     fn is_of_removed_member(&self, path: &[u8]) -> bool {
-        let member = path
-            .strip_suffix(b"/attributes")
-            .filter(|path| path.starts_with(b"/0/members/"));
+        let member =
+            path.strip_suffix(b"/attributes").filter(|path| path.starts_with(b"/0/members/"));
         member.is_some_and(|member| self.key(&[member, b"/raftAttributes"].concat()).is_none())
     }
 
@@ -238,10 +220,7 @@ impl V2Store {
     ) -> Result<bool, ImportError> {
         let path = self::path(path)?;
         let operation = Operation::Tree(tree::Request { path, op });
-        Ok(self
-            .replay
-            .apply(&Requester::Member, &operation, time)?
-            .is_some())
+        Ok(self.replay.apply(&Requester::Member, &operation, time)?.is_some())
     }
 
     /// Returns the keys below `prefix`, for a state with the cluster time `time`, which is `now_ns`
@@ -290,12 +269,7 @@ impl V2Store {
             version.sub = subs.next().expect("fewer than 2^31 keys");
         }
         directories.sort_by(|(a, _), (b, _)| a.cmp(b));
-        Ok(Some(V2Contents {
-            index,
-            keys,
-            directories,
-            auth: self.auth()?,
-        }))
+        Ok(Some(V2Contents { index, keys, directories, auth: self.auth()? }))
     }
 
     /// The users and roles of v2 clients.
@@ -308,8 +282,7 @@ impl V2Store {
         };
         let strings = |list: &Json| -> Vec<String> {
             let list = list.as_array().into_iter().flatten();
-            list.filter_map(|text| text.as_str().map(str::to_owned))
-                .collect()
+            list.filter_map(|text| text.as_str().map(str::to_owned)).collect()
         };
         for (name, role) in self.objects("/2/roles")? {
             let permissions = auth::Patterns {

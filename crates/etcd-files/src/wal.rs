@@ -38,11 +38,7 @@ pub(crate) fn numbered_files(dir: &Path, ending: &str) -> io::Result<Vec<Numbere
         let numbers = numbers.map(|name| name.split_once('-').unwrap_or(("0", name)));
         let hex = |text| u64::from_str_radix(text, 16).ok();
         if let Some((number, index)) = numbers.and_then(|(a, b)| hex(a).zip(hex(b))) {
-            files.push(NumberedFile {
-                number,
-                index,
-                path,
-            });
+            files.push(NumberedFile { number, index, path });
         }
     }
     files.sort_unstable_by_key(|file| (file.number, file.index));
@@ -171,37 +167,20 @@ pub(crate) fn read(
     after: u64,
     is_needed: &mut dyn FnMut(&Entry) -> bool,
 ) -> Result<Log, WalError> {
-    let gap = || WalError::Gap {
-        dir: dir.to_owned(),
-        after,
-    };
+    let gap = || WalError::Gap { dir: dir.to_owned(), after };
     // The index is that of a file's first entry.
     let files = numbered_files(dir, ".wal").map_err(io(dir))?;
-    let first = files
-        .iter()
-        .rposition(|file| file.index <= after.saturating_add(1));
+    let first = files.iter().rposition(|file| file.index <= after.saturating_add(1));
     let files = &files[first.ok_or_else(gap)?..];
-    if files
-        .windows(2)
-        .any(|two| two[1].number != two[0].number + 1)
-    {
+    if files.windows(2).any(|two| two[1].number != two[0].number + 1) {
         return Err(gap());
     }
-    let mut reading = Reading {
-        after,
-        is_needed,
-        crc: 0,
-        log: Log::default(),
-    };
+    let mut reading = Reading { after, is_needed, crc: 0, log: Log::default() };
     for (number, file) in files.iter().enumerate() {
         let bytes = std::fs::read(&file.path).map_err(io(&file.path))?;
         let is_last = number + 1 == files.len();
         let read = reading.take_file(&Bytes::from(bytes), is_last);
-        read.map_err(|(offset, what)| WalError::Corrupt {
-            path: file.path.clone(),
-            offset,
-            what,
-        })?;
+        read.map_err(|(offset, what)| WalError::Corrupt { path: file.path.clone(), offset, what })?;
     }
     Ok(reading.log)
 }
@@ -209,10 +188,7 @@ pub(crate) fn read(
 /// A log with one committed entry, and the record of a snapshot at that entry.
 pub(crate) fn first_file(ids: &Ids, entry: &Entry, conf: ConfState, last_term: u64) -> Vec<u8> {
     let (index, term, conf) = (entry.index, entry.term, Some(conf));
-    let state = HardState {
-        term: last_term.max(term),
-        commit: index,
-    };
+    let state = HardState { term: last_term.max(term), commit: index };
     let snapshot = SnapshotRecord { index, term, conf };
     let (mut file, mut crc) = (Vec::new(), 0);
     for (kind, data) in [
@@ -321,11 +297,7 @@ impl Reading<'_> {
         }
         entries.truncate(offset as usize);
         // A copy, or it would keep the whole file in memory.
-        entry.data = if is_needed {
-            Bytes::copy_from_slice(&entry.data)
-        } else {
-            Bytes::new()
-        };
+        entry.data = if is_needed { Bytes::copy_from_slice(&entry.data) } else { Bytes::new() };
         entries.push(entry);
         Ok(())
     }
@@ -338,19 +310,12 @@ struct Frame {
 
 /// Reads the length before a record. `None` at the end, where the preallocated zeros begin.
 fn frame(file: &[u8], at: usize) -> Option<Frame> {
-    let length = file
-        .get(at..)?
-        .first_chunk()
-        .copied()
-        .map(u64::from_le_bytes)?;
+    let length = file.get(at..)?.first_chunk().copied().map(u64::from_le_bytes)?;
     let padding = match length >> 63 {
         1 => (length >> 56) as usize & 7,
         _ => 0,
     };
-    (length != 0).then_some(Frame {
-        bytes: (length & ((1 << 56) - 1)) as usize,
-        padding,
-    })
+    (length != 0).then_some(Frame { bytes: (length & ((1 << 56) - 1)) as usize, padding })
 }
 
 /// Whether the end or a sector of a record was not written before a power loss. `written` is the
@@ -420,12 +385,7 @@ mod tests {
         let log = read(dir.path(), after, &mut |_| true).map_err(|error| error.to_string())?;
         let describe = |entry: &Entry| {
             let data = String::from_utf8_lossy(&entry.data);
-            format!(
-                "{}.{} {}",
-                entry.term,
-                entry.index,
-                data.chars().next().unwrap_or(' ')
-            )
+            format!("{}.{} {}", entry.term, entry.index, data.chars().next().unwrap_or(' '))
         };
         let torn = log.is_torn.then(|| "torn".to_owned());
         Ok(log.entries.iter().map(describe).chain(torn).collect())
@@ -439,17 +399,11 @@ mod tests {
         second.resize(second.len() + 4_096, 0);
         let all = ["1.1 a", "2.2 d", "2.3 e"].map(str::to_owned);
         assert_eq!(read_all(&[first.clone(), second.clone()], 0).unwrap(), all);
-        assert_eq!(
-            read_all(&[first.clone(), second.clone()], 1).unwrap(),
-            all[1..]
-        );
+        assert_eq!(read_all(&[first.clone(), second.clone()], 1).unwrap(), all[1..]);
         let mut other = 7;
         let unrelated = file(&mut other, &[(2, 4, "d")]);
         let error = read_all(&[first, unrelated], 0).unwrap_err();
-        assert!(
-            error.contains("a gap before this file at byte 0"),
-            "{error}"
-        );
+        assert!(error.contains("a gap before this file at byte 0"), "{error}");
         // The state that a leader sent replaces entries.
         let sent = file(&mut 0, &[(1, 1, "a"), (1, 9, "b")]);
         assert_eq!(read_all(std::slice::from_ref(&sent), 8).unwrap(), ["1.9 b"]);

@@ -93,12 +93,7 @@ impl<S: Source> SnapshotWriter<S> {
             let (id, name) = (tenant.id, tenant.name.clone());
             Some(Owner { id, name }.encode())
         });
-        let mut content = Content {
-            source,
-            owner,
-            header,
-            versions,
-        };
+        let mut content = Content { source, owner, header, versions };
         let (mut sizes, mut buckets) = (Vec::new(), Vec::new());
         for (name, bucket) in all_buckets(&content.header) {
             let bucket_sizes = match &bucket {
@@ -109,11 +104,7 @@ impl<S: Source> SnapshotWriter<S> {
             sizes.push((name.to_vec(), bucket_sizes));
             buckets.push(bucket);
         }
-        Self {
-            layout: Layout::new(sizes),
-            content,
-            buckets,
-        }
+        Self { layout: Layout::new(sizes), content, buckets }
     }
 
     /// The snapshot's length without its SHA-256.
@@ -235,10 +226,7 @@ impl<S: Source> Content<S> {
 
     fn quorate_sizes(&mut self) -> BucketSizes {
         let mut sizes = BucketSizes::default();
-        sizes.add(
-            buckets::QUORATE_HEAD.len(),
-            quorate_head(&self.header).len(),
-        );
+        sizes.add(buckets::QUORATE_HEAD.len(), quorate_head(&self.header).len());
         for _ in self.versions.iter().filter(|version| version.has_v2_row()) {
             sizes.add(buckets::V2_KEY_BYTES, buckets::V2_ROW_BYTES);
         }
@@ -354,9 +342,6 @@ fn meta(header: &SnapshotHeader) -> Bucket {
 }
 
 fn quorate_head(header: &SnapshotHeader) -> Vec<u8> {
-    let head = QuorateHead {
-        revision: header.head.revision,
-        time: header.time,
-    };
+    let head = QuorateHead { revision: header.head.revision, time: header.time };
     head.encode()
 }

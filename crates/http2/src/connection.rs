@@ -153,11 +153,9 @@ impl Connection {
             sending: Sending::default(),
         };
         let mut settings = Vec::new();
-        for (name, value) in [
-            (3_u16, limits.streams),
-            (4, limits.stream_window),
-            (6, limits.header_bytes),
-        ] {
+        for (name, value) in
+            [(3_u16, limits.streams), (4, limits.stream_window), (6, limits.header_bytes)]
+        {
             settings.extend_from_slice(&name.to_be_bytes());
             settings.extend_from_slice(&value.to_be_bytes());
         }
@@ -219,9 +217,7 @@ impl Connection {
         let Some(found) = self.streams.get_mut(&stream) else {
             return;
         };
-        let bytes = u32::try_from(bytes)
-            .unwrap_or(u32::MAX)
-            .min(found.unreleased);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(found.unreleased);
         found.unreleased -= bytes;
         found.released += bytes;
         if !found.is_half_closed && found.released >= self.limits.stream_window / 2 {
@@ -331,11 +327,7 @@ impl Connection {
         if padding > 0 {
             self.release(id, padding);
         }
-        Ok(Some(Event::Data {
-            stream: id,
-            data,
-            ended,
-        }))
+        Ok(Some(Event::Data { stream: id, data, ended }))
     }
 
     fn take_reset<'a>(&mut self, head: Head, payload: &[u8]) -> Taken<'a> {
@@ -347,9 +339,7 @@ impl Connection {
             return Ok(None);
         };
         self.count_reset(&stream)?;
-        Ok(Some(Event::Reset {
-            stream: head.stream,
-        }))
+        Ok(Some(Event::Reset { stream: head.stream }))
     }
 
     fn take_settings(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
@@ -393,9 +383,7 @@ impl Connection {
     }
 
     fn take_window<'a>(&mut self, head: Head, payload: &[u8]) -> Taken<'a> {
-        let bytes = payload
-            .try_into()
-            .map_err(|_| wrong_size("WINDOW_UPDATE must be 4 bytes"))?;
+        let bytes = payload.try_into().map_err(|_| wrong_size("WINDOW_UPDATE must be 4 bytes"))?;
         let more = u32::from_be_bytes(bytes) & MAX_31_BITS;
         if head.stream == 0 {
             return self.widen(more).map(|()| None);

@@ -127,7 +127,5 @@ pub fn unpadded(head: Head, payload: &[u8]) -> Option<&[u8]> {
         return Some(payload);
     }
     let (&padding, rest) = payload.split_first()?;
-    rest.len()
-        .checked_sub(padding.into())
-        .map(|len| &rest[..len])
+    rest.len().checked_sub(padding.into()).map(|len| &rest[..len])
 }

@@ -47,12 +47,7 @@ enum Kind {
 
 impl Default for Decoder {
     fn default() -> Self {
-        Self {
-            table: VecDeque::new(),
-            bytes: 0,
-            max_bytes: TABLE_BYTES,
-            changes: 0,
-        }
+        Self { table: VecDeque::new(), bytes: 0, max_bytes: TABLE_BYTES, changes: 0 }
     }
 }
 
@@ -144,10 +139,8 @@ impl Decoder {
         // An entry that is larger than the table empties it.
         self.evict(self.max_bytes.saturating_sub(len));
         if len <= self.max_bytes {
-            self.table.push_front(Entry {
-                name_len: name.len(),
-                text: [name, value].concat().into(),
-            });
+            self.table
+                .push_front(Entry { name_len: name.len(), text: [name, value].concat().into() });
             self.bytes += len;
         }
         self.changes += 1;
@@ -321,9 +314,7 @@ mod tests {
         let mut fields = Fields::default();
         decoder.read(block, usize::MAX, &mut fields).ok()?;
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
-        let fields = fields
-            .iter()
-            .map(|(name, value)| text(name) + "=" + &text(value));
+        let fields = fields.iter().map(|(name, value)| text(name) + "=" + &text(value));
         Some(fields.collect())
     }
 
@@ -331,9 +322,7 @@ mod tests {
     fn hex(text: &str) -> Vec<u8> {
         let digits: String = text.split_whitespace().collect();
         let pairs = (0..digits.len()).step_by(2).map(|at| &digits[at..at + 2]);
-        pairs
-            .map(|pair| u8::from_str_radix(pair, 16).expect("hex"))
-            .collect()
+        pairs.map(|pair| u8::from_str_radix(pair, 16).expect("hex")).collect()
     }
 
     #[test]
@@ -353,21 +342,12 @@ mod tests {
             let mut decoder = Decoder::default();
             let mut read = |at: usize| read(&mut decoder, &hex(blocks[at])).expect("a block");
             let authority = ":authority=www.example.com";
-            assert_eq!(
-                read(0),
-                [":method=GET", ":scheme=http", ":path=/", authority]
-            );
+            assert_eq!(read(0), [":method=GET", ":scheme=http", ":path=/", authority]);
             let cache = "cache-control=no-cache";
-            assert_eq!(
-                read(1),
-                [":method=GET", ":scheme=http", ":path=/", authority, cache]
-            );
+            assert_eq!(read(1), [":method=GET", ":scheme=http", ":path=/", authority, cache]);
             let custom = "custom-key=custom-value";
             let path = ":path=/index.html";
-            assert_eq!(
-                read(2),
-                [":method=GET", ":scheme=https", path, authority, custom]
-            );
+            assert_eq!(read(2), [":method=GET", ":scheme=https", path, authority, custom]);
             assert_eq!((decoder.table.len(), decoder.bytes), (3, 164));
         }
     }
@@ -434,13 +414,7 @@ mod tests {
         let mut decoder = Decoder::default();
         let fields = read(&mut decoder, &block).expect("a block");
         let message = format!("grpc-message={long}");
-        let expected = [
-            ":status=200",
-            ":status=500",
-            ":status=431",
-            &message,
-            "empty=",
-        ];
+        let expected = [":status=200", ":status=500", ":status=431", &message, "empty="];
         assert_eq!(fields, expected);
         assert_eq!(decoder.changes(), 0);
     }

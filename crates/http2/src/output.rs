@@ -82,9 +82,7 @@ impl Output {
             self.spent = 0;
         } else if self.spent >= SPENT_BYTES {
             self.buffer.drain(..self.spent);
-            self.shared
-                .iter_mut()
-                .for_each(|(before, _)| *before -= self.spent);
+            self.shared.iter_mut().for_each(|(before, _)| *before -= self.spent);
             self.spent = 0;
         }
     }

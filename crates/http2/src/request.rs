@@ -31,10 +31,7 @@ impl Request {
                 check(name, value)?;
                 if name == b"content-length" {
                     let length = std::str::from_utf8(value).ok()?.parse().ok()?;
-                    if content_length
-                        .replace(length)
-                        .is_some_and(|other| other != length)
-                    {
+                    if content_length.replace(length).is_some_and(|other| other != length) {
                         return None;
                     }
                 }
@@ -48,14 +45,9 @@ impl Request {
             }
         }
         let required = [METHOD, SCHEME, PATH].map(|index| pseudo[index]);
-        let is_complete = required
-            .iter()
-            .all(|at| at.is_some_and(|at| !fields.get(at).1.is_empty()));
-        is_complete.then_some(Self {
-            fields,
-            pseudo,
-            content_length,
-        })
+        let is_complete =
+            required.iter().all(|at| at.is_some_and(|at| !fields.get(at).1.is_empty()));
+        is_complete.then_some(Self { fields, pseudo, content_length })
     }
 
     /// The method, such as `POST`.
@@ -80,9 +72,7 @@ impl Request {
 
     /// All fields except pseudo-headers, with names in lower case.
     pub fn fields(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.fields
-            .iter()
-            .skip(self.pseudo.iter().flatten().count())
+        self.fields.iter().skip(self.pseudo.iter().flatten().count())
     }
 
     pub(crate) fn content_length(&self) -> Option<u64> {
@@ -96,9 +86,7 @@ impl Request {
 
 /// Whether the fields are valid as trailers.
 pub(crate) fn are_trailers(fields: &Fields) -> bool {
-    fields
-        .iter()
-        .all(|(name, value)| check(name, value).is_some())
+    fields.iter().all(|(name, value)| check(name, value).is_some())
 }
 
 /// Checks a field that is not a pseudo-header.

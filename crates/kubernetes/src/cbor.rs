@@ -51,10 +51,7 @@ fn convert(item: Cbor, depth: Depth<'_>) -> Result<Value, Error> {
             entries.into_iter().map(entry).collect::<Result<_, _>>()?
         }
         _ => {
-            return Err(Error::damaged(
-                "CBOR",
-                "an item cannot be represented in JSON",
-            ));
+            return Err(Error::damaged("CBOR", "an item cannot be represented in JSON"));
         }
     })
 }

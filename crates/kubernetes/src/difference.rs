@@ -65,11 +65,7 @@ impl Comparison {
                 return Err(Error::TooLarge);
             }
             let path = self.path.trim_start_matches('.').to_owned();
-            (self.changes).push(Change {
-                path,
-                before,
-                after,
-            });
+            (self.changes).push(Change { path, before, after });
         }
         let length = self.path.len();
         for (step, pair) in children {
@@ -91,11 +87,8 @@ fn entries(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
     let maps = pair.map(|value| value?.as_object());
     let names: BTreeSet<_> = maps.iter().flatten().flat_map(|map| map.keys()).collect();
     let entry = |name: &String| {
-        let step = if is_simple(name) {
-            format!(".{name}")
-        } else {
-            format!("[{}]", yaml::quoted(name))
-        };
+        let step =
+            if is_simple(name) { format!(".{name}") } else { format!("[{}]", yaml::quoted(name)) };
         (step, maps.map(|map| map?.get(name)))
     };
     names.into_iter().map(entry).collect()
@@ -104,11 +97,7 @@ fn entries(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
 /// Pairs the items of lists by a merge key, so that an insertion does not change all later items.
 /// Pairs them by position if they have none, or if their order has changed.
 fn items(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
-    let lists = pair.map(|value| {
-        value
-            .and_then(Value::as_array)
-            .map_or(&[][..], |items| items)
-    });
+    let lists = pair.map(|value| value.and_then(Value::as_array).map_or(&[][..], |items| items));
     MERGE_KEYS
         .into_iter()
         .find_map(|key| items_by_key(lists.map(|list| list.iter().collect()), key))
@@ -126,10 +115,7 @@ fn conditions(lists: [&[Value]; 2]) -> Option<Vec<(String, Pair<'_>)>> {
     for list in &mut lists {
         list.sort_by_key(|item| item["type"].as_str());
     }
-    let are_conditions = lists
-        .iter()
-        .flatten()
-        .all(|item| item["status"].is_string());
+    let are_conditions = lists.iter().flatten().all(|item| item["status"].is_string());
     (are_conditions && lists[0] != lists[1]).then(|| items_by_key(lists, "type"))?
 }
 
@@ -142,10 +128,8 @@ fn items_by_key<'a>(lists: [Vec<&'a Value>; 2], key: &str) -> Option<Vec<(String
     };
     let ((old, old_set), (new, new_set)) = (names(&lists[0])?, names(&lists[1])?);
     let [old_items, new_items] = lists;
-    let (mut old, mut new) = (
-        old.into_iter().zip(old_items).peekable(),
-        new.into_iter().zip(new_items).peekable(),
-    );
+    let (mut old, mut new) =
+        (old.into_iter().zip(old_items).peekable(), new.into_iter().zip(new_items).peekable());
     let mut items = Vec::new();
     loop {
         let (name, pair) = if let Some(entry) = old.next_if(|entry| !new_set.contains(entry.0)) {

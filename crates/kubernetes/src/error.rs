@@ -63,9 +63,7 @@ impl Depth<'_> {
     pub(crate) fn descend(self) -> Result<Self, Error> {
         self.count(1)?;
         let level = self.level + 1;
-        (level <= MAX_DEPTH)
-            .then_some(Self { level, ..self })
-            .ok_or(Error::TooDeep)
+        (level <= MAX_DEPTH).then_some(Self { level, ..self }).ok_or(Error::TooDeep)
     }
 
     /// Counts the objects and lists of a JSON text, before it is parsed.

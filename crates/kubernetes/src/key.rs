@@ -50,12 +50,7 @@ impl<'a> ObjectKey<'a> {
             None => (None, rest),
         };
         let is_valid = ![resource, name].contains(&"") && namespace != Some("");
-        (is_valid && !name.contains('/')).then_some(Self {
-            group,
-            resource,
-            namespace,
-            name,
-        })
+        (is_valid && !name.contains('/')).then_some(Self { group, resource, namespace, name })
     }
 
     /// Returns the resource with its group, such as `pods` or `widgets.example.com`.

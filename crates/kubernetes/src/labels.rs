@@ -24,17 +24,11 @@ struct Requirement {
 impl LabelSelector {
     /// Whether the object's labels meet all requirements.
     pub fn matches(&self, object: &Object) -> bool {
-        self.0.iter().all(
-            |Requirement {
-                 label,
-                 values,
-                 is_negated,
-             }| {
-                let actual = &object.fields["metadata"]["labels"][label];
-                let has_value = values.is_empty() || values.iter().any(|value| actual == value);
-                (actual.is_string() && has_value) != *is_negated
-            },
-        )
+        self.0.iter().all(|Requirement { label, values, is_negated }| {
+            let actual = &object.fields["metadata"]["labels"][label];
+            let has_value = values.is_empty() || values.iter().any(|value| actual == value);
+            (actual.is_string() && has_value) != *is_negated
+        })
     }
 }
 
@@ -55,31 +49,18 @@ impl FromStr for LabelSelector {
 fn requirement(text: &str) -> Option<Requirement> {
     let (label, values, is_negated) = if let Some((head, set)) = text.split_once('(') {
         let (label, operator) = head.trim().rsplit_once(' ')?;
-        let is_negated = ["in", "notin"]
-            .contains(&operator)
-            .then_some(operator == "notin")?;
-        (
-            label,
-            set.strip_suffix(')')?.split(',').collect(),
-            is_negated,
-        )
+        let is_negated = ["in", "notin"].contains(&operator).then_some(operator == "notin")?;
+        (label, set.strip_suffix(')')?.split(',').collect(), is_negated)
     } else if let Some((label, value)) = text.split_once("!=") {
         (label, vec![value], true)
     } else if let Some((label, value)) = text.split_once("==").or(text.split_once('=')) {
         (label, vec![value], false)
     } else {
-        (
-            text.strip_prefix('!').unwrap_or(text),
-            Vec::new(),
-            text.starts_with('!'),
-        )
+        (text.strip_prefix('!').unwrap_or(text), Vec::new(), text.starts_with('!'))
     };
     let word = |text: &str| {
         let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-_./".contains(letter);
-        text.trim()
-            .chars()
-            .all(is_valid)
-            .then(|| text.trim().to_owned())
+        text.trim().chars().all(is_valid).then(|| text.trim().to_owned())
     };
     Some(Requirement {
         label: word(label).filter(|label| !label.is_empty())?,

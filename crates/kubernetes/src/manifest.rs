@@ -59,11 +59,8 @@ pub(crate) const JOB_LABELS: [&str; 4] = [
     "job-name",
 ];
 /// Versions that are stored, but not served by default. Their `v1` has the same fields.
-const STORED_BETAS: [&str; 3] = [
-    "apiregistration.k8s.io/v1beta1",
-    "resource.k8s.io/v1beta2",
-    "storage.k8s.io/v1beta1",
-];
+const STORED_BETAS: [&str; 3] =
+    ["apiregistration.k8s.io/v1beta1", "resource.k8s.io/v1beta2", "storage.k8s.io/v1beta1"];
 
 /// An object for `kubectl apply`.
 #[derive(Debug)]
@@ -182,22 +179,16 @@ impl Object {
     /// If this is a revision for `kubectl rollout undo`, returns the UID of its workload.
     pub fn rollout_owner(&self) -> Option<&str> {
         let is_revision = ["ReplicaSet", "ControllerRevision"].contains(&self.built_in_kind());
-        let owner = self
-            .owners()
-            .find(|owner| WORKLOADS.iter().any(|kind| owner["kind"] == *kind))?;
+        let owner =
+            self.owners().find(|owner| WORKLOADS.iter().any(|kind| owner["kind"] == *kind))?;
         owner["uid"].as_str().filter(|_| is_revision)
     }
 
     /// Returns the field managers, except for those of subresources.
     pub fn field_managers(&self) -> Vec<&str> {
         let entries = self.fields["metadata"]["managedFields"].as_array();
-        let entries = entries
-            .into_iter()
-            .flatten()
-            .filter(|entry| entry["subresource"].is_null());
-        entries
-            .filter_map(|entry| entry["manager"].as_str())
-            .collect()
+        let entries = entries.into_iter().flatten().filter(|entry| entry["subresource"].is_null());
+        entries.filter_map(|entry| entry["manager"].as_str()).collect()
     }
 
     /// Whether this is a custom resource without the subresource `status`, so that clients write
@@ -227,11 +218,7 @@ impl Object {
     pub(crate) fn built_in_kind(&self) -> &str {
         let version = self.fields["apiVersion"].as_str().unwrap_or_default();
         let group = version.split_once('/').map_or("", |(group, _)| group);
-        if !group.contains('.') || group.ends_with(".k8s.io") {
-            self.kind()
-        } else {
-            ""
-        }
+        if !group.contains('.') || group.ends_with(".k8s.io") { self.kind() } else { "" }
     }
 }
 
@@ -336,9 +323,7 @@ fn claim_warning(volume: &Value) -> String {
 /// Returns the path of a field that the decoder has named by its number.
 fn unknown_field(value: &Value) -> Option<String> {
     let is_number = |name: &str| {
-        let number = name
-            .rsplit_once('#')
-            .map(|(_, suffix)| suffix.parse::<u64>());
+        let number = name.rsplit_once('#').map(|(_, suffix)| suffix.parse::<u64>());
         name.starts_with(['#', '(']) && matches!(number, Some(Ok(_)))
     };
     match value {

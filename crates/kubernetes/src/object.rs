@@ -98,10 +98,7 @@ fn encrypted(header: &[u8]) -> Error {
 
 impl Object {
     fn new(fields: Map<String, Value>, is_protobuf: bool) -> Self {
-        Self {
-            fields: fields.into(),
-            is_protobuf,
-        }
+        Self { fields: fields.into(), is_protobuf }
     }
 
     /// Returns the kind, such as `Deployment`.
@@ -133,10 +130,7 @@ impl Object {
     /// # Errors
     /// [`Error::TooLarge`].
     pub fn changes_since(&self, before: &Self, view: View) -> Result<Vec<Change>, Error> {
-        difference::changes(
-            &before.visible(view, None),
-            &self.visible(view, Some(before)),
-        )
+        difference::changes(&before.visible(view, None), &self.visible(view, Some(before)))
     }
 
     /// Returns what the view shows. Hidden values that differ from those in `before` say so.
@@ -151,18 +145,10 @@ impl Object {
             }
             // Tools such as kubectl and kapp keep a copy of the whole object in an annotation.
             let before = before.map(|before| &before.fields["metadata"]["annotations"]);
-            let annotations = object
-                .get_mut("metadata")
-                .and_then(|metadata| metadata.get_mut("annotations"));
-            for (name, value) in annotations
-                .and_then(Value::as_object_mut)
-                .into_iter()
-                .flatten()
-            {
-                if !PUBLIC_ANNOTATIONS
-                    .iter()
-                    .any(|prefix| name.starts_with(prefix))
-                {
+            let annotations =
+                object.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
+            for (name, value) in annotations.and_then(Value::as_object_mut).into_iter().flatten() {
+                if !PUBLIC_ANNOTATIONS.iter().any(|prefix| name.starts_with(prefix)) {
                     hide(value, before.and_then(|before| before.get(name)));
                 }
             }

@@ -24,33 +24,18 @@ const BUILT_IN: [(&str, &str); 18] = [
     ),
     ("apiextensions.k8s.io", "customresourcedefinition,crd,crds"),
     ("apiregistration.k8s.io", "apiservice"),
-    (
-        "apps",
-        "controllerrevision daemonset,ds deployment,deploy replicaset,rs statefulset,sts",
-    ),
+    ("apps", "controllerrevision daemonset,ds deployment,deploy replicaset,rs statefulset,sts"),
     ("autoscaling", "horizontalpodautoscaler,hpa"),
     ("batch", "cronjob,cj job"),
     ("certificates.k8s.io", "certificatesigningrequest,csr"),
     ("coordination.k8s.io", "lease"),
     ("discovery.k8s.io", "endpointslice"),
-    (
-        "flowcontrol.apiserver.k8s.io",
-        "flowschema prioritylevelconfiguration",
-    ),
-    (
-        "networking.k8s.io",
-        "ingress,ing ingressclass ipaddress,ip networkpolicy,netpol servicecidr",
-    ),
+    ("flowcontrol.apiserver.k8s.io", "flowschema prioritylevelconfiguration"),
+    ("networking.k8s.io", "ingress,ing ingressclass ipaddress,ip networkpolicy,netpol servicecidr"),
     ("node.k8s.io", "runtimeclass"),
     ("policy", "poddisruptionbudget,pdb"),
-    (
-        "rbac.authorization.k8s.io",
-        "clusterrole clusterrolebinding role rolebinding",
-    ),
-    (
-        "resource.k8s.io",
-        "deviceclass resourceclaim resourceclaimtemplate resourceslice",
-    ),
+    ("rbac.authorization.k8s.io", "clusterrole clusterrolebinding role rolebinding"),
+    ("resource.k8s.io", "deviceclass resourceclaim resourceclaimtemplate resourceslice"),
     ("scheduling.k8s.io", "priorityclass,pc"),
     (
         "storage.k8s.io",
@@ -93,10 +78,7 @@ impl Resource {
             Some((singular, _)) => (singular, Some("")),
             None => (name, group),
         };
-        Self {
-            names: [name.to_owned(), plural(name)],
-            group: group.map(str::to_owned),
-        }
+        Self { names: [name.to_owned(), plural(name)], group: group.map(str::to_owned) }
     }
 
     /// Whether the object with this key is of this resource.
@@ -151,9 +133,7 @@ fn without_version(group: &str) -> &str {
 }
 
 fn plural(singular: &str) -> String {
-    let is_sibilant = ["s", "x", "ch", "sh"]
-        .iter()
-        .any(|end| singular.ends_with(end));
+    let is_sibilant = ["s", "x", "ch", "sh"].iter().any(|end| singular.ends_with(end));
     match singular.strip_suffix('y') {
         Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{stem}ies"),
         _ if is_sibilant => format!("{singular}es"),

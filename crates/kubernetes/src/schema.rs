@@ -41,12 +41,7 @@ impl Field {
         ];
         let strip = |(prefix, shape)| Some((rest.strip_prefix::<&str>(prefix)?, shape));
         let (type_name, shape) = prefixes.into_iter().find_map(strip)?;
-        Some(Self {
-            number: number.parse().ok()?,
-            name,
-            shape,
-            type_name,
-        })
+        Some(Self { number: number.parse().ok()?, name, shape, type_name })
     }
 }
 
@@ -90,9 +85,7 @@ mod tests {
                 let is_scalar = ["string", "bytes", "bool", "int", "double"];
                 let is_scalar = is_scalar.contains(&field.type_name);
                 assert!(is_scalar || MESSAGES.contains_key(field.type_name));
-                let repeats = fields[..at]
-                    .iter()
-                    .any(|earlier| earlier.number == field.number);
+                let repeats = fields[..at].iter().any(|earlier| earlier.number == field.number);
                 assert!(!repeats, "{message}.{}", field.name);
             }
         }

@@ -99,10 +99,7 @@ fn shorten(text: &str) -> String {
 fn manager<'a>(before: Option<&Object>, after: &'a Object) -> Option<&'a str> {
     let (old, new) = (before.map_or(&[][..], entries), entries(after));
     let latest = new.iter().map(|entry| entry["time"].as_str()).max()?;
-    let versions = [
-        before.map_or(&Value::Null, |before| &before.fields),
-        &after.fields,
-    ];
+    let versions = [before.map_or(&Value::Null, |before| &before.fields), &after.fields];
     let candidates = new.iter().filter(|entry| entry["time"].as_str() == latest);
     let mut candidates: Vec<_> = candidates.collect();
     if candidates.len() > 1 || old.iter().any(|entry| entry["time"].as_str() >= latest) {

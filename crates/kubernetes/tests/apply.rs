@@ -21,11 +21,7 @@ const SHOP: [[&str; 3]; 7] = [
     ["controllerrevisions", "apps/v1", "ControllerRevision"],
     ["jobs", "batch/v1", "Job"],
     ["statefulsets", "apps/v1", "StatefulSet"],
-    [
-        "validatingwebhookconfigurations",
-        ADMISSION,
-        "ValidatingWebhookConfiguration",
-    ],
+    ["validatingwebhookconfigurations", ADMISSION, "ValidatingWebhookConfiguration"],
 ];
 
 #[derive(Default)]
@@ -46,18 +42,11 @@ impl Server {
                 return Ok(json!({"resources": SHOP.map(|[name, ..]| json!({"name": name}))}));
             }
             (ApiRequest::Get, _) => {
-                return self
-                    .objects
-                    .get(path)
-                    .cloned()
-                    .ok_or(ApiErrorKind::NotFound);
+                return self.objects.get(path).cloned().ok_or(ApiErrorKind::NotFound);
             }
             (_, Some((part, kind))) if path.contains(part) => return Err(kind),
             (ApiRequest::Create(body), _) => {
-                let path = format!(
-                    "{path}/{}",
-                    body["metadata"]["name"].as_str().expect("a name")
-                );
+                let path = format!("{path}/{}", body["metadata"]["name"].as_str().expect("a name"));
                 if self.objects.contains_key(&path) {
                     return Err(ApiErrorKind::Conflict);
                 }
@@ -70,15 +59,8 @@ impl Server {
             (ApiRequest::Replace(body), _) => (path.replace("/status", ""), body.clone()),
         };
         let is_idle = object["spec"]["suspend"] == true || object["status"].is_object();
-        assert!(
-            object["kind"] != "Job" || is_idle,
-            "the finished Job runs again"
-        );
-        assert!(
-            !object["metadata"]["ownerReferences"]
-                .to_string()
-                .contains("old-")
-        );
+        assert!(object["kind"] != "Job" || is_idle, "the finished Job runs again");
+        assert!(!object["metadata"]["ownerReferences"].to_string().contains("old-"));
         if object["spec"]["ttlSecondsAfterFinished"] == 0 && object["status"].is_object() {
             self.objects.remove(&path);
         } else {
@@ -103,23 +85,16 @@ impl ApiServer for Server {
     fn send(&mut self, path: &str, request: ApiRequest<'_>) -> Result<Value, ApiError> {
         self.requests += 1;
         let response = self.handle(path, request);
-        let loss = self
-            .lost_response
-            .filter(|(number, _)| *number == self.requests);
+        let loss = self.lost_response.filter(|(number, _)| *number == self.requests);
         let response = loss.map_or(response, |(_, kind)| Err(kind));
-        response.map_err(|kind| ApiError {
-            kind,
-            message: format!("{kind:?}"),
-        })
+        response.map_err(|kind| ApiError { kind, message: format!("{kind:?}") })
     }
 
     fn sleep(&mut self, _: Duration) {}
 }
 
 fn object(fields: &Value) -> Object {
-    decode(fields.to_string().as_bytes())
-        .expect("an object")
-        .expect("it is valid")
+    decode(fields.to_string().as_bytes()).expect("an object").expect("it is valid")
 }
 
 fn blueprint([resource, version, kind]: [&str; 3]) -> Blueprint {
@@ -140,12 +115,7 @@ fn blueprint([resource, version, kind]: [&str; 3]) -> Blueprint {
         }
         _ => {}
     }
-    let key = ObjectKey {
-        group: None,
-        resource,
-        namespace,
-        name,
-    };
+    let key = ObjectKey { group: None, resource, namespace, name };
     Blueprint::new(key, object(&fields)).expect("all fields are known")
 }
 
@@ -153,28 +123,16 @@ fn blueprint([resource, version, kind]: [&str; 3]) -> Blueprint {
 #[test]
 fn a_recovery_can_be_repeated_after_an_interruption_at_any_request() {
     let mut control = Server::default();
-    assert_eq!(
-        control.recover().unwrap().matches("recovered").count(),
-        SHOP.len()
-    );
+    assert_eq!(control.recover().unwrap().matches("recovered").count(), SHOP.len());
     for object in control.objects.values() {
-        assert_eq!(
-            object["metadata"]["managedFields"],
-            json!([{"manager": "helm"}])
-        );
+        assert_eq!(object["metadata"]["managedFields"], json!([{"manager": "helm"}]));
     }
     for number in 1..=control.requests {
         for kind in [ApiErrorKind::Unreachable, ApiErrorKind::Refused] {
-            let mut server = Server {
-                lost_response: Some((number, kind)),
-                ..Server::default()
-            };
+            let mut server = Server { lost_response: Some((number, kind)), ..Server::default() };
             assert_eq!(server.recover().is_err(), kind == ApiErrorKind::Unreachable);
             server.recover().unwrap();
-            assert_eq!(
-                server.objects, control.objects,
-                "request {number}, {kind:?}"
-            );
+            assert_eq!(server.objects, control.objects, "request {number}, {kind:?}");
         }
     }
 }
@@ -187,53 +145,30 @@ fn an_object_that_appears_after_the_plan_is_not_overwritten() {
     assert!(server.objects.is_empty());
     let other = json!({"apiVersion": "v1", "data": {"password": "hunter3"}});
     server.objects.insert(SECRET.into(), other.clone());
-    plan.execute(&mut server, &mut |line| lines += &line)
-        .unwrap();
+    plan.execute(&mut server, &mut |line| lines += &line).unwrap();
     assert_eq!(server.objects[SECRET], other);
-    assert!(
-        lines.contains("differs in data.password") && !lines.contains("hunter"),
-        "{lines}"
-    );
+    assert!(lines.contains("differs in data.password") && !lines.contains("hunter"), "{lines}");
 }
 
 #[test]
 fn endless_conflicts_end_the_run_and_the_other_client_keeps_its_fields() {
-    let mut server = Server {
-        refused: Some((SECRET, ApiErrorKind::Conflict)),
-        ..Server::default()
-    };
-    assert!(
-        server
-            .recover()
-            .unwrap()
-            .contains("another client keeps changing it")
-    );
+    let mut server =
+        Server { refused: Some((SECRET, ApiErrorKind::Conflict)), ..Server::default() };
+    assert!(server.recover().unwrap().contains("another client keeps changing it"));
     let managers = &mut server.objects.get_mut(SECRET).unwrap()["metadata"]["managedFields"];
-    managers
-        .as_array_mut()
-        .unwrap()
-        .push(json!({"manager": "other"}));
+    managers.as_array_mut().unwrap().push(json!({"manager": "other"}));
     server.refused = None;
     server.recover().unwrap();
     let expected = json!([{"manager": "helm"}, {"manager": "other"}]);
-    assert_eq!(
-        server.objects[SECRET]["metadata"]["managedFields"],
-        expected
-    );
+    assert_eq!(server.objects[SECRET]["metadata"]["managedFields"], expected);
 }
 
 #[test]
 fn a_refused_claim_holds_back_stateful_sets_and_webhooks() {
-    let mut server = Server {
-        refused: Some(("claims", ApiErrorKind::Refused)),
-        ..Server::default()
-    };
+    let mut server =
+        Server { refused: Some(("claims", ApiErrorKind::Refused)), ..Server::default() };
     let lines = server.recover().unwrap();
-    assert_eq!(
-        lines.matches("blocked by persistentvolumeclaim/a").count(),
-        2,
-        "{lines}"
-    );
+    assert_eq!(lines.matches("blocked by persistentvolumeclaim/a").count(), 2, "{lines}");
     assert!(lines.contains("recovered secret/a -n shop"), "{lines}");
 }
 
@@ -255,15 +190,10 @@ fn a_job_that_expires_at_once_does_not_fail_the_recovery() {
         "status": {"conditions": [{"type": "Complete", "status": "True"}]},
     }));
     let key = ObjectKey::parse("/registry", b"/registry/jobs/shop/a").unwrap();
-    let objects = vec![
-        blueprint(SHOP[0]),
-        Blueprint::new(key, job).unwrap(),
-        blueprint(SHOP[6]),
-    ];
+    let objects = vec![blueprint(SHOP[0]), Blueprint::new(key, job).unwrap(), blueprint(SHOP[6])];
     let (mut server, mut lines) = (Server::default(), String::new());
     let mut plan = Plan::new(objects, &mut server).unwrap();
-    plan.execute(&mut server, &mut |line| lines += &line)
-        .unwrap();
+    plan.execute(&mut server, &mut |line| lines += &line).unwrap();
     assert!(lines.contains("already deleted again"), "{lines}");
     assert_eq!(plan.pending(), 0, "{lines}");
 }
@@ -285,41 +215,22 @@ fn the_plan_names_what_will_not_work() {
             volume("old-PersistentVolumeClaim"),
             "kubectl patch pv disk",
         ),
-        (
-            "/api/v1/persistentvolumes/disk",
-            volume("other"),
-            "another claim has taken",
-        ),
-        (
-            &webhooks,
-            json!({"items": [{"webhooks": [webhook]}]}),
-            "service/hook -n shop is missing",
-        ),
+        ("/api/v1/persistentvolumes/disk", volume("other"), "another claim has taken"),
+        (&webhooks, json!({"items": [{"webhooks": [webhook]}]}), "service/hook -n shop is missing"),
     ] {
-        let mut server = Server {
-            objects: [(path.into(), state)].into(),
-            ..Server::default()
-        };
+        let mut server = Server { objects: [(path.into(), state)].into(), ..Server::default() };
         let plan = server.plan().unwrap().to_string();
         assert!(plan.contains(expected), "{plan}");
     }
     let objects = [SHOP[2], SHOP[0], ["cats", "x.io/v1", "Cat"]].map(blueprint);
-    let plan = Plan::new(objects.into(), &mut Server::default())
-        .unwrap()
-        .to_string();
-    assert!(
-        plan.contains("shop is missing") && plan.contains("does not serve cats"),
-        "{plan}"
-    );
+    let plan = Plan::new(objects.into(), &mut Server::default()).unwrap().to_string();
+    assert!(plan.contains("shop is missing") && plan.contains("does not serve cats"), "{plan}");
 }
 
 #[test]
 fn resources_have_the_names_that_kubectl_accepts() {
     let cases = [
-        (
-            "deployments/a/b",
-            "deploy Deployment deployments.apps deployments.v1.apps",
-        ),
+        ("deployments/a/b", "deploy Deployment deployments.apps deployments.v1.apps"),
         ("services/specs/a/b", "svc service services"),
         ("services/endpoints/a/b", "ep endpoints"),
         ("ingress/a/b", "ingress ingresses.networking.k8s.io"),
@@ -331,9 +242,7 @@ fn resources_have_the_names_that_kubectl_accepts() {
         let key = format!("/registry/{path}");
         let key = ObjectKey::parse("/registry", key.as_bytes()).unwrap();
         let words = cases.iter().flat_map(|(_, words)| words.split(' '));
-        let words: Vec<_> = words
-            .filter(|word| Resource::new(word).matches(key))
-            .collect();
+        let words: Vec<_> = words.filter(|word| Resource::new(word).matches(key)).collect();
         assert_eq!(words.join(" "), expected);
         assert!(Resource::new(key.kubectl_name().trim_end_matches("/b")).matches(key));
     }
@@ -350,11 +259,7 @@ fn selectors_have_the_syntax_of_kubectl() {
     ] {
         for text in selectors.split(';') {
             let selector = text.parse::<LabelSelector>().ok();
-            assert_eq!(
-                selector.map(|selector| selector.matches(&pod)),
-                expected,
-                "{text}"
-            );
+            assert_eq!(selector.map(|selector| selector.matches(&pod)), expected, "{text}");
         }
     }
 }

@@ -102,15 +102,7 @@ fn an_encrypted_value_names_its_provider_and_key() {
 
 #[test]
 fn values_of_other_programs_are_left_alone() {
-    for value in [
-        "",
-        "k8s",
-        "text",
-        "{",
-        "[1]",
-        r#"{"kind":"cat"}"#,
-        r#"{"kind":"c"#,
-    ] {
+    for value in ["", "k8s", "text", "{", "[1]", r#"{"kind":"cat"}"#, r#"{"kind":"c"#] {
         assert!(decode(value.as_bytes()).is_none(), "{value}");
         assert!(!is_object(value.as_bytes()), "{value}");
     }
@@ -149,21 +141,13 @@ fn nesting_far_beyond_the_limit_is_refused() {
     let group = "apiextensions.k8s.io/v1beta1";
     for value in [
         protobuf(group, "CustomResourceDefinition", &definition),
-        format!(
-            r#"{{"kind":"W","apiVersion":"v1","a":{}"#,
-            "[".repeat(LEVELS)
-        )
-        .into_bytes(),
+        format!(r#"{{"kind":"W","apiVersion":"v1","a":{}"#, "[".repeat(LEVELS)).into_bytes(),
         [&b"\xd9\xd9\xf7"[..], &[0x81; LEVELS], &[0]].concat(),
     ] {
         assert_eq!(yaml(&value), Err(Error::TooDeep));
     }
     // Without a schema, the rest need not be a message.
-    assert!(
-        yaml(&protobuf("v9", "W", &nest(1)))
-            .unwrap()
-            .contains("(base64)")
-    );
+    assert!(yaml(&protobuf("v9", "W", &nest(1))).unwrap().contains("(base64)"));
 }
 
 /// DECODE-1.
@@ -200,19 +184,12 @@ fn the_data_of_a_secret_is_hidden_until_it_is_asked_for() {
     };
     let (old, new) = (secret("private 1"), secret("private 2"));
     for secrets in [false, true] {
-        let view = View {
-            secrets,
-            ..View::default()
-        };
+        let view = View { secrets, ..View::default() };
         let text = object("Secret", old.clone()).yaml(1, view).unwrap();
         assert_eq!(text.matches("private").count(), 4 * usize::from(secrets));
         let changes = changes("Secret", old.clone(), new.clone(), view);
         assert_eq!(changes.len(), 3);
-        assert!(
-            changes
-                .iter()
-                .all(|change| change.contains("private") == secrets)
-        );
+        assert!(changes.iter().all(|change| change.contains("private") == secrets));
     }
 }
 
@@ -259,14 +236,8 @@ fn empty_values_and_changes_of_type_are_differences() {
 #[test]
 fn conditions_are_matched_by_type_in_any_order() {
     let conditions = |list: [(&str, &str); 2]| json!({"conditions": list.map(|(name, status)| json!({"type": name, "status": status}))});
-    let since_first = |after| {
-        changes(
-            "W",
-            conditions([("A", "a"), ("B", "b")]),
-            after,
-            View::default(),
-        )
-    };
+    let since_first =
+        |after| changes("W", conditions([("A", "a"), ("B", "b")]), after, View::default());
     let updated = since_first(conditions([("B", "b"), ("A", "c")]));
     assert_eq!(updated, ["conditions[A].status a → c"]);
     assert_eq!(since_first(conditions([("B", "b"), ("A", "a")])).len(), 4);

@@ -52,11 +52,7 @@ impl BatchChecksum {
     pub(crate) fn new(directory: DirectoryId, segment: u32) -> Self {
         // The set bit keeps the magic number from being zero, which unwritten space would match.
         let magic = (crc32c(&directory.0) | 1).to_le_bytes();
-        Self {
-            directory,
-            segment,
-            magic,
-        }
+        Self { directory, segment, magic }
     }
 
     fn checksum(&self, offset: u32, checked: &[u8]) -> u32 {

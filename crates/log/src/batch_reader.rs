@@ -147,15 +147,9 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         if head.length > room as usize || batch_bytes(head.length) > room as usize {
             return Ok(None);
         }
-        let bytes = self
-            .window
-            .get(u64::from(offset), batch_bytes(head.length))?;
+        let bytes = self.window.get(u64::from(offset), batch_bytes(head.length))?;
         let good = self.checksum.verify(&bytes, offset, &head);
-        Ok(good.then_some(Batch {
-            offset,
-            head,
-            bytes,
-        }))
+        Ok(good.then_some(Batch { offset, head, bytes }))
     }
 
     /// Decides whether the journal ends here, has a torn batch, or is corrupt.

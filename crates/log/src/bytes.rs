@@ -42,9 +42,5 @@ pub(crate) fn crc32c_of(parts: &[&[u8]]) -> u32 {
 
 /// The CRC32C of a byte slice.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
-    if CHECKED {
-        crc_fast::crc32_iscsi(bytes)
-    } else {
-        0
-    }
+    if CHECKED { crc_fast::crc32_iscsi(bytes) } else { 0 }
 }

@@ -45,9 +45,7 @@ pub(crate) enum BlockKind {
 
 impl BlockKind {
     pub(crate) fn decode(number: u32) -> Option<Self> {
-        [Self::Head, Self::Rows, Self::Foot]
-            .into_iter()
-            .find(|kind| *kind as u32 == number)
+        [Self::Head, Self::Rows, Self::Foot].into_iter().find(|kind| *kind as u32 == number)
     }
 }
 
@@ -87,10 +85,7 @@ pub(crate) fn is_received_state<D: Disk>(disk: &D, index: u64) -> Result<bool, D
 /// The indexes of all finished checkpoints, newest first.
 pub(crate) fn list_checkpoints<D: Disk>(disk: &D) -> Result<Vec<u64>, DiskError> {
     let names = disk.list()?;
-    let mut indexes: Vec<_> = names
-        .iter()
-        .filter_map(|name| checkpoint_index(name))
-        .collect();
+    let mut indexes: Vec<_> = names.iter().filter_map(|name| checkpoint_index(name)).collect();
     indexes.sort_unstable_by(|a, b| b.cmp(a));
     Ok(indexes)
 }
@@ -151,21 +146,11 @@ impl<D: Disk> CheckpointWriter<D> {
         );
         disk.create(UNFINISHED)?;
         // One spare segment is left: without it, the journal could not continue.
-        with_reserve(&disk, 1, || {
-            disk.write_at(UNFINISHED, 0, &file_head(directory, index))
-        })?;
+        with_reserve(&disk, 1, || disk.write_at(UNFINISHED, 0, &file_head(directory, index)))?;
         let block = alloc::vec![0; BLOCK_HEAD];
         let written = FILE_HEAD as u64;
-        let mut writer = Self {
-            disk,
-            directory,
-            index,
-            block,
-            blocks: 0,
-            rows: 0,
-            written,
-            synced: 0,
-        };
+        let mut writer =
+            Self { disk, directory, index, block, blocks: 0, rows: 0, written, synced: 0 };
         writer.block.extend_from_slice(&term.to_le_bytes());
         position.encode(&mut writer.block);
         writer.block.extend_from_slice(meta);
@@ -182,11 +167,7 @@ impl<D: Disk> CheckpointWriter<D> {
         self.block.extend_from_slice(&length.to_le_bytes());
         self.block.extend_from_slice(row);
         self.rows += 1;
-        if self.block.len() >= BLOCK_TARGET {
-            self.write_block(BlockKind::Rows)
-        } else {
-            Ok(())
-        }
+        if self.block.len() >= BLOCK_TARGET { self.write_block(BlockKind::Rows) } else { Ok(()) }
     }
 
     /// Bytes written so far.
@@ -266,9 +247,7 @@ impl<D: Disk> CheckpointWriter<D> {
         self.block[8..BLOCK_HEAD].copy_from_slice(&(kind as u32).to_le_bytes());
         let crc = block_crc(self.directory, self.index, self.blocks, &self.block[4..]);
         self.block[..4].copy_from_slice(&crc.to_le_bytes());
-        with_reserve(&self.disk, 1, || {
-            self.disk.write_at(UNFINISHED, self.written, &self.block)
-        })?;
+        with_reserve(&self.disk, 1, || self.disk.write_at(UNFINISHED, self.written, &self.block))?;
         self.written += self.block.len() as u64;
         self.blocks += 1;
         self.block.truncate(BLOCK_HEAD);
@@ -303,10 +282,5 @@ pub(crate) fn decode_head(index: u64, block: &Bytes) -> Option<CheckpointHead> {
     let mut fields = Fields(block);
     let term = fields.u64()?;
     let position = Position::decode(&mut fields)?;
-    Some(CheckpointHead {
-        index,
-        term,
-        position,
-        meta: block.slice_ref(fields.0),
-    })
+    Some(CheckpointHead { index, term, position, meta: block.slice_ref(fields.0) })
 }

@@ -18,11 +18,7 @@ pub struct Corrupt {
 
 impl Corrupt {
     pub(crate) fn new(file: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
-        Self {
-            file: file.into(),
-            offset,
-            what: what.into(),
-        }
+        Self { file: file.into(), offset, what: what.into() }
     }
 
     pub(crate) fn unreadable(file: impl Into<String>, offset: u64) -> Self {

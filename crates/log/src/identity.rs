@@ -76,20 +76,9 @@ impl Identity {
         cluster: u64,
         member: u64,
     ) -> Result<Self, LogError> {
-        let identity = Self {
-            directory: DirectoryId(random),
-            cluster,
-            member,
-            incarnation: 1,
-        };
+        let identity = Self { directory: DirectoryId(random), cluster, member, incarnation: 1 };
         // IDENTITY-1: after a crash between these steps, `load` accepts the empty segment.
-        prepare_segment(
-            disk,
-            identity.directory,
-            1,
-            config.segment_bytes,
-            Batches::Small,
-        )?;
+        prepare_segment(disk, identity.directory, 1, config.segment_bytes, Batches::Small)?;
         replace_file(disk, NAME, &identity.encode())?;
         Ok(identity)
     }

@@ -53,9 +53,7 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        Self {
-            segment_bytes: 64 << 20,
-        }
+        Self { segment_bytes: 64 << 20 }
     }
 }
 
@@ -126,10 +124,7 @@ impl<D: Disk> Journal<D> {
         checkpoint: Option<&CheckpointHead>,
         committed: Option<&mut Committed<'_>>,
     ) -> Result<(Self, Recovered), LogError> {
-        assert!(
-            config.segment_bytes >= 1024,
-            "a segment holds at least a header and a batch"
-        );
+        assert!(config.segment_bytes >= 1024, "a segment holds at least a header and a batch");
         // Replay only reads. Nothing on disk changes until the whole journal has been accepted.
         let (from, applied) = start(checkpoint);
         let replayed = replay(&disk, directory, &from, applied, committed)?;
@@ -220,10 +215,7 @@ impl<D: Disk> Journal<D> {
         // Check all entries first, so that a refused call leaves the batch unchanged.
         if let Some(entry) = entries.iter().find(|entry| entry.data.len() > limit) {
             let bytes = entry.data.len() as u64;
-            return Err(LogError::TooLarge {
-                bytes,
-                limit: limit as u64,
-            });
+            return Err(LogError::TooLarge { bytes, limit: limit as u64 });
         }
         // The hard state comes first: if the entries are split over several batches, none becomes
         // durable before its term.
@@ -240,11 +232,7 @@ impl<D: Disk> Journal<D> {
             let last = self.buffered.0;
             // An index below `last + 1` is valid: it replaces entries of an earlier leader (LOG-2).
             assert!(entry.index > 0, "replay refuses an entry 0");
-            assert!(
-                last == 0 || entry.index <= last + 1,
-                "entry {} after {last}",
-                entry.index
-            );
+            assert!(last == 0 || entry.index <= last + 1, "entry {} after {last}", entry.index);
             self.make_room(ENTRY_HEAD + entry.data.len())?;
             encode_entry(entry, &mut self.batch);
             self.buffered.0 = entry.index;
@@ -442,11 +430,7 @@ impl<D: Disk> Journal<D> {
 
     /// The size of the recent batches, for [`prepare_segment`].
     pub fn batches(&self) -> Batches {
-        if self.mean_batch >= LARGE_BATCH {
-            Batches::Large
-        } else {
-            Batches::Small
-        }
+        if self.mean_batch >= LARGE_BATCH { Batches::Large } else { Batches::Small }
     }
 
     /// Notes that segment `number` was prepared, with the length in [`Journal::config`].
@@ -483,8 +467,7 @@ impl<D: Disk> Journal<D> {
             end
         } else {
             let distance = |at: EntryAt| self.link.at.bytes_since(at, self.config.segment_bytes);
-            self.points
-                .newest_for(applied, |point| distance(point.link.at) >= recent_bytes)
+            self.points.newest_for(applied, |point| distance(point.link.at) >= recent_bytes)
         };
         assert!(
             point.last_index <= applied,
@@ -507,10 +490,7 @@ impl<D: Disk> Journal<D> {
     /// Any error poisons the journal.
     pub fn install(&mut self, index: u64, hard: HardState) -> Result<Position, LogError> {
         self.idle_mark()?;
-        assert!(
-            self.buffered_bytes() == 0,
-            "buffered records belong before the received state"
-        );
+        assert!(self.buffered_bytes() == 0, "buffered records belong before the received state");
         let previous = self.durable.1;
         assert!(hard.may_follow(previous), "{hard:?} after {previous:?}");
         // The log jumps to `index` without a record. Only the returned position, which the
@@ -533,34 +513,21 @@ impl<D: Disk> Journal<D> {
     /// freed: if the only checkpoint is corrupt, the whole journal is replayed.
     pub fn free(&mut self, checkpoints: &[Position]) -> Vec<u32> {
         // Replay must also work from the older checkpoint, in case the newer one is corrupt.
-        let oldest = checkpoints
-            .iter()
-            .min_by_key(|position| position.point.link.at);
+        let oldest = checkpoints.iter().min_by_key(|position| position.point.link.at);
         let Some(oldest) = oldest.filter(|_| checkpoints.len() > 1) else {
             return Vec::new();
         };
-        assert!(
-            oldest.point.link.at <= self.link.at,
-            "the segment being written is not freed"
-        );
+        assert!(oldest.point.link.at <= self.link.at, "the segment being written is not freed");
         self.points.begin_at(oldest.point);
         let is_needed = |segment: &u32| {
             *segment >= oldest.segment()
-                || checkpoints
-                    .iter()
-                    .any(|position| position.segments.contains(segment))
+                || checkpoints.iter().any(|position| position.segments.contains(segment))
         };
-        self.segments
-            .extract_if(.., |segment| !is_needed(segment))
-            .collect()
+        self.segments.extract_if(.., |segment| !is_needed(segment)).collect()
     }
 
     fn check_alive(&self) -> Result<(), LogError> {
-        if self.poisoned {
-            Err(LogError::Poisoned)
-        } else {
-            Ok(())
-        }
+        if self.poisoned { Err(LogError::Poisoned) } else { Ok(()) }
     }
 
     /// Whether the buffered batch fits this segment with `more` bytes of records, and the batch
@@ -580,23 +547,14 @@ impl<D: Disk> Journal<D> {
         if !self.fits(bytes) {
             self.roll()?;
         }
-        assert!(
-            self.fits(bytes),
-            "JOURNAL-3: an accepted entry fits an empty segment"
-        );
+        assert!(self.fits(bytes), "JOURNAL-3: an accepted entry fits an empty segment");
         Ok(())
     }
 
     /// Seals this segment durably, and continues in the next one (LOG-4).
     fn roll(&mut self) -> Result<(), LogError> {
-        assert!(
-            self.buffered_bytes() == 0,
-            "what is gathered belongs to the old segment"
-        );
-        assert!(
-            self.segments.last() == Some(&self.link.at.segment),
-            "segments are used in order"
-        );
+        assert!(self.buffered_bytes() == 0, "what is gathered belongs to the old segment");
+        assert!(self.segments.last() == Some(&self.link.at.segment), "segments are used in order");
         let next = self.link.at.segment + 1;
         // The seal must not refer to a missing segment.
         self.prepare_next().inspect_err(|_| self.poisoned = true)?;
@@ -625,10 +583,7 @@ impl<D: Disk> Journal<D> {
 
     /// Writes and syncs the buffered batch; `empty` becomes `last_empty`.
     fn write_batch(&mut self, empty: bool) -> Result<(), LogError> {
-        assert!(
-            !self.poisoned,
-            "JOURNAL-2: nothing is written after a failure"
-        );
+        assert!(!self.poisoned, "JOURNAL-2: nothing is written after a failure");
         // A replay point describes the journal before this batch, hence `durable`.
         self.points.offer(ReplayPoint::new(self.link, self.durable));
         let Link { at, chain, synced } = self.link;
@@ -643,8 +598,7 @@ impl<D: Disk> Journal<D> {
         // JOURNAL-2: an early return leaves the flag set. A failed sync is never retried, because
         // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;
-        self.disk
-            .write_at(&self.name, u64::from(at.offset), &self.batch)?;
+        self.disk.write_at(&self.name, u64::from(at.offset), &self.batch)?;
         self.disk.sync(&self.name)?;
         self.poisoned = false;
         self.link.advance(self.batch.len(), crc);

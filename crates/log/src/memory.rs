@@ -42,9 +42,7 @@ impl Disk for MemoryDisk {
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
         self.with(name, |file| {
-            let from = usize::try_from(offset)
-                .unwrap_or(usize::MAX)
-                .min(file.len());
+            let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
             let len = into.len().min(file.len() - from);
             into[..len].copy_from_slice(&file[from..from + len]);
             len

@@ -82,11 +82,7 @@ pub(crate) struct ReplayPoint {
 
 impl ReplayPoint {
     pub(crate) fn new(link: Link, (last_index, hard): (u64, HardState)) -> Self {
-        Self {
-            link,
-            last_index,
-            hard,
-        }
+        Self { link, last_index, hard }
     }
 }
 
@@ -123,27 +119,20 @@ impl Position {
     /// The segments before [`Self::segment`] that are still needed for their values.
     pub fn value_segments(&self) -> impl Iterator<Item = u32> + '_ {
         let start = self.segment();
-        self.segments
-            .iter()
-            .copied()
-            .filter(move |segment| *segment < start)
+        self.segments.iter().copied().filter(move |segment| *segment < start)
     }
 
     /// Removes earlier segments that are not `needed` for the checkpoint's values, so that
     /// [`crate::Journal::free`] may free them.
     pub fn retain(&mut self, mut needed: impl FnMut(u32) -> bool) {
         let start = self.segment();
-        self.segments
-            .retain(|segment| *segment >= start || needed(*segment));
+        self.segments.retain(|segment| *segment >= start || needed(*segment));
     }
 
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         let Link { at, chain, synced } = self.point.link;
         let (last_index, hard) = (self.point.last_index, self.point.hard);
-        assert!(
-            is_batch_start(at),
-            "{at:?} would be refused when it is read"
-        );
+        assert!(is_batch_start(at), "{at:?} would be refused when it is read");
         for number in [at.segment, at.offset, chain, synced.segment, synced.offset] {
             into.extend_from_slice(&number.to_le_bytes());
         }
@@ -166,9 +155,7 @@ impl Position {
         let (last_index, hard) = (fields.u64()?, HardState::decode(fields)?);
         let count = fields.u32()?;
         // `count` is not trusted: nothing is allocated in advance, and reading stops at the end.
-        let segments = (0..count)
-            .map(|_| fields.u32())
-            .collect::<Option<Vec<_>>>()?;
+        let segments = (0..count).map(|_| fields.u32()).collect::<Option<Vec<_>>>()?;
         let point = ReplayPoint::new(link, (last_index, hard));
         // Replay asserts the alignment, and adds to these numbers without further checks.
         let is_good = is_batch_start(link.at)
@@ -243,8 +230,6 @@ impl ReplayPoints {
     }
 
     fn last(&self) -> &ReplayPoint {
-        self.0
-            .last()
-            .expect("the first point is never dropped without a later one")
+        self.0.last().expect("the first point is never dropped without a later one")
     }
 }

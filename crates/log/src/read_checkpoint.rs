@@ -135,12 +135,7 @@ impl<D: Disk> CheckpointReader<D> {
         let length = disk.len(&name)?;
         // A placeholder until the head is read.
         let position = Position::beginning();
-        let head = CheckpointHead {
-            index,
-            term: 0,
-            position,
-            meta: Bytes::new(),
-        };
+        let head = CheckpointHead { index, term: 0, position, meta: Bytes::new() };
         let mut reader = Self {
             window: Window::new(disk, &name, length),
             directory,
@@ -188,8 +183,7 @@ impl<D: Disk> CheckpointReader<D> {
             return Err(self.corrupt("a row is malformed"));
         };
         // Skip the length prefix. The row shares the memory of the block.
-        self.block
-            .advance(self.block.len() - fields.0.len() - length);
+        self.block.advance(self.block.len() - fields.0.len() - length);
         self.rows += 1;
         Ok(Some(self.block.split_to(length)))
     }
@@ -261,9 +255,7 @@ fn check_file_head<D: Disk>(
     }
     // Everything else in the header follows from the directory and the index.
     if found != file_head(directory, index) {
-        return Err(corrupt(
-            "the checkpoint belongs to another directory or index",
-        ));
+        return Err(corrupt("the checkpoint belongs to another directory or index"));
     }
     Ok(())
 }

@@ -153,12 +153,7 @@ impl CopiedValue {
     /// A value of a state that is being received. It names no version, so replay ignores it: only
     /// the checkpoint of that state can refer to it.
     pub(crate) fn received(data: Bytes) -> Self {
-        Self {
-            store: 0,
-            key: Bytes::new(),
-            revision: 0,
-            data,
-        }
+        Self { store: 0, key: Bytes::new(), revision: 0, data }
     }
 
     pub(crate) fn is_received(&self) -> bool {
@@ -249,12 +244,7 @@ fn decode_body(kind: u8, body: Bytes, end: usize) -> Option<Record> {
                 _ => return None,
             };
             // The data has no length of its own: it is the rest of the record.
-            let entry = Entry {
-                index,
-                term,
-                kind,
-                data: body.slice_ref(fields.0),
-            };
+            let entry = Entry { index, term, kind, data: body.slice_ref(fields.0) };
             // `index + 1` must not overflow.
             (index > 0 && index < u64::MAX).then_some(Record::Entry(entry, end - fields.0.len()))
         }
@@ -295,10 +285,7 @@ mod tests {
     fn terms_from_the_maximum_on_are_refused() {
         for (term, refused) in [(MAX_NUMBER - 1, None), (u64::MAX - 1, Some(u64::MAX - 1))] {
             let mut bytes = Vec::new();
-            let hard = HardState {
-                term,
-                ..HardState::default()
-            };
+            let hard = HardState { term, ..HardState::default() };
             encode_hard_state(hard, &mut bytes);
             let read = Records::new(bytes.into()).next().expect("a record");
             assert_eq!(read.err(), refused.map(BadRecord::Term));
@@ -307,18 +294,9 @@ mod tests {
 
     #[test]
     fn entries_at_index_zero_or_u64_max_are_malformed() {
-        for (index, is_good) in [
-            (0, false),
-            (1, true),
-            (u64::MAX - 1, true),
-            (u64::MAX, false),
-        ] {
-            let entry = Entry {
-                index,
-                term: 1,
-                kind: EntryKind::Normal,
-                data: Bytes::from_static(b"x"),
-            };
+        for (index, is_good) in [(0, false), (1, true), (u64::MAX - 1, true), (u64::MAX, false)] {
+            let entry =
+                Entry { index, term: 1, kind: EntryKind::Normal, data: Bytes::from_static(b"x") };
             let mut bytes = Vec::new();
             encode_entry(&entry, &mut bytes);
             let read = Records::new(bytes.into()).next().expect("a record");

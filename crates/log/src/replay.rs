@@ -245,10 +245,7 @@ impl ReplayState {
             // The journal before a position is durable and covered by a checkpoint.
             last_empty: true,
             points: ReplayPoints::new(from),
-            tail: Tail {
-                last_needed: from.link.at.segment,
-                last_received: 0,
-            },
+            tail: Tail { last_needed: from.link.at.segment, last_received: 0 },
         }
     }
 
@@ -345,10 +342,7 @@ impl ReplayState {
         let count = self.entries.partition_point(is_final);
         if count > 0 {
             let ready: Vec<_> = self.entries.drain(..count).collect();
-            assert!(
-                ready[0].0.index > self.last_delivered,
-                "a committed entry is passed on once"
-            );
+            assert!(ready[0].0.index > self.last_delivered, "a committed entry is passed on once");
             self.last_delivered = ready[count - 1].0.index;
             committed(ready);
         }
@@ -358,8 +352,7 @@ impl ReplayState {
     fn take_entry(&mut self, entry: Entry, at: EntryAt) {
         if let Some((first, _)) = self.entries.first() {
             let count = entry.index.saturating_sub(first.index);
-            self.entries
-                .truncate(usize::try_from(count).unwrap_or(usize::MAX));
+            self.entries.truncate(usize::try_from(count).unwrap_or(usize::MAX));
         }
         let last = self.entries.last().map(|(last, _)| last.index);
         assert!(
@@ -396,11 +389,7 @@ impl ReplayState {
         // Applied entries are committed. The commit index of a batch may be ahead of its entries.
         let commit = self.hard.commit.max(self.commit).max(self.applied);
         self.hard.commit = commit.min(self.last_index);
-        let torn = torn_end.map(|_| Torn {
-            file,
-            offset,
-            last_index: self.last_index,
-        });
+        let torn = torn_end.map(|_| Torn { file, offset, last_index: self.last_index });
         Ok(Replayed {
             recovered: Recovered {
                 hard: self.hard,

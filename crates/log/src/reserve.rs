@@ -71,13 +71,7 @@ impl<D: Disk> Reserve<D> {
         checkpoint_bytes: u64,
         is_low_on_space: bool,
     ) -> Self {
-        Self {
-            disk,
-            directory,
-            segment_bytes,
-            checkpoint_bytes,
-            is_low_on_space,
-        }
+        Self { disk, directory, segment_bytes, checkpoint_bytes, is_low_on_space }
     }
 
     /// The space that is reserved now.
@@ -105,20 +99,9 @@ impl<D: Disk> Reserve<D> {
     pub fn prepare(&mut self, number: u32, batches: Batches) -> Result<(), DiskError> {
         // While the disk is low on space, all spares are used first, and free space is left for a
         // checkpoint.
-        let min_spares = if self.is_low_on_space {
-            0
-        } else {
-            RESERVE_SEGMENTS
-        };
+        let min_spares = if self.is_low_on_space { 0 } else { RESERVE_SEGMENTS };
         let (disk, directory) = (&self.disk, self.directory);
-        let prepared = prepare(
-            disk,
-            directory,
-            number,
-            self.segment_bytes,
-            batches,
-            min_spares,
-        );
+        let prepared = prepare(disk, directory, number, self.segment_bytes, batches, min_spares);
         // The flag is only set here. `fill` clears it once there is space again.
         self.is_low_on_space |= match &prepared {
             Ok(had_room) => !had_room,
@@ -196,8 +179,7 @@ impl<D: Disk> Reserve<D> {
             // `create` replaces an existing file, which would release the space that it has.
             self.disk.create(CHECKPOINT_SPARE)?;
         }
-        self.disk
-            .allocate(CHECKPOINT_SPARE, self.checkpoint_bytes)?;
+        self.disk.allocate(CHECKPOINT_SPARE, self.checkpoint_bytes)?;
         self.disk.sync(CHECKPOINT_SPARE)?;
         self.disk.sync_dir()
     }
@@ -228,14 +210,7 @@ pub fn prepare_segment<D: Disk>(
     segment_bytes: u32,
     batches: Batches,
 ) -> Result<bool, DiskError> {
-    prepare(
-        disk,
-        directory,
-        number,
-        segment_bytes,
-        batches,
-        RESERVE_SEGMENTS,
-    )
+    prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS)
 }
 
 /// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares.
@@ -249,18 +224,13 @@ fn prepare<D: Disk>(
 ) -> Result<bool, DiskError> {
     let mut spare_files = spares(disk, segment_bytes)?;
     // In this order: a spare beyond the minimum, free space, and only then the reserve (RESERVE-2).
-    let extra = (spare_files.len() > min_spares)
-        .then(|| spare_files.pop())
-        .flatten();
+    let extra = (spare_files.len() > min_spares).then(|| spare_files.pop()).flatten();
     let is_recycled = extra.is_some();
     let (spare, had_room) = match extra {
         Some(spare) => (spare, true),
         None => match add_spare(disk, segment_bytes) {
             Ok(spare) => (spare, true),
-            Err(error) => match spare_files
-                .pop()
-                .filter(|_| error.kind == DiskErrorKind::Full)
-            {
+            Err(error) => match spare_files.pop().filter(|_| error.kind == DiskErrorKind::Full) {
                 Some(spare) => (spare, false),
                 None => return Err(error),
             },
@@ -337,9 +307,7 @@ fn spares<D: Disk>(disk: &D, segment_bytes: u32) -> Result<Vec<String>, DiskErro
 fn free_name<D: Disk>(disk: &D) -> Result<String, DiskError> {
     let names = disk.list()?;
     let mut free = (1..).map(|number: u32| format!("{number}{SPARE}"));
-    Ok(free
-        .find(|name| !names.contains(name))
-        .expect("there are fewer files than numbers"))
+    Ok(free.find(|name| !names.contains(name)).expect("there are fewer files than numbers"))
 }
 
 fn checkpoint_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
@@ -365,10 +333,6 @@ mod tests {
         assert!(disk.len("2.spare").is_err(), "it was not recycled");
         let mut content = [1; 1024];
         disk.read_at(&segment_name(5), 0, &mut content).unwrap();
-        assert!(
-            content[SEGMENT_HEAD as usize..]
-                .iter()
-                .all(|byte| *byte == 0)
-        );
+        assert!(content[SEGMENT_HEAD as usize..].iter().all(|byte| *byte == 0));
     }
 }

@@ -67,10 +67,7 @@ fn next_good<D: Disk>(
     };
     let offset = u32::try_from(corrupt.offset).unwrap_or_default();
     let offset = offset.next_multiple_of(BATCH_ALIGN as u32);
-    for (segment, from) in [
-        (segment, offset.max(SEGMENT_HEAD)),
-        (segment + 1, SEGMENT_HEAD),
-    ] {
+    for (segment, from) in [(segment, offset.max(SEGMENT_HEAD)), (segment + 1, SEGMENT_HEAD)] {
         if !segments.contains(&segment) {
             continue;
         }

@@ -54,10 +54,7 @@ pub fn segment_number(name: &str) -> Option<u32> {
 /// The numbers of all segment files, in order.
 pub(crate) fn list_segments<D: Disk>(disk: &D) -> Result<Vec<u32>, DiskError> {
     let names = disk.list()?;
-    let mut numbers: Vec<_> = names
-        .iter()
-        .filter_map(|name| segment_number(name))
-        .collect();
+    let mut numbers: Vec<_> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -76,10 +73,7 @@ pub(crate) fn fill_segment<D: Disk>(
     writes_zeros: bool,
 ) -> Result<(), DiskError> {
     assert!(number > 0, "a segment 0 would not be listed");
-    assert!(
-        longest_batch(segment_bytes) > 0,
-        "a segment has space for a batch"
-    );
+    assert!(longest_batch(segment_bytes) > 0, "a segment has space for a batch");
     // Replay relies on zeros after the last batch, and a recycled file still has old batches.
     // Writing all blocks now also means that later syncs need not update the file's metadata.
     let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];

@@ -81,11 +81,7 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
         if let Some((head, rows)) =
             report.collect_corruption(verify_checkpoint(disk, directory, index))?
         {
-            report.checkpoints.push(CheckpointReport {
-                file: checkpoint_name(index),
-                index,
-                rows,
-            });
+            report.checkpoints.push(CheckpointReport { file: checkpoint_name(index), index, rows });
             newest.get_or_insert(head);
         }
     }
@@ -158,10 +154,7 @@ fn verify_segment<D: Disk>(
             }
         }
     };
-    let mut found = SegmentReport {
-        file,
-        ..SegmentReport::default()
-    };
+    let mut found = SegmentReport { file, ..SegmentReport::default() };
     let read = count_segment(disk, directory, segment_bytes, &mut link, &mut found);
     let read = report.collect_corruption(read)?;
     report.segments.push(found);
@@ -250,19 +243,12 @@ impl fmt::Display for Report {
         }
         writeln!(f, "last entry: {}", self.last_index)?;
         if let Some(torn) = &self.torn {
-            writeln!(
-                f,
-                "incomplete: {torn}; the next start will discard that batch"
-            )?;
+            writeln!(f, "incomplete: {torn}; the next start will discard that batch")?;
         }
         for corrupt in &self.corrupt {
             writeln!(f, "CORRUPT: {corrupt}")?;
         }
-        let verdict = if self.is_sound() {
-            "no corruption found"
-        } else {
-            "CORRUPTION FOUND"
-        };
+        let verdict = if self.is_sound() { "no corruption found" } else { "CORRUPTION FOUND" };
         writeln!(f, "{verdict}")
     }
 }

@@ -81,10 +81,7 @@ impl SpaceCheck {
     #[inline]
     pub fn of(operation: &Operation) -> Option<Self> {
         let (growth_bytes, stage) = (operation.growth_bytes()?, Stage::New);
-        Some(Self {
-            growth_bytes,
-            stage,
-        })
+        Some(Self { growth_bytes, stage })
     }
 
     /// Returns the next step. `limits` are those of the default store, and the write is for
@@ -193,9 +190,7 @@ impl Pools {
     ) -> Result<u64, NoRoom> {
         let state_bytes = self.resources.state_bytes.unwrap_or(u64::MAX);
         // This alarm stops the store's compactions, so its history must fit into a full pool.
-        if let Operation::Alarm {
-            alarm, raise: true, ..
-        } = operation
+        if let Operation::Alarm { alarm, raise: true, .. } = operation
             && alarm.kind == AlarmKind::Corrupt
             && store.history_memory_bytes() > max_holding(state_bytes, state_bytes, self.tenants)
         {
@@ -237,11 +232,7 @@ impl Pools {
 /// revision cannot be compacted, so it does not count alone: only a write can make it older.
 fn free_memory_bytes(store: &Store) -> u64 {
     let has_history = store.oldest() < store.revision() || !store.is_purged();
-    let bytes = if has_history {
-        store.memory_bytes()
-    } else {
-        store.live_memory_bytes()
-    };
+    let bytes = if has_history { store.memory_bytes() } else { store.live_memory_bytes() };
     store.limits().max(Limit::MemoryBytes).saturating_sub(bytes)
 }
 
@@ -257,15 +248,9 @@ impl QueueLimits {
     /// `segment_bytes` is the length of the segment that the disk's reserve has for these writes,
     /// or less.
     pub fn new(max_requests: usize, segment_bytes: usize) -> Self {
-        let max_cluster_bytes = if planted!(QueueExceedsReserve) {
-            64 << 20
-        } else {
-            segment_bytes
-        };
-        Self {
-            max_requests,
-            max_cluster_bytes,
-        }
+        let max_cluster_bytes =
+            if planted!(QueueExceedsReserve) { 64 << 20 } else { segment_bytes };
+        Self { max_requests, max_cluster_bytes }
     }
 
     /// The number of requests that may wait on one member.

@@ -48,19 +48,12 @@ impl Agreement {
     /// Starts with the digest of a loaded state, so that it can be compared before another entry is
     /// applied.
     pub(crate) fn starting_at(applied: u64, digest: u64) -> Self {
-        Self {
-            digests: VecDeque::from([digest]),
-            applied,
-            ..Self::default()
-        }
+        Self { digests: VecDeque::from([digest]), applied, ..Self::default() }
     }
 
     /// Adds the digests of applied entries, up to `applied`.
     pub(crate) fn applied(&mut self, applied: u64, digests: &[u64]) {
-        assert!(
-            applied == self.applied + digests.len() as u64,
-            "each entry has a digest"
-        );
+        assert!(applied == self.applied + digests.len() as u64, "each entry has a digest");
         self.applied = applied;
         self.digests.extend(digests);
         let excess = self.digests.len().saturating_sub(MAX_DIGESTS);
@@ -109,8 +102,7 @@ impl Agreement {
 
     /// Whether this member answered with another digest at that index.
     pub(crate) fn differs(&self, index: u64, majority: u64) -> bool {
-        self.last_response
-            .is_some_and(|(at, local_digest)| at == index && local_digest != majority)
+        self.last_response.is_some_and(|(at, local_digest)| at == index && local_digest != majority)
     }
 
     /// Starts a comparison at the applied index; `None` if nothing was applied yet.
@@ -167,14 +159,10 @@ fn compare(
         }
     }
     let local_digest = responses.get(&local_id);
-    let local_group_len = local_digest
-        .and_then(|digest| groups.get(digest))
-        .map_or(0, Vec::len);
+    let local_group_len = local_digest.and_then(|digest| groups.get(digest)).map_or(0, Vec::len);
     // The rival is the largest group that disagrees with this member. A smaller one than this
     // member's own is no reason to doubt its state.
-    let others = groups
-        .iter()
-        .filter(|(digest, _)| Some(*digest) != local_digest);
+    let others = groups.iter().filter(|(digest, _)| Some(*digest) != local_digest);
     let rivals = others.filter(|(_, members)| members.len() >= local_group_len);
     let largest = rivals.max_by_key(|(_, members)| members.len());
     let rival_group = largest.map_or_else(Vec::new, |(_, members)| members.clone());
@@ -219,18 +207,9 @@ mod tests {
             let result = compare(&responses, 1, &[1, 2, 3, 4, 5], lagging);
             (result.rival_group, result.is_outnumbered, result.is_split)
         };
-        assert_eq!(
-            rival_group(&[(1, 7)], &[2, 3, 4, 5]),
-            (vec![], false, false)
-        );
-        assert_eq!(
-            rival_group(&[(1, 7), (2, 8)], &[3]),
-            (vec![2], false, false)
-        );
-        assert_eq!(
-            rival_group(&[(1, 7), (2, 8)], &[3, 4, 5]),
-            (vec![2], false, true)
-        );
+        assert_eq!(rival_group(&[(1, 7)], &[2, 3, 4, 5]), (vec![], false, false));
+        assert_eq!(rival_group(&[(1, 7), (2, 8)], &[3]), (vec![2], false, false));
+        assert_eq!(rival_group(&[(1, 7), (2, 8)], &[3, 4, 5]), (vec![2], false, true));
         let three = [(1, 7), (2, 8), (3, 8)];
         assert_eq!(rival_group(&three, &[4, 5]), (vec![2, 3], true, false));
         let three = [(1, 7), (2, 8), (3, 7)];
@@ -263,24 +242,14 @@ mod tests {
         assert_eq!(agreement.take_response(), Some((5, 11, 3)));
         assert_eq!(agreement.take_response(), None, "once");
         agreement.note_request(5, 8);
-        assert_eq!(
-            agreement.take_response(),
-            None,
-            "it is not known what it was"
-        );
+        assert_eq!(agreement.take_response(), None, "it is not known what it was");
         assert_eq!(agreement.begin(1), Some(12));
         agreement.add_digest(2, 11, 9);
         agreement.add_digest(3, 12, 4);
         let (index, result) = agreement.end(1, &[1, 2, 3], &[]).expect("it was begun");
         assert_eq!(
             (index, result),
-            (
-                12,
-                Comparison {
-                    majority: Some(4),
-                    ..Comparison::default()
-                }
-            ),
+            (12, Comparison { majority: Some(4), ..Comparison::default() }),
             "an old answer does not count"
         );
     }

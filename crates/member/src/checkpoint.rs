@@ -119,9 +119,7 @@ impl<D: Disk> CheckpointJob<D> {
     /// # Errors
     /// Those of the disk.
     pub fn write(&mut self) -> Result<(), LogError> {
-        self.rows
-            .drain(..)
-            .try_for_each(|row| self.writer.row(&row))
+        self.rows.drain(..).try_for_each(|row| self.writer.row(&row))
     }
 
     /// Makes it durable. If it `replaces` the state of this member, older checkpoints are removed.
@@ -136,10 +134,6 @@ impl<D: Disk> CheckpointJob<D> {
         } else {
             self.writer.finish()?;
         }
-        Ok(Checkpoint {
-            index: self.index,
-            position: self.position,
-            bytes,
-        })
+        Ok(Checkpoint { index: self.index, position: self.position, bytes })
     }
 }

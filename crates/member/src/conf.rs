@@ -59,9 +59,7 @@ impl ClusterView<'_> {
             return Err(NotDone::AnotherIsJoining);
         }
         // The store replaces the first one.
-        namesakes
-            .next()
-            .map_or(Ok(()), |replaced| self.check_remove(replaced.id))
+        namesakes.next().map_or(Ok(()), |replaced| self.check_remove(replaced.id))
     }
 
     fn check_add(&self, role: Role) -> Result<(), NotDone> {
@@ -81,10 +79,7 @@ impl ClusterView<'_> {
         }
         // The change itself needs a quorum of the present voters.
         let voters = self.voters().count();
-        let active = self
-            .voters()
-            .filter(|member| self.is_active(member.id))
-            .count();
+        let active = self.voters().filter(|member| self.is_active(member.id)).count();
         if active < quorum(voters) {
             return Err(NotDone::Unhealthy);
         }
@@ -138,9 +133,7 @@ impl ClusterView<'_> {
     }
 
     fn voters(&self) -> impl Iterator<Item = &MemberInfo> {
-        self.members
-            .iter()
-            .filter(|member| member.role == Role::Voter)
+        self.members.iter().filter(|member| member.role == Role::Voter)
     }
 
     /// Members that vote, or will once they have caught up.
@@ -170,11 +163,7 @@ mod tests {
 
     #[test]
     fn no_removal_leaves_less_than_a_quorum() {
-        let member = |id| MemberInfo {
-            id,
-            name: "started".to_owned(),
-            ..MemberInfo::default()
-        };
+        let member = |id| MemberInfo { id, name: "started".to_owned(), ..MemberInfo::default() };
         let (three, four) = ([1, 2, 3].map(member), [1, 2, 3, 4].map(member));
         let remove = |members: &[MemberInfo], active: &[u64], id| {
             let view = ClusterView {

@@ -273,10 +273,7 @@ impl Consensus {
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> + '_ {
-        let voters = self
-            .members
-            .iter()
-            .filter(|member| member.role == Role::Voter);
+        let voters = self.members.iter().filter(|member| member.role == Role::Voter);
         voters.map(|member| member.id)
     }
 
@@ -303,11 +300,7 @@ impl Consensus {
 
     /// Replication progress of the other members; empty unless this member leads.
     pub fn progress(&self) -> Vec<PeerProgress> {
-        if self.raft.is_leader() {
-            self.raft.progress()
-        } else {
-            Vec::new()
-        }
+        if self.raft.is_leader() { self.raft.progress() } else { Vec::new() }
     }
 
     /// Whether a member was heard from within the last election timeout.
@@ -495,15 +488,8 @@ impl Consensus {
     }
 
     fn applied(&mut self, now: Now, notice: &Notice, out: &mut Vec<Effect>) -> Result<(), Halt> {
-        assert!(
-            notice.index >= self.applied,
-            "entry {} is applied already",
-            notice.index
-        );
-        assert!(
-            notice.time >= self.time,
-            "CONSENSUS-2: cluster time never steps back"
-        );
+        assert!(notice.index >= self.applied, "entry {} is applied already", notice.index);
+        assert!(notice.time >= self.time, "CONSENSUS-2: cluster time never steps back");
         self.raft.is_paused = notice.is_paused;
         if notice.index > self.applied || notice.changes > 0 || notice.has_loaded_values {
             self.lag.note_applied();
@@ -651,10 +637,9 @@ impl Consensus {
         let time = self.clock.at(now.monotonic);
         for outgoing in outgoing {
             match outgoing {
-                Outgoing::Frame(member, frame) => out.push(Effect::Send {
-                    member,
-                    frame: finish_raft(frame, time),
-                }),
+                Outgoing::Frame(member, frame) => {
+                    out.push(Effect::Send { member, frame: finish_raft(frame, time) })
+                }
                 Outgoing::State(member) if self.withholds_state() => {
                     // REPAIR-4. The library counts this as a failed transfer, and tries again
                     // later.

@@ -126,12 +126,7 @@ pub struct Committed {
 
 impl From<(Entry, EntryAt)> for Committed {
     fn from((entry, location): (Entry, EntryAt)) -> Self {
-        Self {
-            index: entry.index,
-            term: entry.term,
-            data: entry.data,
-            location: Some(location),
-        }
+        Self { index: entry.index, term: entry.term, data: entry.data, location: Some(location) }
     }
 }
 

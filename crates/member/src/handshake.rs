@@ -177,10 +177,7 @@ impl Handshake {
     /// The handshake of a member with `--join`: see [`Hello::is_duplex`].
     #[must_use]
     pub fn duplex(self) -> Self {
-        Self {
-            is_duplex: true,
-            ..self
-        }
+        Self { is_duplex: true, ..self }
     }
 
     /// Notes that an admitted peer is still connected. Call it at least once a second, and with
@@ -221,9 +218,7 @@ impl Handshake {
             !is_recorded && view.may_be_new(local_id, *id)
         });
         let others = members.values().filter(|member| member.id != local_id);
-        let mut peers: PeerUrls = others
-            .map(|peer| (peer.id, peer.peer_urls.clone()))
-            .collect();
+        let mut peers: PeerUrls = others.map(|peer| (peer.id, peer.peer_urls.clone())).collect();
         if members.is_empty() {
             peers.clone_from(&self.initial_peers);
         }
@@ -294,10 +289,7 @@ impl Handshake {
             Reaction::ProbeLeader
         };
         Dial {
-            hello: Hello {
-                recipient: peer,
-                ..self.hello(view, peer)
-            },
+            hello: Hello { recipient: peer, ..self.hello(view, peer) },
             is_trusted: self.trusts(view.membership(), peer),
             if_outdated,
             if_removed,
@@ -350,11 +342,7 @@ impl Handshake {
             return Err(PeerRefusal::WrongMember { ours });
         }
         let storage = self.check_member(view, theirs)?;
-        if self.is_duplex {
-            self.admit_sender(view, theirs, storage)
-        } else {
-            Ok(())
-        }
+        if self.is_duplex { self.admit_sender(view, theirs, storage) } else { Ok(()) }
     }
 
     /// The last checks before this member reads a peer's frames.
@@ -381,8 +369,7 @@ impl Handshake {
         if last_seen != process {
             self.check_duplicate(view.now.monotonic, peer, process)?;
             // A response of this process says nothing about those that called before it.
-            self.duplicates
-                .retain(|id, duplicate| *id != peer || duplicate.is_copy);
+            self.duplicates.retain(|id, duplicate| *id != peer || duplicate.is_copy);
         }
         self.last_seen.insert(peer, process);
         Ok(())
@@ -397,26 +384,16 @@ impl Handshake {
         peer: u64,
         process: PeerProcess,
     ) -> Result<(), PeerRefusal> {
-        let known = self
-            .duplicates
-            .get(&peer)
-            .filter(|duplicate| duplicate.process == process);
+        let known = self.duplicates.get(&peer).filter(|duplicate| duplicate.process == process);
         if known.is_some_and(|known| known.is_copy) {
             return Err(PeerRefusal::RunningCopy);
         }
-        let is_alive = self
-            .alive
-            .get(&peer)
-            .is_some_and(|at| now.0 < at.0 + ALIVE_MS);
+        let is_alive = self.alive.get(&peer).is_some_and(|at| now.0 < at.0 + ALIVE_MS);
         if !is_alive || planted!(CopyDisplacesOriginal) {
             return Ok(());
         }
         if known.is_none() {
-            let duplicate = Duplicate {
-                process,
-                first_call: now,
-                is_copy: false,
-            };
+            let duplicate = Duplicate { process, first_call: now, is_copy: false };
             self.duplicates.insert(peer, duplicate);
         }
         Err(PeerRefusal::Duplicate)

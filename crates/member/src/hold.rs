@@ -94,10 +94,7 @@ impl Holds {
     pub(crate) fn add(&mut self, purpose: HoldPurpose) -> Hold {
         self.0.retain(|revoker| revoker.purpose().is_some());
         let is_revoked = AtomicBool::new(false);
-        let hold = Hold(Arc::new(Shared {
-            purpose,
-            is_revoked,
-        }));
+        let hold = Hold(Arc::new(Shared { purpose, is_revoked }));
         self.0.push(hold.revoker());
         hold
     }
@@ -118,10 +115,8 @@ mod tests {
     #[test]
     fn a_hold_ends_with_its_last_clone_or_when_it_is_revoked() {
         let mut holds = Holds::default();
-        let (first, second) = (
-            holds.add(HoldPurpose::Checkpoint),
-            holds.add(HoldPurpose::Transfer),
-        );
+        let (first, second) =
+            (holds.add(HoldPurpose::Checkpoint), holds.add(HoldPurpose::Transfer));
         let clone = first.clone();
         drop(first);
         second.revoker().revoke();

@@ -204,9 +204,7 @@ impl LeaseCall {
             return LeaseStep::Pause(LEADER_LAG_PAUSE);
         }
         let ids = || self.proposed.iter().map(|position| self.leases[*position]);
-        let batch = Operation::LeaseRenewBatch {
-            ids: ids().collect(),
-        };
+        let batch = Operation::LeaseRenewBatch { ids: ids().collect() };
         // A renewal never raises the format of the log. Single entries still share a sync.
         if self.proposed.len() > 1 && batch.format() <= state_machine.format() {
             LeaseStep::Propose(vec![batch])

@@ -186,10 +186,7 @@ impl LeaseClocks {
             keys: 0,
         };
         let replaced = self.leases.insert(id, lease);
-        assert!(
-            replaced.is_none(),
-            "the store refuses to grant a lease twice"
-        );
+        assert!(replaced.is_none(), "the store refuses to grant a lease twice");
         // An entry in flight may already renew or revoke the lease that is granted here.
         if !self.in_flight.contains_key(&id) {
             self.change(id, |lease| lease.stage = Stage::Unlogged);
@@ -275,11 +272,7 @@ impl LeaseClocks {
         max: usize,
         is_loggable: bool,
     ) -> Vec<(i64, ClusterTime)> {
-        let stage = if is_loggable {
-            Stage::Logged
-        } else {
-            Stage::Unloggable
-        };
+        let stage = if is_loggable { Stage::Logged } else { Stage::Unloggable };
         let due = self.queues.unlogged.iter();
         let due = due.take_while(|(at, _)| *at <= now).take(max);
         let due: Vec<i64> = due.map(|(_, id)| *id).collect();
@@ -388,19 +381,10 @@ mod tests {
         let unnoted = clocks.take_unlogged(ClusterTime(31_000), 9, true);
         assert_eq!(unnoted, [(ID, ends)]);
         assert_eq!(clocks.renew(ID, ClusterTime(31_000)), Renewal::ByLog);
-        let noted = LeaseEvent::Noted {
-            id: ID,
-            ends,
-            keys: 0,
-        };
+        let noted = LeaseEvent::Noted { id: ID, ends, keys: 0 };
         clocks.applied(2, &[noted], ClusterTime(31_000), NO_GRACE);
         assert_eq!(clocks.renew(ID, ClusterTime(31_000)), Renewal::ByLog);
-        clocks.applied(
-            3,
-            &[LeaseEvent::Renewed { id: ID }],
-            ClusterTime(32_000),
-            NO_GRACE,
-        );
+        clocks.applied(3, &[LeaseEvent::Renewed { id: ID }], ClusterTime(32_000), NO_GRACE);
         assert_eq!(clocks.renew(ID, ClusterTime(33_000)), renewed);
     }
 
@@ -438,12 +422,7 @@ mod tests {
         assert!(!clocks.is_changed_up_to(ID, 4));
         assert!(clocks.is_changed_up_to(ID, 5));
         assert!(!clocks.is_changed_up_to(ID + 1, 5));
-        clocks.applied(
-            5,
-            &[LeaseEvent::Renewed { id: ID }],
-            ClusterTime(0),
-            NO_GRACE,
-        );
+        clocks.applied(5, &[LeaseEvent::Renewed { id: ID }], ClusterTime(0), NO_GRACE);
         assert!(!clocks.is_changed_up_to(ID, 6));
         assert_eq!(clocks.renew(ID, ClusterTime(0)), Renewal::ByLog);
     }
@@ -452,10 +431,8 @@ mod tests {
     fn round_of_revocations_is_limited_by_keys_and_waits_for_the_previous_one() {
         let (mut clocks, ends) = (LeaseClocks::default(), ClusterTime(1_000));
         for (id, keys) in [(1, 4), (2, 4), (3, 1_000), (4, 0)] {
-            let events = [
-                LeaseEvent::Granted { id, ttl_s: 1 },
-                LeaseEvent::Noted { id, ends, keys },
-            ];
+            let events =
+                [LeaseEvent::Granted { id, ttl_s: 1 }, LeaseEvent::Noted { id, ends, keys }];
             clocks.applied(1, &events, ClusterTime(0), NO_GRACE);
         }
         let mut index = 1;
@@ -474,10 +451,8 @@ mod tests {
     fn repeated_revocations_by_a_client_do_not_delay_the_next_round() {
         let (mut clocks, ends) = (LeaseClocks::default(), ClusterTime(1_000));
         for id in [1, 2] {
-            let events = [
-                LeaseEvent::Granted { id, ttl_s: 1 },
-                LeaseEvent::Noted { id, ends, keys: 0 },
-            ];
+            let events =
+                [LeaseEvent::Granted { id, ttl_s: 1 }, LeaseEvent::Noted { id, ends, keys: 0 }];
             clocks.applied(1, &events, ClusterTime(0), NO_GRACE);
         }
         assert_eq!(clocks.take_expired(ends, 1), [1]);

@@ -137,13 +137,7 @@ pub struct LogWriter<D: Disk, F> {
 impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     /// `batch_bytes` is the size at which a batch is written even if more requests wait.
     pub fn new(journal: Journal<D>, files: F, batch_bytes: usize) -> Self {
-        let mut writer = Self {
-            journal,
-            files,
-            requested: 0,
-            batch_bytes,
-            is_marked: false,
-        };
+        let mut writer = Self { journal, files, requested: 0, batch_bytes, is_marked: false };
         writer.prepare_ahead();
         writer
     }
@@ -253,18 +247,10 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             | LogRequest::Receive(..)
             | LogRequest::DiscardReceived => unreachable!("they write records"),
             LogRequest::KeepReceived => self.journal.keep_received(u32::MAX),
-            LogRequest::PositionFor {
-                applied,
-                recent_bytes,
-                response,
-            } => {
+            LogRequest::PositionFor { applied, recent_bytes, response } => {
                 let _ = response.send(self.journal.position_for(applied, recent_bytes));
             }
-            LogRequest::Install {
-                index,
-                hard,
-                response,
-            } => {
+            LogRequest::Install { index, hard, response } => {
                 let _ = response.send(if planted!(InstallKeepsLog) {
                     self.journal.position_for(index, 0)
                 } else {
@@ -287,8 +273,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             self.await_prepared();
         }
         let mut at = Vec::with_capacity(entries.len());
-        self.journal
-            .append(hard, entries, persist.commit, &mut at)?;
+        self.journal.append(hard, entries, persist.commit, &mut at)?;
         Ok(Persisted { ready, at })
     }
 
@@ -337,8 +322,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         // The journal keeps asking until the segment is ready. Request it only once.
         if let Some(number) = next_segment.filter(|number| *number > self.requested) {
             self.requested = number;
-            self.files
-                .send(FileJob::Prepare(number, self.journal.batches()));
+            self.files.send(FileJob::Prepare(number, self.journal.batches()));
         }
     }
 }

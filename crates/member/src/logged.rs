@@ -91,10 +91,7 @@ impl LoggedEntries {
         let (term, at) = self.entries.pop_front()?;
         self.start = (self.start.0 + 1, term);
         self.bytes -= ENTRY_OVERHEAD_BYTES + at.len as usize;
-        assert!(
-            !self.entries.is_empty() || self.bytes == 0,
-            "`bytes` is the size of the entries"
-        );
+        assert!(!self.entries.is_empty() || self.bytes == 0, "`bytes` is the size of the entries");
         Some(at)
     }
 
@@ -128,10 +125,7 @@ impl LoggedEntries {
         // A request for entries that are already being read is repeated with the next heartbeat.
         let is_in_flight = false;
         let mut requests = self.requests.borrow_mut();
-        requests.entry(first).or_insert(FetchRequest {
-            context,
-            is_in_flight,
-        });
+        requests.entry(first).or_insert(FetchRequest { context, is_in_flight });
         Err(StorageError::LogTemporarilyUnavailable.into())
     }
 
@@ -143,9 +137,7 @@ impl LoggedEntries {
     /// The entries to read next: the index of the first, and the locations for one message.
     pub(crate) fn next_fetch(&mut self) -> Option<(u64, Vec<ValueAt>)> {
         let mut requests = self.requests.borrow_mut();
-        let (first, request) = requests
-            .iter_mut()
-            .find(|(_, request)| !request.is_in_flight)?;
+        let (first, request) = requests.iter_mut().find(|(_, request)| !request.is_in_flight)?;
         request.is_in_flight = true;
         let mut bytes = 0;
         // Some may have been dropped meanwhile: then none are read.
@@ -170,19 +162,12 @@ impl LoggedEntries {
         let request = self.requests.get_mut().remove(&first)?;
         let from = self.slot(first)?;
         let known = self.entries.range(from..).zip(data.unwrap_or_default());
-        let entries = (first..)
-            .zip(known)
-            .map_while(|(index, ((term, at), data))| {
-                let entry = Entry {
-                    index,
-                    term: *term,
-                    data,
-                    ..Entry::default()
-                };
-                // Send only the intact entries before the first corrupt one: corruption must not
-                // spread.
-                Value::verifies(at, &entry.data).then_some(entry)
-            });
+        let entries = (first..).zip(known).map_while(|(index, ((term, at), data))| {
+            let entry = Entry { index, term: *term, data, ..Entry::default() };
+            // Send only the intact entries before the first corrupt one: corruption must not
+            // spread.
+            Value::verifies(at, &entry.data).then_some(entry)
+        });
         self.fetched = entries.collect();
         if self.fetched.is_empty() {
             // The library then finds these entries compacted, and sends the state.
@@ -206,10 +191,7 @@ mod tests {
         let mut logged = LoggedEntries::after((0, 0));
         for index in 1..=100_000 {
             let (segment, offset) = (1 + (index as u32 - 1) / 1_000, 0);
-            let entry = Entry {
-                index,
-                ..Entry::default()
-            };
+            let entry = Entry { index, ..Entry::default() };
             logged.push(&entry, EntryAt { segment, offset });
         }
         logged.forget_segment(0);

@@ -384,11 +384,7 @@ impl Member {
         // Free deleted stores only at ticks: a step in each turn uses too much CPU under load.
         let awaits_tick =
             self.last_purge == Purged::Garbage && !self.has_compacted && !self.has_ticked;
-        let changes = if awaits_tick {
-            0
-        } else {
-            std::mem::take(&mut self.changes)
-        };
+        let changes = if awaits_tick { 0 } else { std::mem::take(&mut self.changes) };
         if !self.is_purged && !awaits_tick {
             // Purge faster than changes are added, or history would grow under a steady load.
             let max_changes = self.sizes.purge_changes.max(2 * changes);
@@ -426,11 +422,8 @@ impl Member {
         out: &mut Vec<Effect>,
     ) {
         // Checkpoints would slow down the copy, and no client waits for a restart yet.
-        let is_due = if self.is_incomplete {
-            self.schedule.is_overdue()
-        } else {
-            self.schedule.is_due()
-        };
+        let is_due =
+            if self.is_incomplete { self.schedule.is_overdue() } else { self.schedule.is_due() };
         let is_needed = is_due || self.forced_checkpoints > 0;
         let is_useful = match self.consensus.quarantine() {
             None => true,
@@ -455,10 +448,7 @@ impl Member {
         // A member that needs a state gets no further entry, and so no second checkpoint. Its old
         // log is worth less than the room for that state.
         let may_repeat = self.is_low_on_space && conditions.cannot_receive;
-        if !self
-            .schedule
-            .begin(self.applied, may_repeat && self.consensus.is_behind())
-        {
+        if !self.schedule.begin(self.applied, may_repeat && self.consensus.is_behind()) {
             // The newest checkpoint is at this index already. An idle cluster needs another entry
             // before it can take the next one and free segments.
             if self.forced_checkpoints > 0 && has_ticked && !conditions.cannot_receive {
@@ -501,10 +491,7 @@ impl Member {
         let value_segments: Vec<u32> = value_segments.collect();
         if !value_segments.is_empty() {
             self.is_reclaiming = true;
-            out.push(Effect::Start(Task::Reclaim {
-                value_segments,
-                min_bytes,
-            }));
+            out.push(Effect::Start(Task::Reclaim { value_segments, min_bytes }));
         }
     }
 
@@ -513,10 +500,7 @@ impl Member {
     /// # Errors
     /// As [`Consensus::install`].
     pub fn replace_state(&mut self, now: Now, state_machine: &StateMachine) -> Result<(), Halt> {
-        assert!(
-            self.persisting == 0,
-            "the new consensus layer does not expect earlier writes"
-        );
+        assert!(self.persisting == 0, "the new consensus layer does not expect earlier writes");
         let settings = Settings {
             now,
             // There is a leader already.
@@ -530,13 +514,8 @@ impl Member {
         self.unreadable.clear();
         match std::mem::take(&mut self.install) {
             Install::Saved(saved) => {
-                self.schedule
-                    .installed(saved.index, saved.position, saved.bytes);
-                (
-                    self.forced_checkpoints,
-                    self.retry_pause_ms,
-                    self.retry_ticks,
-                ) = (0, 0, 0);
+                self.schedule.installed(saved.index, saved.position, saved.bytes);
+                (self.forced_checkpoints, self.retry_pause_ms, self.retry_ticks) = (0, 0, 0);
             }
             // The older checkpoints may contain the wrong state.
             _ => self.free_early(),

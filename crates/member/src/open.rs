@@ -120,12 +120,7 @@ pub fn begin_restored<D: Disk>(
     // A new member never starts at this index, so a directory that has lost its checkpoint is not
     // mistaken for an empty one.
     let (index, term) = (1_000, 1);
-    let entry = Entry {
-        index,
-        term,
-        kind: EntryKind::Normal,
-        data: Bytes::new(),
-    };
+    let entry = Entry { index, term, kind: EntryKind::Normal, data: Bytes::new() };
     let hard = committed_up_to(index, term);
     journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
     journal.idle_mark()?;
@@ -212,19 +207,12 @@ impl<D: Disk> Opened<D> {
                 storage.trim(state_machine.applied().0, is_alone);
             }
         };
-        let replayed = Journal::open_with(
-            disk.clone(),
-            directory,
-            config,
-            head.as_ref(),
-            Some(&mut take),
-        );
+        let replayed =
+            Journal::open_with(disk.clone(), directory, config, head.as_ref(), Some(&mut take));
         let replayed = replayed.map(|(journal, mut recovered)| {
             // Also apply the committed entries that were not passed to `take` during the replay.
             let commit = recovered.hard.commit;
-            let count = recovered
-                .entries
-                .partition_point(|(entry, _)| entry.index <= commit);
+            let count = recovered.entries.partition_point(|(entry, _)| entry.index <= commit);
             take(recovered.entries.drain(..count).collect());
             (journal, recovered)
         });

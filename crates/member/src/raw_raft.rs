@@ -220,10 +220,7 @@ impl RawRaft {
 
     /// While a state is being installed, the log takes no entries and no election starts.
     pub(crate) fn set_installing(&mut self, installing: bool) {
-        assert!(
-            !installing || !self.is_leader(),
-            "a leader installs nothing"
-        );
+        assert!(!installing || !self.is_leader(), "a leader installs nothing");
         self.installing = installing;
     }
 
@@ -269,10 +266,7 @@ impl RawRaft {
             // This member leads only because no other could win. It hands over as soon as a voter
             // has its whole log.
             let last = self.last_index();
-            let current = self
-                .progress()
-                .into_iter()
-                .filter(|peer| peer.matched == last);
+            let current = self.progress().into_iter().filter(|peer| peer.matched == last);
             let transfer_candidates: BTreeSet<_> = current.map(|peer| peer.member).collect();
             let voters = self.node.raft.prs().conf().voters().ids();
             if transfer_candidates.iter().any(|id| voters.contains(*id)) {
@@ -306,10 +300,7 @@ impl RawRaft {
 
     /// Starts an election. A lone voter wins it at once, so nothing may be waiting for the disk.
     pub(crate) fn campaign(&mut self) -> Result<(), Halt> {
-        assert!(
-            self.outstanding.is_empty(),
-            "no election while a sync is out"
-        );
+        assert!(self.outstanding.is_empty(), "no election while a sync is out");
         self.node.campaign().map_err(refused)?;
         self.note_role();
         Ok(())
@@ -322,10 +313,7 @@ impl RawRaft {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.node.raft.id;
-        let entries = entries.into_iter().map(|data| Entry {
-            data,
-            ..Entry::default()
-        });
+        let entries = entries.into_iter().map(|data| Entry { data, ..Entry::default() });
         message.set_entries(entries.collect::<Vec<_>>().into());
         match self.node.raft.step(message) {
             Ok(()) => Ok(Ok(())),
@@ -480,10 +468,7 @@ impl RawRaft {
         let kind = message.get_msg_type();
         // A heartbeat's commit index never exceeds what its receiver has acknowledged.
         if kind == MessageType::MsgHeartbeat && message.commit > log.last_index() {
-            return Err(Halt::LostEntries {
-                commit: message.commit,
-                last: log.last_index(),
-            });
+            return Err(Halt::LostEntries { commit: message.commit, last: log.last_index() });
         }
         // All entries of this message come after the committed ones.
         if kind == MessageType::MsgAppend && message.index >= log.committed {
@@ -495,10 +480,9 @@ impl RawRaft {
             is_available && entry.index <= log.committed && log.term(entry.index) != Ok(entry.term)
         });
         match differs {
-            Some(entry) if kind == MessageType::MsgAppend => Err(Halt::Contradiction {
-                index: entry.index,
-                term: entry.term,
-            }),
+            Some(entry) if kind == MessageType::MsgAppend => {
+                Err(Halt::Contradiction { index: entry.index, term: entry.term })
+            }
             _ => Ok(()),
         }
     }
@@ -597,12 +581,7 @@ impl RawRaft {
     /// Replication progress of the other members; valid only on the leader.
     pub(crate) fn progress(&self) -> Vec<PeerProgress> {
         let local_id = self.node.raft.id;
-        let others = self
-            .node
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, _)| **id != local_id);
+        let others = self.node.raft.prs().iter().filter(|(id, _)| **id != local_id);
         let others = others.map(|(id, progress)| PeerProgress {
             member: *id,
             matched: progress.matched,
@@ -678,10 +657,7 @@ impl RawRaft {
     }
 
     pub(crate) fn applied(&mut self, index: u64) {
-        assert!(
-            index <= self.committed(),
-            "only committed entries are applied"
-        );
+        assert!(index <= self.committed(), "only committed entries are applied");
         self.node.advance_apply_to(index);
         // Not `is_lone_voter`: a learner may be behind too.
         let is_alone = self.is_alone();

@@ -126,12 +126,7 @@ impl Reclaim {
             store.logged_versions(&mut self.after, max_versions, &mut |key, revision, at| {
                 if self.segments.contains(&at.segment) {
                     bytes += at.copy_bytes(key);
-                    live_values.push(LiveValue {
-                        store: id,
-                        key: key.clone(),
-                        revision,
-                        at,
-                    });
+                    live_values.push(LiveValue { store: id, key: key.clone(), revision, at });
                 }
                 bytes < max_bytes
             });

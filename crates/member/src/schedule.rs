@@ -112,14 +112,10 @@ pub fn last_freed_segment(checkpoints: &[Position]) -> u32 {
     let [older, newer] = checkpoints else {
         return 0;
     };
-    let value_segments: BTreeSet<u32> = older
-        .value_segments()
-        .chain(newer.value_segments())
-        .collect();
+    let value_segments: BTreeSet<u32> =
+        older.value_segments().chain(newer.value_segments()).collect();
     let mut candidates = (1..older.segment().min(newer.segment())).rev();
-    candidates
-        .find(|segment| !value_segments.contains(segment))
-        .unwrap_or(0)
+    candidates.find(|segment| !value_segments.contains(segment)).unwrap_or(0)
 }
 
 /// Approximate size of an entry in the log, in bytes.

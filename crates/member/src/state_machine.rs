@@ -229,10 +229,9 @@ impl LeaseEvent {
                 };
                 leases.iter().map(noted).collect()
             }
-            Operation::Mirror(Change::ResumeExpiry) => store
-                .paused_leases()
-                .map(|id| Self::Renewed { id })
-                .collect::<Vec<_>>(),
+            Operation::Mirror(Change::ResumeExpiry) => {
+                store.paused_leases().map(|id| Self::Renewed { id }).collect::<Vec<_>>()
+            }
             _ => Vec::new(),
         }
     }
@@ -430,9 +429,7 @@ impl StateMachine {
         entry: &Committed,
         values: &dyn Values,
         budget: &mut usize,
-        Applied {
-            outcomes, notice, ..
-        }: &mut Applied,
+        Applied { outcomes, notice, .. }: &mut Applied,
     ) -> Result<bool, Halt> {
         let index = entry.index;
         let history_len = |state: &ReplicatedState| {
@@ -457,10 +454,7 @@ impl StateMachine {
                 }
                 let started = self.start(&command, notice);
                 let position = position_of(entry);
-                (
-                    started,
-                    self.state.apply_slice(command, position, values, budget),
-                )
+                (started, self.state.apply_slice(command, position, values, budget))
             }
         };
         notice.changes += history_len(&self.state) - history_before;
@@ -543,9 +537,7 @@ impl StateMachine {
     /// Drops the values of these entries from memory: the log has them now.
     fn locate(&mut self, entries: &[Committed]) {
         if !entries.is_empty() {
-            let positions = entries
-                .iter()
-                .map(|entry| (entry.index as u32, position_of(entry)));
+            let positions = entries.iter().map(|entry| (entry.index as u32, position_of(entry)));
             let positions: BTreeMap<_, _> = positions.collect();
             self.state.locate(|entry| positions.get(&entry).copied());
         }
@@ -555,13 +547,8 @@ impl StateMachine {
     pub fn moved(&mut self, moved: impl IntoIterator<Item = (LiveValue, EntryAt)>) {
         for (value, to) in moved {
             // The copy has the same length and checksum.
-            let to = ValueAt {
-                segment: to.segment,
-                offset: to.offset,
-                ..value.at
-            };
-            self.state
-                .moved(value.store, &value.key, value.revision, to);
+            let to = ValueAt { segment: to.segment, offset: to.offset, ..value.at };
+            self.state.moved(value.store, &value.key, value.revision, to);
         }
     }
 
@@ -576,8 +563,7 @@ impl StateMachine {
             };
             let revision = i64::try_from(moved.revision).ok();
             if let Some(revision) = revision.and_then(Revision::from_wire) {
-                self.state
-                    .moved(StoreId(moved.store), &moved.key, revision, to);
+                self.state.moved(StoreId(moved.store), &moved.key, revision, to);
             }
         }
     }
@@ -644,22 +630,13 @@ impl StateMachine {
         // commands for joining, and must be able to replace one that never connects.
         let is_founder =
             |member: &MemberInfo| member.has_started() && member.storage.directory == 0;
-        let format = match (
-            state.has_had_tenants(),
-            state.members().values().any(is_founder),
-        ) {
+        let format = match (state.has_had_tenants(), state.members().values().any(is_founder)) {
             // A restored state has the first format, whatever its rows need.
             (true, _) => format.max(TENANT_FORMAT),
             (false, true) => format.max(JOIN_FORMAT),
             (false, false) => format,
         };
-        Ok(Self {
-            state,
-            applied,
-            time,
-            format,
-            ..Self::default()
-        })
+        Ok(Self { state, applied, time, format, ..Self::default() })
     }
 }
 

@@ -55,15 +55,9 @@ impl RaftStorage {
 
     /// Sets the initial state for the Raft library.
     pub(crate) fn begin(&mut self, hard: HardState, conf: ConfState, applied: u64) {
-        assert!(
-            self.start() <= applied,
-            "entries after the state are missing"
-        );
+        assert!(self.start() <= applied, "entries after the state are missing");
         assert!(applied <= hard.commit, "only committed entries are applied");
-        assert!(
-            hard.commit <= self.last(),
-            "a committed entry is in the log"
-        );
+        assert!(hard.commit <= self.last(), "a committed entry is in the log");
         (self.hard, self.conf, self.applied) = (hard, conf, applied);
     }
 
@@ -76,12 +70,8 @@ impl RaftStorage {
             self.logged = LoggedEntries::after((entry.index, entry.term));
             return;
         }
-        let entry = Entry {
-            index: entry.index,
-            term: entry.term,
-            data: entry.data,
-            ..Entry::default()
-        };
+        let entry =
+            Entry { index: entry.index, term: entry.term, data: entry.data, ..Entry::default() };
         self.append(entry, Some(location));
     }
 
@@ -111,9 +101,7 @@ impl RaftStorage {
 
     /// Appends an entry, and removes those at its index and after it.
     pub(crate) fn append(&mut self, entry: Entry, location: Option<EntryAt>) {
-        let at = self
-            .slot(entry.index)
-            .expect("only entries in memory are replaced");
+        let at = self.slot(entry.index).expect("only entries in memory are replaced");
         assert!(at <= self.slots.len(), "no gap in the log");
         // A new leader's entry replaces the conflicting ones.
         for replaced in self.slots.drain(at..) {
@@ -166,11 +154,7 @@ impl RaftStorage {
     /// Notes the applied index, and drops applied entries that exceed the memory limit. If there is
     /// no other member that could be behind, all are dropped.
     pub(crate) fn trim(&mut self, applied: u64, is_alone: bool) {
-        assert!(
-            self.applied <= applied,
-            "entry {} is applied already",
-            self.applied
-        );
+        assert!(self.applied <= applied, "entry {} is applied already", self.applied);
         self.applied = applied;
         let max_bytes = if is_alone { 0 } else { self.recent_bytes };
         while let Some(slot) = self.slots.front() {
@@ -208,10 +192,7 @@ impl RaftStorage {
 
 impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState {
-            hard_state: self.hard.clone(),
-            conf_state: self.conf.clone(),
-        })
+        Ok(RaftState { hard_state: self.hard.clone(), conf_state: self.conf.clone() })
     }
 
     fn entries(
@@ -278,12 +259,7 @@ mod tests {
         let limit = QUARANTINE_BYTES / data.len();
         storage.keep_more_entries();
         for index in 1..=10 * limit as u64 {
-            let entry = Entry {
-                index,
-                term: 1,
-                data: data.clone(),
-                ..Entry::default()
-            };
+            let entry = Entry { index, term: 1, data: data.clone(), ..Entry::default() };
             storage.append(entry, Some(EntryAt::default()));
             storage.trim(index, false);
         }

@@ -86,10 +86,7 @@ impl JobTimers {
         if planted!(ForgetsJobDeadlines) {
             return Self::default();
         }
-        Self {
-            deadlines: state.job_deadlines(),
-            ..Self::default()
-        }
+        Self { deadlines: state.job_deadlines(), ..Self::default() }
     }
 
     /// This member has begun to lead. Its proposals of an earlier term may be lost.
@@ -100,8 +97,7 @@ impl JobTimers {
 
     /// The jobs whose expiry is to be proposed now.
     pub(crate) fn take_expired(&mut self, now: ClusterTime) -> Vec<JobId> {
-        self.proposed
-            .retain(|id, _| self.deadlines.contains_key(id));
+        self.proposed.retain(|id, _| self.deadlines.contains_key(id));
         let mut expired = Vec::new();
         for (&id, &deadline) in &self.deadlines {
             if deadline.max(self.grace_end) <= now
@@ -121,10 +117,7 @@ mod tests {
     const JOB: JobId = JobId(7);
 
     fn timers(deadline: u64) -> JobTimers {
-        JobTimers {
-            deadlines: [(JOB, ClusterTime(deadline))].into(),
-            ..JobTimers::default()
-        }
+        JobTimers { deadlines: [(JOB, ClusterTime(deadline))].into(), ..JobTimers::default() }
     }
 
     #[test]
@@ -144,9 +137,6 @@ mod tests {
         assert_eq!(timers.take_expired(ClusterTime(100)), [JOB]);
         timers.take_over(ClusterTime(1_000));
         assert_eq!(timers.take_expired(ClusterTime(999 + JOB_GRACE_MS)), []);
-        assert_eq!(
-            timers.take_expired(ClusterTime(1_000 + JOB_GRACE_MS)),
-            [JOB]
-        );
+        assert_eq!(timers.take_expired(ClusterTime(1_000 + JOB_GRACE_MS)), [JOB]);
     }
 }

@@ -44,11 +44,7 @@ pub struct Sending {
 impl Sending {
     /// Starts with the current state. Nothing is purged until this ends or is dropped.
     pub fn begin(state_machine: &mut StateMachine, purpose: HoldPurpose) -> Self {
-        Self {
-            walk: Walk::begin(state_machine, purpose),
-            rows: 0,
-            versions: usize::MAX,
-        }
+        Self { walk: Walk::begin(state_machine, purpose), rows: 0, versions: usize::MAX }
     }
 
     /// The start of the stream.
@@ -96,9 +92,7 @@ impl Sending {
             // again.
             let (mut cursor, mut rows) = (self.walk.cursor.clone(), Vec::new());
             let mut take = |row: &[u8]| rows.push(Item::of(Bytes::copy_from_slice(row)));
-            let more = state_machine
-                .state()
-                .walk(&mut cursor, max_versions, &mut take);
+            let more = state_machine.state().walk(&mut cursor, max_versions, &mut take);
             let bytes: usize = rows.iter().map(Item::value_bytes).sum();
             // The size is known only after the walk. Try again with half as many versions.
             if max_versions > 1 && bytes > max_bytes {
@@ -141,12 +135,10 @@ impl Item {
     /// The versions whose values are in the log, and the locations of these.
     fn logged(&self) -> impl Iterator<Item = (&Key, &KeyVersion, &ValueAt)> {
         self.key_row.iter().flat_map(|(key, versions)| {
-            versions
-                .iter()
-                .filter_map(move |version| match &version.value {
-                    Value::Logged(at) => Some((key, version, at)),
-                    Value::Inline(_) | Value::Unsynced(_) => None,
-                })
+            versions.iter().filter_map(move |version| match &version.value {
+                Value::Logged(at) => Some((key, version, at)),
+                Value::Inline(_) | Value::Unsynced(_) => None,
+            })
         })
     }
 
@@ -189,12 +181,7 @@ fn read_value(kind: u8, read: &mut Read) -> Result<(CopiedValue, u32), DecodeErr
     let store = if kind == VALUE { 0 } else { read.u64()? };
     let (revision, crc) = (read.u64()?, read.u32()?);
     let (key, data) = (read.bytes()?, read.bytes()?);
-    let value = CopiedValue {
-        store,
-        key,
-        revision,
-        data,
-    };
+    let value = CopiedValue { store, key, revision, data };
     Ok((value, crc))
 }
 

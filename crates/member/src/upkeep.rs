@@ -112,8 +112,7 @@ impl StateLimits {
 
     #[inline]
     pub(crate) fn exceeds_quota(&self, bytes: u64, more: u64) -> bool {
-        self.quota_bytes
-            .is_some_and(|quota| bytes.saturating_add(more) > quota)
+        self.quota_bytes.is_some_and(|quota| bytes.saturating_add(more) > quota)
     }
 
     /// Whether an empty store would have space for `bytes`. A larger write raises no alarm:
@@ -202,8 +201,7 @@ impl Upkeep {
         let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
         let for_memory = local_bytes.map(|local_bytes| {
             let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
-            self.memory
-                .decide(now, state, (local_bytes, min_bytes), leads)
+            self.memory.decide(now, state, (local_bytes, min_bytes), leads)
         });
         if !self.limits_cluster(state) {
             return Vec::new();
@@ -238,11 +236,8 @@ impl Upkeep {
     ) -> Vec<Operation> {
         let store = state.default_store();
         // UPKEEP-4. Until there are tenants, older versions must read the alarm (TENANT-4).
-        self.default.quota_cause = if state.has_had_tenants() {
-            AlarmBy::Quota
-        } else {
-            AlarmBy::Member
-        };
+        self.default.quota_cause =
+            if state.has_had_tenants() { AlarmBy::Quota } else { AlarmBy::Member };
         let since = self.low_since.unwrap_or(now.monotonic);
         self.low_since = space.is_low_on_space.then_some(since);
         let is_foreign =
@@ -258,8 +253,7 @@ impl Upkeep {
         // UPKEEP-7: a full memory has the same effects as a full disk.
         space.is_low_on_space |= self.memory.usage.is_full;
         space.is_low_on_space &= self.limits_cluster(state);
-        self.default
-            .decide(now, (state, store), local_member, space)
+        self.default.decide(now, (state, store), local_member, space)
     }
 
     /// The same for the stores of the tenants. `refusals` has the size of the largest write that
@@ -276,23 +270,14 @@ impl Upkeep {
             self.tenants.retain(|id, _| state.get(*id).is_some());
             state.stores(StoreId(1)).collect::<Vec<_>>()
         } else {
-            refusals
-                .keys()
-                .filter_map(|id| Some((*id, state.get(*id)?)))
-                .collect::<Vec<_>>()
+            refusals.keys().filter_map(|id| Some((*id, state.get(*id)?))).collect::<Vec<_>>()
         };
         let mut commands = Vec::new();
         // Also a suspended tenant: its alarm must end once the operator has freed space.
-        let is_serving = |store: &Store| {
-            store
-                .tenant()
-                .is_some_and(|tenant| tenant.phase == Phase::Serving)
-        };
+        let is_serving =
+            |store: &Store| store.tenant().is_some_and(|tenant| tenant.phase == Phase::Serving);
         for (id, store) in due.into_iter().filter(|(_, store)| is_serving(store)) {
-            let (member, limits) = (
-                self.default.local_alarm.member,
-                self.default.limits.of(store),
-            );
+            let (member, limits) = (self.default.local_alarm.member, self.default.limits.of(store));
             let upkeep = self.tenants.entry(id);
             let upkeep = upkeep.or_insert_with(|| StoreUpkeep::new(member, limits, now.monotonic));
             upkeep.limits = limits;
@@ -343,10 +328,7 @@ impl StoreUpkeep {
         };
         Self {
             limits,
-            local_alarm: Alarm {
-                member,
-                kind: AlarmKind::NoSpace,
-            },
+            local_alarm: Alarm { member, kind: AlarmKind::NoSpace },
             quota_cause: AlarmBy::Member,
             was_low_on_space: false,
             refused_bytes: 0,
@@ -396,14 +378,8 @@ impl StoreUpkeep {
         };
         // The higher revision serves both purposes.
         let due = scheduled.max(history).filter(|_| can_compact(state, store));
-        let compaction = due.map(|revision| Operation::Compact {
-            revision: revision as i64,
-        });
-        alarm
-            .into_iter()
-            .chain(orphaned)
-            .chain(compaction)
-            .collect()
+        let compaction = due.map(|revision| Operation::Compact { revision: revision as i64 });
+        alarm.into_iter().chain(orphaned).chain(compaction).collect()
     }
 
     /// UPKEEP-3. It may have raised one while it was still an ordinary learner.
@@ -495,10 +471,7 @@ impl StoreUpkeep {
     fn scheduled_compaction(&mut self, now: Monotonic, latest: u64) -> Option<u64> {
         let (retention_ms, keep_at_least) = match self.limits.compaction {
             AutoCompaction::Off => return None,
-            AutoCompaction::Periodic {
-                retention,
-                keep_at_least,
-            } => (ms(retention), keep_at_least),
+            AutoCompaction::Periodic { retention, keep_at_least } => (ms(retention), keep_at_least),
             AutoCompaction::Revision { retention } => {
                 let is_due = now >= self.next_compaction;
                 return is_due.then(|| {
@@ -518,9 +491,8 @@ impl StoreUpkeep {
         }
         // Use the newest sample that is older than the retention.
         let mut old_enough = None;
-        while let Some((_, revision)) = self
-            .samples
-            .pop_front_if(|(taken, _)| now.0 - taken.0 >= retention_ms)
+        while let Some((_, revision)) =
+            self.samples.pop_front_if(|(taken, _)| now.0 - taken.0 >= retention_ms)
         {
             old_enough = Some(revision);
         }
@@ -542,10 +514,8 @@ impl StoreUpkeep {
         };
         // A tenant's history gets half of the memory that its keys leave. Its writes wait for this
         // compaction, so that advances even if the oldest revision has most of the changes.
-        let free_bytes = store
-            .limits()
-            .max(Limit::MemoryBytes)
-            .saturating_sub(store.live_memory_bytes());
+        let free_bytes =
+            store.limits().max(Limit::MemoryBytes).saturating_sub(store.live_memory_bytes());
         let for_memory = cut(store.history_memory_bytes(), free_bytes / 2).flatten();
         let for_memory =
             for_memory.map(|revision| revision.max(store.oldest().next()).min(store.revision()));

@@ -26,11 +26,7 @@ impl Text {
             let (_, help) = rest.strip_suffix(" |")?.rsplit_once(" | ")?;
             Some((name, help))
         });
-        Self {
-            text: String::new(),
-            name: String::new(),
-            helps: rows.collect(),
-        }
+        Self { text: String::new(), name: String::new(), helps: rows.collect() }
     }
 
     /// Begins a metric. [`Self::sample`] adds its values.

@@ -42,10 +42,6 @@ async fn send(source: &Source, action: AlarmAction) -> Result<Vec<AlarmMember>, 
         AlarmAction::Get => AlarmType::None,
         _ => AlarmType::Corrupt,
     };
-    let request = AlarmRequest {
-        action: action.into(),
-        member_id: OWNER,
-        alarm: alarm.into(),
-    };
+    let request = AlarmRequest { action: action.into(), member_id: OWNER, alarm: alarm.into() };
     Ok(source.client.request(request, true).await?.alarms)
 }

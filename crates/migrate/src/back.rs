@@ -60,11 +60,7 @@ pub(crate) async fn run(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> R
             }
         }
     };
-    race(
-        work,
-        leases::keep_alive(env, &renewer).map(|never| match never {}),
-    )
-    .await
+    race(work, leases::keep_alive(env, &renewer).map(|never| match never {})).await
 }
 
 /// Refuses clusters that have not been through a cut-over together. Returns whether the clients are
@@ -100,9 +96,7 @@ async fn stop(source: &Source, target: &Target) -> Result<(), String> {
     raised.map_err(
         |_| "cannot raise the alarm on etcd: rerun this command before its leases expire",
     )?;
-    source
-        .env
-        .note("etcd is read-only again. Rerun this command to continue");
+    source.env.note("etcd is read-only again. Rerun this command to continue");
     Ok(())
 }
 
@@ -144,9 +138,7 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
             command.with_flags("--abort --force")
         );
     }
-    source
-        .env
-        .note("the new cluster accepts writes, and etcd is read-only");
+    source.env.note("the new cluster accepts writes, and etcd is read-only");
     let repeat = if command.cut_over { cut_over } else { back };
     format!(
         "etcd is not up to date. To try again, run {repeat}. If you cannot fix the cause, restore \
@@ -227,9 +219,7 @@ async fn complete_return(
         return Err(Stop::Fail(replay::diverged_at(latest + 1)));
     }
     target.begin_attempt(status, latest).await?;
-    source
-        .env
-        .note("changes to users and roles are not copied back");
+    source.env.note("changes to users and roles are not copied back");
     Ok(())
 }
 
@@ -263,15 +253,8 @@ async fn compact(source: &Source, target: &Target, status: &StatusResponse) -> R
         target.compacted.set(etcd_compacted);
         return target.write(source, Vec::new(), target.revision()).await;
     }
-    let request = CompactionRequest {
-        revision: etcd_compacted.max(compacted),
-        physical: false,
-    };
-    let behind = if etcd_compacted < compacted {
-        &source.client
-    } else {
-        &target.client
-    };
+    let request = CompactionRequest { revision: etcd_compacted.max(compacted), physical: false };
+    let behind = if etcd_compacted < compacted { &source.client } else { &target.client };
     match behind.request(request, true).await {
         Err(error) if error.reason == Some(Reason::Compacted) => Ok(()),
         result => Ok(result.map(drop)?),

@@ -48,11 +48,8 @@ impl Backoff {
             self.revision.set(revision);
             self.reset();
         }
-        let (fast_retries, max_pause) = if command.verify {
-            (1, MAX_VERIFY_PAUSE)
-        } else {
-            (10, MAX_PAUSE)
-        };
+        let (fast_retries, max_pause) =
+            if command.verify { (1, MAX_VERIFY_PAUSE) } else { (10, MAX_PAUSE) };
         // An idle source has no new revisions, but its occasional disconnects must not add up.
         let since = self.following_since.take();
         if since.is_some_and(|since| now > since + max_pause) {

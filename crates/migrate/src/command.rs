@@ -9,16 +9,8 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_proto::shell;
 
 /// The flags of `--verify` repeat these, because clap waives `requires` for a flag in conflict.
-const NOT_WITH_VERIFY: [&str; 8] = [
-    "cut_over",
-    "back",
-    "abort",
-    "force",
-    "confirm_switch",
-    "from_tenant",
-    "prefix",
-    "with_v2",
-];
+const NOT_WITH_VERIFY: [&str; 8] =
+    ["cut_over", "back", "abort", "force", "confirm_switch", "from_tenant", "prefix", "with_v2"];
 
 /// Copy a running etcd cluster and keep the copy in sync until clients switch.
 ///
@@ -29,11 +21,7 @@ const NOT_WITH_VERIFY: [&str; 8] = [
 /// reads until the initial copy is complete. You can interrupt this command at any time and rerun
 /// it to resume. $TMPDIR needs enough space for an etcd snapshot.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
-#[command(
-    name = "quorate migrate",
-    bin_name = "quorate migrate",
-    disable_version_flag = true
-)]
+#[command(name = "quorate migrate", bin_name = "quorate migrate", disable_version_flag = true)]
 pub struct Migrate {
     /// Comma-separated client URLs of the etcd cluster.
     #[arg(long, value_name = "URLS", required_unless_present = "confirm_switch")]
@@ -133,12 +121,7 @@ pub struct Migrate {
     /// Comma-separated hidden v2 paths to copy.
     ///
     /// etcd does not list names that start with `_`.
-    #[arg(
-        long,
-        value_name = "PATHS",
-        value_delimiter = ',',
-        requires = "with_v2"
-    )]
+    #[arg(long, value_name = "PATHS", value_delimiter = ',', requires = "with_v2")]
     pub v2_hidden: Vec<String>,
     /// Do not copy v2 keys.
     #[arg(long)]

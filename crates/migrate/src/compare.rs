@@ -29,12 +29,7 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
     let new = request(if is_compacted { 0 } else { revision });
     let (old, new) = join(old, target.client.request(new, true)).await;
     let (old, new) = match new {
-        Err(error)
-            if matches!(
-                error.reason,
-                Some(Reason::FutureRevision | Reason::Compacted)
-            ) =>
-        {
+        Err(error) if matches!(error.reason, Some(Reason::FutureRevision | Reason::Compacted)) => {
             return Err(changed());
         }
         new => (old?, new?),
@@ -122,10 +117,7 @@ pub(crate) async fn visit_versions(
     while let Some(chunk) = chunks.try_next().await? {
         env.watchdog.step();
         latest = chunk.latest;
-        for (kv, sub) in chunk
-            .versions()
-            .filter(|(kv, _)| kv.mod_revision <= revision)
-        {
+        for (kv, sub) in chunk.versions().filter(|(kv, _)| kv.mod_revision <= revision) {
             if kv.mod_revision > current {
                 flush(std::mem::take(&mut writes));
                 current = kv.mod_revision;

@@ -45,10 +45,7 @@ pub(crate) async fn run(
     let (source, target, command) = pair.parts();
     // First, so that the target refuses writes and stale reads during the download.
     target.begin(latest.cluster_id, latest.revision).await?;
-    source.env.note(format_args!(
-        "reading a snapshot of {}",
-        command.source_name()
-    ));
+    source.env.note(format_args!("reading a snapshot of {}", command.source_name()));
     source.env.set_progress("reading a snapshot", 0, 0);
     let snapshot = source.snapshot().await?;
     // Before the keys, so that they are never readable without a login.
@@ -146,8 +143,7 @@ impl<S: LeaseTtls> Pipeline<'_, S> {
         let after = std::mem::replace(&mut self.sent, batch.revision);
         let room = target.window.get().bytes.checked_sub(batch.bytes);
         // COPY-1
-        self.wait_until(room.filter(|_| after >= self.serial_until))
-            .await?;
+        self.wait_until(room.filter(|_| after >= self.serial_until)).await?;
         self.in_flight_bytes += batch.bytes;
         self.in_flight.push_back(Box::pin(async move {
             let response = target.write_after(source, after, batch.writes, batch.revision);
@@ -212,11 +208,7 @@ impl Batcher {
     fn delete_keys(&mut self) {
         let next = self.batch.writes.last().map_or(0, |write| write.sub + 1);
         for (key, sub) in std::mem::take(&mut self.deleted).into_iter().zip(next..) {
-            let kv = KeyValue {
-                key,
-                mod_revision: self.gap,
-                ..KeyValue::default()
-            };
+            let kv = KeyValue { key, mod_revision: self.gap, ..KeyValue::default() };
             self.push(kv, sub);
         }
     }

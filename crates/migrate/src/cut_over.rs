@@ -145,9 +145,7 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
     }
     if !source.is_etcd_2 {
         alarm::raise(source).await?;
-        source
-            .env
-            .note("etcd now rejects v3 writes (CORRUPT alarm raised)");
+        source.env.note("etcd now rejects v3 writes (CORRUPT alarm raised)");
     }
     source
         .env
@@ -183,11 +181,7 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
         let reason = "v2 keys were migrated: add --with-v2";
         return Err(Stop::fail(reason));
     }
-    let end = if status.is_v2 {
-        End::Index(ended_at)
-    } else {
-        End::Revision(ended_at)
-    };
+    let end = if status.is_v2 { End::Index(ended_at) } else { End::Revision(ended_at) };
     report_end(target, command, end).await
 }
 

@@ -31,12 +31,7 @@ pub(crate) struct Env {
 impl Env {
     pub(crate) fn new(host: Rc<dyn Host>, limits: Limits) -> Self {
         let watchdog = Rc::new(Watchdog::new(host.clone()));
-        Self {
-            host,
-            limits,
-            watchdog,
-            progress: Rc::default(),
-        }
+        Self { host, limits, watchdog, progress: Rc::default() }
     }
 
     pub(crate) fn new_job_id(&self) -> u64 {
@@ -126,9 +121,7 @@ impl Env {
             return work.await;
         }
         let interrupted = shutdown.map(|()| "the cut-over was interrupted".to_owned());
-        let stalled = self
-            .watchdog
-            .stalled("the cut-over", command.stall_timeout());
+        let stalled = self.watchdog.stalled("the cut-over", command.stall_timeout());
         race(work, race(interrupted, stalled).map(Err)).await
     }
 }
@@ -148,12 +141,6 @@ fn with_our_flags(error: &str) -> String {
     error
         .replace("--endpoints", "the URL")
         .replace("--cacert", "--from-cacert or --to-cacert")
-        .replace(
-            "--cert and --key",
-            "--from-cert and --from-key, or --to-cert and --to-key",
-        )
-        .replace(
-            "user name is empty",
-            "user name is empty: use --from-user or --to-user",
-        )
+        .replace("--cert and --key", "--from-cert and --from-key, or --to-cert and --to-key")
+        .replace("user name is empty", "user name is empty: use --from-user or --to-user")
 }

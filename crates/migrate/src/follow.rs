@@ -131,11 +131,8 @@ fn take_ready(
             let (sub, kv) = (last.1, Some(kv));
             writes.push(Write { kv, sub });
         }
-        next = if bytes < target.env.limits.batch_bytes {
-            watch.next().now_or_never()
-        } else {
-            None
-        };
+        next =
+            if bytes < target.env.limits.batch_bytes { watch.next().now_or_never() } else { None };
     }
     Ok(writes)
 }

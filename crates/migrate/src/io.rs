@@ -143,12 +143,7 @@ impl Host for Process {
     }
 
     fn note(&self, text: &str) {
-        let _ = writeln!(
-            io::stderr(),
-            "{}: {}",
-            self.label,
-            quorate_net::redact(text)
-        );
+        let _ = writeln!(io::stderr(), "{}: {}", self.label, quorate_net::redact(text));
     }
 
     fn print(&self, text: &str) -> Result<(), String> {

@@ -162,11 +162,7 @@ impl Jobs {
 
 /// A request without arguments.
 pub(crate) fn request(action: Action, id: u64) -> ChangeJobRequest {
-    ChangeJobRequest {
-        action: action.into(),
-        id,
-        ..ChangeJobRequest::default()
-    }
+    ChangeJobRequest { action: action.into(), id, ..ChangeJobRequest::default() }
 }
 
 fn has_ended(error: &RequestError) -> bool {

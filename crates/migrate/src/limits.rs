@@ -47,11 +47,7 @@ impl Limits {
     /// The same for a target that is a tenant: the writes of other tenants wait for each batch.
     #[must_use]
     pub fn for_tenant(self) -> Self {
-        Self {
-            batch_bytes: self.batch_bytes.div_ceil(8),
-            in_flight_bytes: 1,
-            ..self
-        }
+        Self { batch_bytes: self.batch_bytes.div_ceil(8), in_flight_bytes: 1, ..self }
     }
 }
 

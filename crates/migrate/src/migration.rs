@@ -36,9 +36,7 @@ pub fn migrate<'a>(
     // The users and the v2 store of a shared etcd also belong to other prefixes.
     command.without_auth |= command.prefix.is_some();
     command.without_v2 |= command.prefix.is_some();
-    let limits = command
-        .target_tenant()
-        .map_or(limits, |_| limits.for_tenant());
+    let limits = command.target_tenant().map_or(limits, |_| limits.for_tenant());
     Box::pin(async move { execute(&command, &Env::new(host, limits), shutdown).await })
 }
 
@@ -68,11 +66,7 @@ async fn execute(
         }
     })?;
     let (source, target) = (&source, &target);
-    let pair = Pair {
-        source,
-        target,
-        command,
-    };
+    let pair = Pair { source, target, command };
     if command.abort {
         release::abort(pair).await
     } else if source.is_etcd_2 && command.verify {
@@ -157,9 +151,9 @@ async fn confirm_switch(target: &Target) -> Result<(), Stop> {
     }
     target.send(ResumeExpiryRequest {}, true).await?;
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
-    target.env.report(format_args!(
-        "{leases} copied leases and {ttls} copied v2 TTLs can now expire"
-    ))
+    target
+        .env
+        .report(format_args!("{leases} copied leases and {ttls} copied v2 TTLs can now expire"))
 }
 
 /// Copies what is missing, and follows the source until the cut-over.

@@ -119,23 +119,11 @@ impl Move<'_> {
         };
         // The source has committed, but a restore of the target has undone its preparation.
         let is_committed = has_left(&tenant);
-        let id = if is_committed {
-            tenant.job
-        } else {
-            env.new_job_id()
-        };
-        let start = async || {
-            self.new
-                .start(id, Kind::MoveIn, &tenant, &self.line())
-                .await
-        };
+        let id = if is_committed { tenant.job } else { env.new_job_id() };
+        let start = async || self.new.start(id, Kind::MoveIn, &tenant, &self.line()).await;
         let job = env.retry_step(start).await?;
         let target = &Target::new(self.new.store(id)?, env);
-        let transfer = Transfer::new(Pair {
-            source,
-            target,
-            command,
-        });
+        let transfer = Transfer::new(Pair { source, target, command });
         let copy = async || {
             self.current(&tenant).await?;
             transfer.copy().await
@@ -157,12 +145,10 @@ impl Move<'_> {
             // After a refusal, there is nothing to roll back.
             let hold = hold.inspect_err(|_| drop(self.hold.take()))?;
             let revision = self.old.renew_during(&hold, prepare).await?;
-            env.retry_step(async || self.commit(id, revision).await)
-                .await?;
+            env.retry_step(async || self.commit(id, revision).await).await?;
         }
         // MOVE-1
-        env.retry_step(async || self.deliver(id, Outcome::Done).await)
-            .await?;
+        env.retry_step(async || self.deliver(id, Outcome::Done).await).await?;
         Ok(true)
     }
 
@@ -241,12 +227,7 @@ impl Move<'_> {
         let discard = async || {
             self.settle().await?;
             // Only the copy of that job can still become the tenant.
-            let committed = self
-                .old
-                .tenant(name)
-                .await?
-                .filter(has_left)
-                .map(|tenant| tenant.job);
+            let committed = self.old.tenant(name).await?.filter(has_left).map(|tenant| tenant.job);
             let mut incoming = self.new.list(name, Kind::MoveIn).await?;
             incoming.retain(|job| job.outcome() == Outcome::Running);
             for job in incoming {
@@ -359,9 +340,7 @@ impl Move<'_> {
 
     async fn commit(&self, id: u64, revision: i64) -> Result<Job, Stop> {
         let commit = request(Action::Commit, id);
-        self.old
-            .change(ChangeJobRequest { revision, ..commit })
-            .await
+        self.old.change(ChangeJobRequest { revision, ..commit }).await
     }
 
     /// Ends the earlier attempts between both clusters. Returns whether one was committed.
@@ -475,17 +454,14 @@ impl Move<'_> {
             instance: job.instance,
             ..Tenant::default()
         };
-        self.old
-            .start(job.id, Kind::MoveOut, &tenant, &self.line())
-            .await
+        self.old.start(job.id, Kind::MoveOut, &tenant, &self.line()).await
     }
 
     /// Ends earlier attempts. Returns the source's tenant; `None` if it has moved to the target.
     async fn movable_tenant(&self) -> Result<Option<Tenant>, Stop> {
         let (name, has_moved) = (self.name, self.settle().await?);
         let copy = self.new.tenant(name).await?;
-        self.is_suspended
-            .set(copy.as_ref().is_some_and(|copy| copy.is_suspended));
+        self.is_suspended.set(copy.as_ref().is_some_and(|copy| copy.is_suspended));
         let Some(tenant) = self.old.tenant(name).await? else {
             let has_arrived = has_moved && copy.is_some_and(|copy| !has_left(&copy));
             return has_arrived.then_some(None).ok_or_else(|| self.no_tenant());
@@ -531,11 +507,7 @@ impl Move<'_> {
 
     /// The command that `quoratectl job list` shows.
     fn line(&self) -> String {
-        let flags = if self.command.cut_over {
-            "--cut-over"
-        } else {
-            ""
-        };
+        let flags = if self.command.cut_over { "--cut-over" } else { "" };
         self.command.line(flags)
     }
 }

@@ -18,12 +18,7 @@ impl<'a> Progress<'a> {
     /// Starts at `revision`.
     pub(crate) fn new(env: &'a Env, what: &'static str, revision: i64) -> Self {
         let now = env.host.now();
-        Self {
-            env,
-            what,
-            began: (now, revision),
-            printed_at: now,
-        }
+        Self { env, what, began: (now, revision), printed_at: now }
     }
 
     /// Prints the progress if the last line is old enough.
@@ -40,9 +35,8 @@ impl<'a> Progress<'a> {
             _ => String::new(),
         };
         let what = self.what;
-        self.env.note(format_args!(
-            "{what} revision {revision} of {latest}: {behind} behind{left}"
-        ));
+        self.env
+            .note(format_args!("{what} revision {revision} of {latest}: {behind} behind{left}"));
         self.began = (self.printed_at, revision);
     }
 }

@@ -235,11 +235,7 @@ async fn allow_writes(source: &Source, command: &Migrate) -> Result<(), Stop> {
     if !source.is_etcd_2 {
         alarm::clear(source).await?;
     }
-    if command.without_v2 {
-        Ok(())
-    } else {
-        v2::read_only::end(source).await
-    }
+    if command.without_v2 { Ok(()) } else { v2::read_only::end(source).await }
 }
 
 #[cfg(test)]

@@ -101,8 +101,7 @@ pub async fn restore(
             ..request(Action::Commit, id)
         };
         committed.set(Some(revision));
-        env.retry_step(async || jobs.change(commit.clone()).await)
-            .await?;
+        env.retry_step(async || jobs.change(commit.clone()).await).await?;
         Ok(Some(revision))
     };
     let interrupted = shutdown.map(|()| "the command was interrupted".to_owned());
@@ -137,9 +136,7 @@ async fn fill(target: &Target, snapshot: &Snapshot) -> Result<i64, Stop> {
 
 async fn copy_and_compare(target: &Target, snapshot: &Snapshot) -> Result<i64, Stop> {
     // The last revision is not known yet.
-    target
-        .begin(SOURCE, Revision::MAX_ASSIGNED.to_wire())
-        .await?;
+    target.begin(SOURCE, Revision::MAX_ASSIGNED.to_wire()).await?;
     users::copy(&snapshot.auth, target).await?;
     target.compacted.set(snapshot.compacted);
     copy::write(snapshot, target, snapshot, snapshot.revision, true).await?;
@@ -155,10 +152,7 @@ async fn copy_and_compare(target: &Target, snapshot: &Snapshot) -> Result<i64, S
 }
 
 async fn has_keys(target: &Target) -> Result<bool, Stop> {
-    let request = RangeRequest {
-        range_end: "\0".into(),
-        count_only: true,
-        ..RangeRequest::of("\0")
-    };
+    let request =
+        RangeRequest { range_end: "\0".into(), count_only: true, ..RangeRequest::of("\0") };
     Ok(target.client.request(request, true).await?.count > 0)
 }

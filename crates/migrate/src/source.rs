@@ -74,10 +74,7 @@ impl Source {
             Err(_) => {}
         }
         let version = self.client.request(StatusRequest {}, true).await?.version;
-        if ["3.0.", "3.1.", "3.2."]
-            .iter()
-            .any(|old| version.starts_with(old))
-        {
+        if ["3.0.", "3.1.", "3.2."].iter().any(|old| version.starts_with(old)) {
             Err(Stop::Fail(format!(
                 "etcd {version} cannot be compared with its copy: upgrade it to 3.3, or stop it \
                  and use `quorate util import`"
@@ -103,9 +100,7 @@ impl Source {
 
     /// Whether this key is to be copied.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
-        self.prefix
-            .as_ref()
-            .is_none_or(|prefix| key.starts_with(prefix))
+        self.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 
     /// A request for all keys with the prefix.
@@ -114,19 +109,12 @@ impl Source {
         let mut end = prefix.to_vec();
         // The prefix is UTF-8, so its last byte is not the highest one.
         end.last_mut().into_iter().for_each(|last| *last += 1);
-        RangeRequest {
-            range_end: end.into(),
-            ..RangeRequest::of(prefix)
-        }
+        RangeRequest { range_end: end.into(), ..RangeRequest::of(prefix) }
     }
 
     /// The number of those keys at `revision`, or at the latest one if that is 0.
     pub(crate) async fn count_prefix(&self, revision: i64) -> Result<i64, Stop> {
-        let request = RangeRequest {
-            revision,
-            count_only: true,
-            ..self.prefix_range()
-        };
+        let request = RangeRequest { revision, count_only: true, ..self.prefix_range() };
         Ok(self.client.request(request, true).await?.count)
     }
 
@@ -165,9 +153,7 @@ impl Source {
                 let prefix = prefix.clone();
                 Box::pin(read_all().map_ok(move |mut chunk| {
                     let has = |kv: &KeyValue| kv.key.starts_with(&prefix);
-                    chunk
-                        .writes
-                        .retain(|write| write.kv.as_ref().is_some_and(has));
+                    chunk.writes.retain(|write| write.kv.as_ref().is_some_and(has));
                     chunk
                 }))
             });
@@ -188,8 +174,7 @@ impl Source {
         let mut ids = self.client.lease_ids().await?;
         ids.retain(|id| only.as_ref().is_none_or(|only| only.contains(id)));
         forget_ended(&mut self.ttls.borrow_mut(), ids.iter().copied());
-        self.read_ttls(&ids, |known| is_last || known.is_none())
-            .await?;
+        self.read_ttls(&ids, |known| is_last || known.is_none()).await?;
         Ok(self.with_ttls(ids, EXPIRED_TTL_S))
     }
 
@@ -197,10 +182,7 @@ impl Source {
     async fn tenant_leases(&self) -> Result<Vec<Lease>, Stop> {
         let request = mirrorpb::StatusRequest { with_leases: true };
         let leases = self.client.request(request, true).await?.leases;
-        forget_ended(
-            &mut self.ttls.borrow_mut(),
-            leases.iter().map(|lease| lease.id),
-        );
+        forget_ended(&mut self.ttls.borrow_mut(), leases.iter().map(|lease| lease.id));
         let ttls = leases.iter().map(|lease| (lease.id, Some(lease.ttl)));
         self.ttls.borrow_mut().extend(ttls);
         Ok(leases)
@@ -258,10 +240,7 @@ impl LeaseTtls for Snapshot {
     async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
         let lease = |id| match self.leases.binary_search_by_key(&id, |lease| lease.id) {
             Ok(position) => self.leases[position],
-            Err(_) => Lease {
-                id,
-                ttl: MISSING_TTL_S,
-            },
+            Err(_) => Lease { id, ttl: MISSING_TTL_S },
         };
         Ok(ids.into_iter().map(lease).collect())
     }
@@ -269,11 +248,7 @@ impl LeaseTtls for Snapshot {
 
 /// Reads a key that rarely exists, at `revision`, or the latest if that is 0.
 fn one_key(revision: i64) -> RangeRequest {
-    RangeRequest {
-        revision,
-        keys_only: true,
-        ..RangeRequest::of("\0")
-    }
+    RangeRequest { revision, keys_only: true, ..RangeRequest::of("\0") }
 }
 
 /// Bounds the memory of a command that follows for weeks.

@@ -106,11 +106,7 @@ impl Target {
     }
 
     pub(crate) async fn begin(&self, source: u64, complete_at: i64) -> Result<(), Stop> {
-        let request = BeginRequest {
-            source,
-            complete_at,
-            attempt: 0,
-        };
+        let request = BeginRequest { source, complete_at, attempt: 0 };
         self.send(request, true).await.map(drop)
     }
 
@@ -122,11 +118,7 @@ impl Target {
     ) -> Result<(), Stop> {
         let (source, attempt) = (status.source, status.attempt.saturating_add(1));
         self.attempt.set(attempt);
-        let request = BeginRequest {
-            source,
-            complete_at,
-            attempt,
-        };
+        let request = BeginRequest { source, complete_at, attempt };
         match self.send(request, true).await {
             // An `End` in flight may have come first. The retry reads the status again.
             Err(Stop::Fail(reason)) => Err(Stop::Retry(reason)),
@@ -141,8 +133,7 @@ impl Target {
         writes: Vec<Write>,
         revision: i64,
     ) -> Result<(), Stop> {
-        self.write_after(source, self.revision(), writes, revision)
-            .await
+        self.write_after(source, self.revision(), writes, revision).await
     }
 
     /// The same, as soon as the requests in flight have brought the cluster to the revision
@@ -168,9 +159,7 @@ impl Target {
             after,
             revision,
             compacted: self.compacted.get(),
-            leases: source
-                .leases_of_keys(leases.into_iter().collect::<Vec<_>>())
-                .await?,
+            leases: source.leases_of_keys(leases.into_iter().collect::<Vec<_>>()).await?,
             writes,
         };
         let result = self.client.request(request, false).await;
@@ -204,20 +193,13 @@ impl Target {
         while nodes.peek().is_some() {
             let (after, mut writes, mut bytes) = (self.revision(), Vec::new(), 0);
             while let Some(write) = nodes.next_if(|_| bytes < self.env.limits.batch_bytes) {
-                let sizes = write
-                    .node
-                    .iter()
-                    .map(|node| node.path.len() + node.value.len());
+                let sizes = write.node.iter().map(|node| node.path.len() + node.value.len());
                 bytes += 32 + sizes.sum::<usize>();
                 let revision = after + 1 + writes.len() as i64;
                 writes.push(V2Write { revision, ..write });
             }
             let revision = after + writes.len() as i64;
-            let request = WriteV2Request {
-                after,
-                revision,
-                writes,
-            };
+            let request = WriteV2Request { after, revision, writes };
             self.send(request, false).await?;
             self.env.watchdog.copied(revision);
         }
@@ -232,11 +214,7 @@ impl Target {
     pub(crate) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
         let (revision, attempt) = (self.revision(), self.attempt.get());
         self.has_sent_end.set(true);
-        let request = EndRequest {
-            revision,
-            attempt,
-            ..v2
-        };
+        let request = EndRequest { revision, attempt, ..v2 };
         self.send(request, false).await?;
         self.env.watchdog.step();
         Ok(())

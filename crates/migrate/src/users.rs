@@ -61,8 +61,6 @@ pub(crate) async fn replace(auth: &Auth, target: &Target) -> Result<(), Stop> {
     target.send(request, true).await?;
     // The next connection logs in.
     target.client.disconnect();
-    target
-        .env
-        .note(format_args!("copied {users} users and {roles} roles"));
+    target.env.note(format_args!("copied {users} users and {roles} roles"));
     Ok(())
 }

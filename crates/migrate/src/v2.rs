@@ -150,11 +150,8 @@ pub(crate) async fn synchronize(pair: Pair<'_>) -> Result<(), Stop> {
     };
     let tree = read(source, command).await?;
     if tree.index > after {
-        let request = WriteV2Request {
-            after,
-            revision: tree.index,
-            writes: tree.changes(&copy, after),
-        };
+        let request =
+            WriteV2Request { after, revision: tree.index, writes: tree.changes(&copy, after) };
         target.send(request, false).await?;
         source.env.watchdog.copied(tree.index);
     }
@@ -166,9 +163,8 @@ pub(crate) async fn compare_and_end(pair: Pair<'_>) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let copy = Tree::read(api(target), true, &command.v2_hidden).await?;
     let tree = read(source, command).await?;
-    if let Some(path) = tree
-        .first_missing(&copy)
-        .or_else(|| copy.first_extra(&tree, 0..=i64::MAX, COPY_DELAY_S))
+    if let Some(path) =
+        tree.first_missing(&copy).or_else(|| copy.first_extra(&tree, 0..=i64::MAX, COPY_DELAY_S))
     {
         return Err(Stop::Fail(differs(path)));
     }
@@ -201,19 +197,12 @@ pub(crate) async fn copy_and_end(pair: Pair<'_>) -> Result<(), Stop> {
 pub(crate) async fn compare_ended(pair: Pair<'_>, delay_s: u64) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let root = Tree::read(Api::as_guest(&source.client), false, &[]).await?;
-    let paths: Vec<_> = root
-        .top_directories()
-        .chain(command.v2_hidden.clone())
-        .collect();
+    let paths: Vec<_> = root.top_directories().chain(command.v2_hidden.clone()).collect();
     let copy = Tree::read(api(target), false, &paths).await?;
     let tree = read(source, command).await?;
     let status = target.status().await?;
     // v2 also lists v3 keys, which are older than the copied v2 nodes, or were written later.
-    let copied = if status.is_v2 {
-        0..=i64::MAX
-    } else {
-        status.ended_at + 1..=status.copied_to
-    };
+    let copied = if status.is_v2 { 0..=i64::MAX } else { status.ended_at + 1..=status.copied_to };
     let extra = copy.first_extra(&tree, copied, delay_s);
     let extra = extra.filter(|_| !planted!(RepeatMissesV2Delete));
     if let Some(path) = tree.first_missing(&copy).or(extra) {
@@ -234,10 +223,7 @@ async fn read(source: &Source, command: &Migrate) -> Result<Tree, Stop> {
 }
 
 fn api(target: &Target) -> Api<'_> {
-    Api {
-        client: &target.client,
-        user: target.client.login(),
-    }
+    Api { client: &target.client, user: target.client.login() }
 }
 
 fn differs(path: &Bytes) -> String {
@@ -250,9 +236,9 @@ fn differs(path: &Bytes) -> String {
 
 fn report_equal(source: &Source, tree: &Tree, command: &Migrate) {
     for path in command.v2_hidden.iter().filter(|path| !tree.contains(path)) {
-        source.env.note(format_args!(
-            "warning: etcd has no v2 key {path:?} (listed in --v2-hidden)"
-        ));
+        source
+            .env
+            .note(format_args!("warning: etcd has no v2 key {path:?} (listed in --v2-hidden)"));
     }
     source.env.note(format_args!(
         "compared {} v2 keys and directories as of index {}",

@@ -45,12 +45,7 @@ pub(crate) struct Verifier<'a> {
 impl<'a> Verifier<'a> {
     pub(crate) fn new(pair: Pair<'a>, backoff: &'a Backoff) -> Self {
         let report = Report::new(pair.source.env.host.now());
-        Self {
-            pair,
-            report: RefCell::new(report),
-            due_at: Default::default(),
-            backoff,
-        }
+        Self { pair, report: RefCell::new(report), due_at: Default::default(), backoff }
     }
 
     /// Runs `copy` until `shutdown` resolves, and prints the reports. Fails unless the clusters

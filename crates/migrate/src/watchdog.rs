@@ -59,9 +59,7 @@ impl Watchdog {
     pub(crate) async fn stalled(&self, task: &str, timeout: Duration) -> String {
         let deadline = || self.state.borrow().progress_at + timeout;
         while self.host.now() < deadline() {
-            self.host
-                .sleep(deadline().saturating_sub(self.host.now()))
-                .await;
+            self.host.sleep(deadline().saturating_sub(self.host.now())).await;
         }
         let (seconds, error) = (timeout.as_secs(), self.state.borrow().error.clone());
         let cause = error.as_deref().unwrap_or(
@@ -82,10 +80,7 @@ impl Marks {
     fn copied(&mut self, revision: i64) -> bool {
         let is_new = revision > self.revision;
         if is_new {
-            *self = Self {
-                revision,
-                ..Self::default()
-            };
+            *self = Self { revision, ..Self::default() };
         }
         is_new
     }

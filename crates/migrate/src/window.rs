@@ -55,11 +55,8 @@ mod tests {
         let (mut window, mut overruns) = (Window::new(8 * MIB), 0);
         for _ in 0..10_000 {
             overruns += u32::from(window.bytes > 3 * MIB);
-            window = if window.bytes > 3 * MIB {
-                window.halved()
-            } else {
-                window.grown(MIB, 8 * MIB)
-            };
+            window =
+                if window.bytes > 3 * MIB { window.halved() } else { window.grown(MIB, 8 * MIB) };
         }
         assert_eq!(overruns, 5);
     }

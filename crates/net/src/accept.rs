@@ -116,11 +116,7 @@ impl<H: Handler> Port<H> {
             let chosen: Vec<Arc<OpenConnection>> = choosing.await.unwrap_or_default();
             chosen.iter().for_each(|open| self.evict(open));
             // If the first choices were too young, they will soon be old enough.
-            let pause = if chosen.is_empty() {
-                min_age / 5
-            } else {
-                EVICTION_INTERVAL
-            };
+            let pause = if chosen.is_empty() { min_age / 5 } else { EVICTION_INTERVAL };
             tokio::time::sleep(pause).await;
         }
     }
@@ -166,10 +162,9 @@ impl<H: Handler> Port<H> {
             },
         };
         let accepted = match scheme {
-            Scheme::Http | Scheme::Unix => Some(Accepted {
-                stream: Stream::Left(stream),
-                client: None,
-            }),
+            Scheme::Http | Scheme::Unix => {
+                Some(Accepted { stream: Stream::Left(stream), client: None })
+            }
             Scheme::Https | Scheme::Unixs => tokio::select! {
                 accepted = self.handshake(stream, registered, is_secret_only) => accepted,
                 () = shutdown(&mut stopping) => None,
@@ -198,10 +193,7 @@ impl<H: Handler> Port<H> {
         let (from, permit) = (registered.connection.address, registered.permit.clone());
         let turn = turn_of(Waiter::Network(registered.connection.network()));
         let in_progress = self.counters.handshakes.open();
-        let accepted = self
-            .tls
-            .accept(stream, from, self.role, is_secret_only, permit, turn)
-            .await;
+        let accepted = self.tls.accept(stream, from, self.role, is_secret_only, permit, turn).await;
         drop(in_progress);
         let results = &self.counters.tls;
         match &accepted {
@@ -235,10 +227,7 @@ impl<H: Handler> Port<H> {
 
     /// Whether to log this error: a refused member retries several times a second.
     fn is_new_error(&self, from: SocketAddr, error: Option<SecretError>) -> bool {
-        let mut recent = self
-            .handshake_errors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.handshake_errors.lock().unwrap_or_else(PoisonError::into_inner);
         recent.is_new((from.ip(), error), WARNING_INTERVAL, Instant::now())
     }
 }

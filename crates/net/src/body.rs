@@ -84,11 +84,7 @@ pub struct ArrivingBytes {
 impl ArrivingBytes {
     /// Starts to count the bytes of a new body.
     pub fn new(counters: &Arc<Counters>) -> Self {
-        Self {
-            counters: counters.clone(),
-            charge: MemoryCharge::current(),
-            bytes: 0,
-        }
+        Self { counters: counters.clone(), charge: MemoryCharge::current(), bytes: 0 }
     }
 
     /// Sets the number of bytes that are buffered for the body.
@@ -159,16 +155,10 @@ mod tests {
             let mut body = CONNECTION.sync_scope(open.clone(), || ArrivingBytes::new(&counters));
             body.set(bytes).ok().map(|()| body)
         };
-        let bodies: Vec<_> = (0..10_000)
-            .filter_map(|_| receive(&flooding, 1 << 20))
-            .collect();
+        let bodies: Vec<_> = (0..10_000).filter_map(|_| receive(&flooding, 1 << 20)).collect();
         assert_eq!(bodies.len(), 511);
         assert!(receive(&other, 1 << 20).is_some());
-        assert!(
-            ArrivingBytes::new(&counters)
-                .set(MAX_ARRIVING_BYTES as usize)
-                .is_ok()
-        );
+        assert!(ArrivingBytes::new(&counters).set(MAX_ARRIVING_BYTES as usize).is_ok());
         drop(bodies);
         assert_eq!(counters.charged_arriving_bytes.get(), 0);
         assert!(receive(&flooding, 511 << 20).is_some());

@@ -20,10 +20,7 @@ impl MemoryCharge {
     /// An empty charge for the connection that this task serves.
     pub fn current() -> Self {
         let connection = CONNECTION.try_with(|open| Some((open.account()?, open.id)));
-        Self {
-            connection: connection.ok().flatten(),
-            bytes: 0,
-        }
+        Self { connection: connection.ok().flatten(), bytes: 0 }
     }
 
     /// For a buffer that is older than its connection's account: finds that account once it

@@ -90,10 +90,8 @@ pub(crate) async fn serve<H: Handler>(
     mut stopping: watch::Receiver<bool>,
 ) {
     let Accepted { stream, client } = accepted;
-    open.is_tls
-        .store(matches!(stream, Stream::Right(_)), Relaxed);
-    open.has_proved_secret
-        .store(has_proved_secret(&stream), Relaxed);
+    open.is_tls.store(matches!(stream, Stream::Right(_)), Relaxed);
+    open.has_proved_secret.store(has_proved_secret(&stream), Relaxed);
     if let Some(client) = &client {
         let _ = open.common_name.set(client.common_name.clone());
     }
@@ -132,16 +130,8 @@ pub(crate) async fn serve<H: Handler>(
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
     });
-    let connection = Connection {
-        stream,
-        first,
-        client,
-        port,
-        handler,
-        stage,
-        head_timeout,
-        stopping,
-    };
+    let connection =
+        Connection { stream, first, client, port, handler, stage, head_timeout, stopping };
     // Over HTTP/1.1, closing the connection is the only way to fail a response that has begun.
     match (protocol, role) {
         (Protocol::Http2, _) if !connection.handler.accepts_http2() => {}

@@ -44,10 +44,7 @@ pub struct Counters {
 impl Counters {
     /// Lowers the limits on the bytes of incomplete requests and of unread responses, once.
     pub fn limit_buffers(&self, arriving_bytes: u64, unread_bytes: u64) {
-        let limits = (
-            arriving_bytes.min(MAX_ARRIVING_BYTES),
-            unread_bytes.min(MAX_UNREAD_BYTES),
-        );
+        let limits = (arriving_bytes.min(MAX_ARRIVING_BYTES), unread_bytes.min(MAX_UNREAD_BYTES));
         self.limits.get_or_init(|| limits);
     }
 
@@ -58,16 +55,12 @@ impl Counters {
 
     /// The limit on `arriving_bytes`.
     pub fn max_arriving_bytes(&self) -> u64 {
-        self.limits
-            .get()
-            .map_or(MAX_ARRIVING_BYTES, |limits| limits.0)
+        self.limits.get().map_or(MAX_ARRIVING_BYTES, |limits| limits.0)
     }
 
     /// The limit on `buffered_response_bytes`.
     pub fn max_unread_bytes(&self) -> u64 {
-        self.limits
-            .get()
-            .map_or(MAX_UNREAD_BYTES, |limits| limits.1)
+        self.limits.get().map_or(MAX_UNREAD_BYTES, |limits| limits.1)
     }
 }
 

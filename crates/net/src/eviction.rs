@@ -87,9 +87,8 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
     let mut counts: HashMap<_, usize> = HashMap::new();
     let mut account_counts: HashMap<_, usize> = HashMap::new();
     for open in connections {
-        *account_counts
-            .entry((open.is_unused, open.account))
-            .or_default() += usize::from(open.account.is_some());
+        *account_counts.entry((open.is_unused, open.account)).or_default() +=
+            usize::from(open.account.is_some());
         *counts.entry((open.is_unused, &open.owner)).or_default() += 1;
     }
     let protected = PROTECTED.min(connections.len() / 2);
@@ -108,9 +107,7 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
         )
     });
     let first_rank = ranks.clone().max();
-    let ranked = ranks
-        .enumerate()
-        .filter(|(_, rank)| Some(*rank) == first_rank);
+    let ranked = ranks.enumerate().filter(|(_, rank)| Some(*rank) == first_rank);
     // Newest first. The sort is stable, so connections with open requests keep that order.
     let mut chosen: Vec<usize> = ranked.map(|(index, _)| index).rev().collect();
     chosen.sort_by_key(|index| connections[*index].idle_since);
@@ -156,12 +153,7 @@ mod tests {
         assert_eq!(first(&unused), [2]);
         let flood = [(1, "a", "unused"), (2, "b", "unused"), (9, "a", "busy")];
         assert_eq!(first(&flood), [1]);
-        let idle = [
-            (1, "a", "idle"),
-            (1, "b", "active"),
-            (1, "b", "idle"),
-            (9, "b", "busy"),
-        ];
+        let idle = [(1, "a", "idle"), (1, "b", "active"), (1, "b", "idle"), (9, "b", "busy")];
         assert_eq!(first(&idle), [2]);
         let busy = [(2, "a", "idle"), (10, "b", "busy")];
         assert_eq!(first(&busy), [5]);

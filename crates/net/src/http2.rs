@@ -328,16 +328,8 @@ impl<H: Handler> Serving<H> {
         while let Ok(Some(event)) = self.http2.read(&mut input) {
             self.progress += 1;
             match event {
-                Event::Request {
-                    stream,
-                    request,
-                    ended,
-                } => self.request(stream, request, ended),
-                Event::Data {
-                    stream,
-                    data,
-                    ended,
-                } => self.receive(stream, data, ended),
+                Event::Request { stream, request, ended } => self.request(stream, request, ended),
+                Event::Data { stream, data, ended } => self.receive(stream, data, ended),
                 Event::Reset { stream } => {
                     self.expected.retain(|(expected, ..)| *expected != stream);
                     self.end(stream);

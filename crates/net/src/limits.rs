@@ -32,9 +32,7 @@ pub enum Role {
 }
 
 pub(crate) fn keepalive() -> socket2::TcpKeepalive {
-    socket2::TcpKeepalive::new()
-        .with_time(KEEPALIVE)
-        .with_interval(KEEPALIVE)
+    socket2::TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE)
 }
 
 /// Maximum number of connections to a port if the process may have `files` open files.
@@ -49,9 +47,7 @@ pub(crate) fn max_connections(role: Role, files: Option<u64>) -> usize {
             (files.saturating_sub(clients) / 4).clamp(1, MAX_UNAUTHENTICATED)
         }
     };
-    usize::try_from(connections)
-        .unwrap_or(usize::MAX)
-        .min(Semaphore::MAX_PERMITS)
+    usize::try_from(connections).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)
 }
 
 /// Maximum number of open files of this process; `None` for no limit.

@@ -61,10 +61,8 @@ impl Listener {
                 continue;
             }
             let bound = Self::bind_one(listen_url, urls, reuse_port);
-            let listener = bound.map_err(|error| ListenError {
-                url: listen_url.url.clone(),
-                error,
-            })?;
+            let listener =
+                bound.map_err(|error| ListenError { url: listen_url.url.clone(), error })?;
             listeners.push((listen_url, listener));
         }
         let listeners = listeners.into_iter();

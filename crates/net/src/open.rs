@@ -112,8 +112,7 @@ impl OpenConnection {
     /// The address for logs: that of an IPv4 client is not mapped to IPv6.
     pub fn address_text(&self) -> &str {
         let (ip, port) = (self.address.ip().to_canonical(), self.address.port());
-        self.address_text
-            .get_or_init(|| SocketAddr::new(ip, port).to_string())
+        self.address_text.get_or_init(|| SocketAddr::new(ip, port).to_string())
     }
 
     /// The client's address; for IPv6 its /64 network, because one machine may use all addresses
@@ -146,9 +145,7 @@ impl OpenConnection {
     /// If that account has no room for it.
     pub fn join(&self, account: &Arc<Account>) -> Result<(), Refusal> {
         let mut current = self.locked_account();
-        let has_joined = current
-            .as_ref()
-            .is_some_and(|current| current.id == account.id);
+        let has_joined = current.as_ref().is_some_and(|current| current.id == account.id);
         // ACCOUNTS-5: `remove` sets the flag before it takes this lock.
         if !has_joined && !self.is_closed.load(Relaxed) {
             // The accepting thread sets the task right after it has spawned it.
@@ -352,11 +349,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
 #[cfg(test)]
 pub(crate) fn connect_to(account: &Arc<Account>) -> Arc<OpenConnection> {
     static LAST_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-    let open = OpenConnection::new(
-        LAST_ID.fetch_add(1, Relaxed),
-        ([127, 0, 0, 1], 0).into(),
-        true,
-    );
+    let open = OpenConnection::new(LAST_ID.fetch_add(1, Relaxed), ([127, 0, 0, 1], 0).into(), true);
     let task = tokio::spawn(std::future::pending::<()>());
     open.task.set(task.abort_handle()).unwrap();
     open.join(account).unwrap();
@@ -375,9 +368,7 @@ mod tests {
         let (ledger, connections) = (Ledger::new(1 << 30), OpenConnections::default());
         let (anonymous, users) = (ledger.open(), ledger.open());
         let open = connections.add(([127, 0, 0, 1], 0).into(), true);
-        open.task
-            .set(tokio::spawn(async {}).abort_handle())
-            .unwrap();
+        open.task.set(tokio::spawn(async {}).abort_handle()).unwrap();
         open.join(&anonymous).unwrap();
         connections.remove(open.id);
         open.join(&users).unwrap();

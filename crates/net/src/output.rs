@@ -55,9 +55,7 @@ pub(crate) fn buffer_output<W>(write: W) -> (Buffered<W>, Arc<Output<W>>) {
         awaited: false,
         failed: None,
     };
-    let output = Arc::new(Output {
-        waiting: Mutex::new(waiting),
-    });
+    let output = Arc::new(Output { waiting: Mutex::new(waiting) });
     (Buffered(output.clone()), output)
 }
 
@@ -100,9 +98,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 
     fn waiting(&self) -> MutexGuard<'_, OutputState<W>> {
-        self.waiting
-            .lock()
-            .expect("nothing panics while it holds the output")
+        self.waiting.lock().expect("nothing panics while it holds the output")
     }
 }
 
@@ -117,11 +113,7 @@ pub(crate) struct Paced<B, W> {
 
 impl<B, W> Paced<B, W> {
     pub(crate) fn new(body: B, output: Arc<Output<W>>) -> Self {
-        Self {
-            body,
-            output,
-            is_given: false,
-        }
+        Self { body, output, is_given: false }
     }
 }
 
@@ -218,9 +210,7 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
         } else if self.buffer.capacity() == 0 {
             self.buffer.reserve(KEEP_BYTES.max(len));
         }
-        slices
-            .iter()
-            .for_each(|slice| self.buffer.extend_from_slice(slice));
+        slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
         Poll::Ready(Ok(len))
     }
 
@@ -324,17 +314,10 @@ mod tests {
     #[test]
     fn the_output_of_one_poll_is_one_write() {
         let mut context = Context::from_waker(Waker::noop());
-        let (mut connection, output) = buffer_output(Socket {
-            room: 1 << 20,
-            ..Socket::default()
-        });
+        let (mut connection, output) = buffer_output(Socket { room: 1 << 20, ..Socket::default() });
         for word in ["one ", "two ", "three"] {
             assert!(put(&mut connection, word.as_bytes()).is_ready());
-            assert!(
-                Pin::new(&mut connection)
-                    .poll_flush(&mut context)
-                    .is_ready()
-            );
+            assert!(Pin::new(&mut connection).poll_flush(&mut context).is_ready());
         }
         assert!(output.waiting().write.taken.is_empty());
         output.write_out(&mut context);
@@ -368,11 +351,7 @@ mod tests {
             sent.extend_from_slice(&piece[..len]);
         }
         output.waiting().write.room = usize::MAX;
-        assert!(
-            Pin::new(&mut connection)
-                .poll_shutdown(&mut context)
-                .is_ready()
-        );
+        assert!(Pin::new(&mut connection).poll_shutdown(&mut context).is_ready());
         assert!(output.waiting().write.taken == sent, "O1");
     }
 
@@ -404,15 +383,10 @@ mod tests {
     #[test]
     fn the_next_write_to_a_broken_socket_fails() {
         let mut context = Context::from_waker(Waker::noop());
-        let (mut connection, output) = buffer_output(Socket {
-            broken: true,
-            ..Socket::default()
-        });
+        let (mut connection, output) = buffer_output(Socket { broken: true, ..Socket::default() });
         assert!(put(&mut connection, b"lost").is_ready());
         output.write_out(&mut context);
-        let Poll::Ready(Err(error)) = put(&mut connection, b"more") else {
-            panic!("no error")
-        };
+        let Poll::Ready(Err(error)) = put(&mut connection, b"more") else { panic!("no error") };
         assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }
 }

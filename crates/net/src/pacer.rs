@@ -44,10 +44,7 @@ impl PacedWaker {
         // Reuse the wrapper while the task is the same, to avoid an allocation per poll.
         let known = self.0.take().filter(|(known, _)| known.will_wake(task));
         let new = || {
-            let paced = PacedWake {
-                task: task.clone(),
-                pacer: Pacer::of_thread(),
-            };
+            let paced = PacedWake { task: task.clone(), pacer: Pacer::of_thread() };
             (task.clone(), Arc::new(paced).into())
         };
         &self.0.insert(known.unwrap_or_else(new)).1
@@ -84,11 +81,7 @@ impl Running {
             });
             // Wake outside the lock, which other threads need to queue their wake-ups.
             batch.drain(..).for_each(Waker::wake);
-            if has_more {
-                yield_now().await
-            } else {
-                self.0.notify.notified().await
-            }
+            if has_more { yield_now().await } else { self.0.notify.notified().await }
         }
     }
 }
@@ -123,10 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_later_task_overtakes_thousands_of_paced_ones_and_all_are_woken() {
-        let (wakers, served) = (
-            Arc::new(Mutex::new(Vec::new())),
-            Arc::new(AtomicUsize::new(0)),
-        );
+        let (wakers, served) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)));
         let mut streams = tokio::task::JoinSet::new();
         for _ in 0..100 * BATCH {
             let (mut wakers, served) = (Some(wakers.clone()), served.clone());

@@ -35,12 +35,10 @@ pub(crate) fn catch_future<F: Future>(
     counters: &Counters,
     mut work: Pin<&mut F>,
 ) -> impl Future<Output = Option<F::Output>> {
-    poll_fn(
-        move |context| match catch(counters, || work.as_mut().poll(context)) {
-            Ok(polled) => polled.map(Some),
-            Err(_) => Poll::Ready(None),
-        },
-    )
+    poll_fn(move |context| match catch(counters, || work.as_mut().poll(context)) {
+        Ok(polled) => polled.map(Some),
+        Err(_) => Poll::Ready(None),
+    })
 }
 
 /// Drops the state of a request that panicked, such that its destructors see the panic. They then

@@ -101,9 +101,7 @@ mod tests {
         let writing = tokio::spawn(async move { write.write_all(&sent).await });
         let (protocol, first) = detect(&mut read).await?;
         let mut all = Vec::new();
-        Rewind::new(first, read, Stage::new())
-            .read_to_end(&mut all)
-            .await?;
+        Rewind::new(first, read, Stage::new()).read_to_end(&mut all).await?;
         writing.await??;
         assert_eq!(all, input, "PROTOCOL-1");
         Ok(protocol)

@@ -59,10 +59,7 @@ fn push_url<'a>(mut text: &'a str, out: &mut String) -> &'a str {
     let host = authority.split(',').next().unwrap_or_default();
     // Skip the colons inside a bracketed IPv6 address.
     let port = host.rsplit(']').next().and_then(|end| end.split_once(':'));
-    let is_port = |port: &str| {
-        port.trim_end_matches(['.', ':', ';', ')', '\''])
-            .parse::<u16>()
-    };
+    let is_port = |port: &str| port.trim_end_matches(['.', ':', ';', ')', '\'']).parse::<u16>();
     // What is not a port may be a password with characters that should have been escaped.
     let user_end = match port {
         Some((_, port)) if is_port(port).is_err() => text.lines().next().unwrap_or(text).rfind('@'),
@@ -106,23 +103,11 @@ mod tests {
     #[test]
     fn user_information_and_queries_are_masked() {
         for (text, expected) in [
-            (
-                "GET http://u:secret@h:1/p failed",
-                "GET http://***@h:1/p failed",
-            ),
+            ("GET http://u:secret@h:1/p failed", "GET http://***@h:1/p failed"),
             ("https://token@h", "https://***@h"),
-            (
-                "\"http://u:s/e c?r@e#t@h:1\": invalid",
-                "\"http://***@h:1\": invalid",
-            ),
-            (
-                "PUT https://h/p?sig=secret&a=b in 1s",
-                "PUT https://h/p?*** in 1s",
-            ),
-            (
-                "a=http://u:s@h:1,b=http://v:t@i",
-                "a=http://***@h:1,b=http://***@i",
-            ),
+            ("\"http://u:s/e c?r@e#t@h:1\": invalid", "\"http://***@h:1\": invalid"),
+            ("PUT https://h/p?sig=secret&a=b in 1s", "PUT https://h/p?*** in 1s"),
+            ("a=http://u:s@h:1,b=http://v:t@i", "a=http://***@h:1,b=http://***@i"),
             ("at u:secret@h:1,v:t@i:2", "at u:***@h:1,v:***@i:2"),
             ("--address=u:secret@h:1", "--address=u:***@h:1"),
         ] {

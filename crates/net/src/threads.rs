@@ -171,10 +171,7 @@ impl WakeUps {
             let task = context.waker();
             let known = wakers.take().filter(|(known, _)| known.will_wake(task));
             let new = || {
-                let batched = Arc::new(ConnectionWaker {
-                    task: task.clone(),
-                    home: self.clone(),
-                });
+                let batched = Arc::new(ConnectionWaker { task: task.clone(), home: self.clone() });
                 (task.clone(), batched.into())
             };
             let (_, batched) = wakers.insert(known.unwrap_or_else(new));

@@ -103,10 +103,7 @@ pub struct HeadTimeout {
 impl HeadTimeout {
     /// Also limits the time between two requests.
     pub(crate) fn with_silence() -> Self {
-        Self {
-            limits_silence: true,
-            ..Self::default()
-        }
+        Self { limits_silence: true, ..Self::default() }
     }
 
     /// Ready once the limit is exceeded. Call it after each poll of the connection.
@@ -134,9 +131,7 @@ impl HeadTimeout {
             return Poll::Pending;
         }
         // Created lazily: most requests arrive in one piece, and never need a timer.
-        let timer = self
-            .timer
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(HEAD_TIMEOUT)));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEAD_TIMEOUT)));
         timer.as_mut().poll(context)
     }
 }

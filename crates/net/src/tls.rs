@@ -130,12 +130,7 @@ impl Tls {
         }
         let mut tls = Self {
             clients: clients.map(Arc::new),
-            peers: Arc::new(Endpoint::open(
-                "peer-",
-                &settings.peers,
-                settings,
-                generated,
-            )?),
+            peers: Arc::new(Endpoint::open("peer-", &settings.peers, settings, generated)?),
             secrets: secret_file.map(JoinSecrets::open).transpose()?,
             reloaders: Vec::new(),
             thread: Thread::default(),
@@ -149,10 +144,7 @@ impl Tls {
     /// # Errors
     /// [`TlsError`].
     pub fn outgoing(transport: Transport) -> Result<Arc<Self>, TlsError> {
-        let settings = Settings {
-            peers: transport,
-            ..Settings::default()
-        };
+        let settings = Settings { peers: transport, ..Settings::default() };
         Self::load(&settings, Path::new(""), [&[], &[]])
     }
 
@@ -195,10 +187,7 @@ impl Tls {
         };
         let (mut stream, socket, client) = self.thread.run(work).await??;
         stream.get_mut().0.join(socket)?;
-        Ok(Accepted {
-            stream: Stream::Right(Box::new(stream.into())),
-            client,
-        })
+        Ok(Accepted { stream: Stream::Right(Box::new(stream.into())), client })
     }
 
     /// Connects to a member, over TLS if its URL is https. Both certificates are verified. A member
@@ -256,9 +245,7 @@ impl Tls {
     /// of the join secret are not among them: each handshake has new ones. Reads no file.
     pub fn certificates(&self) -> Vec<CertificateFile> {
         let endpoints = self.clients.iter().chain([&self.peers]);
-        endpoints
-            .flat_map(|endpoint| endpoint.certificates())
-            .collect()
+        endpoints.flat_map(|endpoint| endpoint.certificates()).collect()
     }
 
     /// Warnings about certificates that are not valid for the hosts that this member advertises to

@@ -143,9 +143,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             // This thread has never served a tenant, so skip the accounting.
             return serving.as_mut().poll(context);
         };
-        let id = account
-            .as_ref()
-            .map_or(ledger.operator, |account| account.id);
+        let id = account.as_ref().map_or(ledger.operator, |account| account.id);
         let now = ledger.now();
         let step = time.next_step(now, open.has_keep_alives.load(Relaxed));
         if waiting.is_none() && ledger.with(|accounts| accounts.pace(id, step)) != Pace::Free {
@@ -166,11 +164,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             time.add(now, duration);
         }
         // The first request of a connection selects its tenant within this slice.
-        ledger.charge_slice(
-            open.account().map_or(id, |account| account.id),
-            step,
-            duration,
-        );
+        ledger.charge_slice(open.account().map_or(id, |account| account.id), step, duration);
         LEDGER.set(Some(ledger));
         polled
     });
@@ -206,11 +200,7 @@ async fn await_slice(
 /// new connection for each request, a tenant would otherwise never rest. A client that
 /// reconnects to renew a lease skips the rest, as it did on its previous connection.
 pub async fn await_rest(is_keep_alive: bool) {
-    let step = if is_keep_alive {
-        Step::KeepAlive
-    } else {
-        Step::Connection
-    };
+    let step = if is_keep_alive { Step::KeepAlive } else { Step::Connection };
     let pace = |account: Arc<Account>| account.with(|accounts, id| accounts.pace(id, step));
     if !matches!(current_account().map(pace), Some(Pace::Resting(_))) {
         return;
@@ -234,11 +224,7 @@ pub fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
 
 /// Lets others run if this task has had its share. For loops whose steps never wait.
 pub async fn share_thread() {
-    if is_slice_over() {
-        yield_now().await
-    } else {
-        consume_budget().await
-    }
+    if is_slice_over() { yield_now().await } else { consume_budget().await }
 }
 
 /// Whether the connection that is being polled must leave its further calls for the next poll.
@@ -275,11 +261,7 @@ pub async fn response_room() {
 pub async fn while_room<T>(read: impl Future<Output = T>) -> Option<T> {
     let mut read = pin!(read);
     let gated = poll_fn(|context| {
-        if has_response_room() {
-            read.as_mut().poll(context).map(Some)
-        } else {
-            Poll::Ready(None)
-        }
+        if has_response_room() { read.as_mut().poll(context).map(Some) } else { Poll::Ready(None) }
     });
     gated.await
 }
@@ -399,11 +381,9 @@ mod tests {
             accounts.charge_step(quiet.id, Step::Connection, Duration::ZERO, true);
             accounts.charge_step(resting.id, Step::Connection, hour, true);
         });
-        for (account, is_keep_alive, is_served) in [
-            (&quiet, false, true),
-            (&resting, false, false),
-            (&resting, true, true),
-        ] {
+        for (account, is_keep_alive, is_served) in
+            [(&quiet, false, true), (&resting, false, false), (&resting, true, true)]
+        {
             SLICE_END.set(Some(Instant::now() + hour));
             let rest = await_rest(is_keep_alive);
             let mut request = pin!(CONNECTION.scope(connect_to(account), rest));

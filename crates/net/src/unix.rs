@@ -33,10 +33,7 @@ impl Listener {
             }
             bound => bound,
         };
-        Ok(Self {
-            socket: bound?,
-            path: path.to_owned(),
-        })
+        Ok(Self { socket: bound?, path: path.to_owned() })
     }
 
     /// Accepts a connection.

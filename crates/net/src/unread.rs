@@ -52,9 +52,7 @@ impl Unread {
             self.counters.buffered_response_bytes.take(before as u64);
             if self.charge.attach() {
                 self.counters.charged_response_bytes.add(bytes as u64);
-                self.counters
-                    .charged_response_bytes
-                    .take(self.charge.bytes());
+                self.counters.charged_response_bytes.take(self.charge.bytes());
                 self.charge.set(bytes as u64);
             }
         }
@@ -66,9 +64,7 @@ impl Unread {
 
     /// Whether each connection is limited to one response.
     pub(crate) fn is_limited(&self) -> bool {
-        self.charge
-            .is_tight()
-            .unwrap_or_else(|| self.has_reached(1, 0))
+        self.charge.is_tight().unwrap_or_else(|| self.has_reached(1, 0))
     }
 
     /// Whether the connections without a tenant have reached this multiple of their limit, without
@@ -85,9 +81,7 @@ impl Unread {
             return Poll::Pending;
         }
         while self.charge.has_account() || !self.has_reached(2, self.bytes as u64) {
-            let stalled = self
-                .stalled
-                .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
+            let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
             ready!(stalled.as_mut().poll(context));
             self.stalled = None;
             // A stalled client is tolerated as long as memory is not short.
@@ -120,9 +114,7 @@ mod tests {
             let account = ledger.open();
             (0..count).map(move |_| crate::open::connect_to(&account))
         };
-        let all: Vec<_> = connect(1)
-            .chain([1_000; 8].into_iter().flat_map(connect))
-            .collect();
+        let all: Vec<_> = connect(1).chain([1_000; 8].into_iter().flat_map(connect)).collect();
         let respond = |open: &Arc<crate::OpenConnection>| {
             let mut unread = Unread::new(&counters);
             crate::CONNECTION.sync_scope(open.clone(), || unread.set(4 << 20));

@@ -77,11 +77,7 @@ impl Url {
         if let Some((scheme, path)) = unix(text) {
             return match path {
                 "" => Err(UrlError::NoSocket(text.to_owned())),
-                path => Ok(Self {
-                    scheme,
-                    host: path.to_owned(),
-                    port: 0,
-                }),
+                path => Ok(Self { scheme, host: path.to_owned(), port: 0 }),
             };
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
@@ -183,11 +179,7 @@ fn split_host_port(authority: &str) -> Option<(&str, u16)> {
 impl fmt::Display for Url {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}://{}", self.scheme, self.host)?;
-        if self.scheme.is_unix() {
-            Ok(())
-        } else {
-            write!(out, ":{}", self.port)
-        }
+        if self.scheme.is_unix() { Ok(()) } else { write!(out, ":{}", self.port) }
     }
 }
 
@@ -260,44 +252,17 @@ mod tests {
             "unix:///run/q.sock",
             "unixs://q.sock:1",
         ] {
-            assert_eq!(
-                Url::parse(text).map(|url| url.to_string()),
-                Ok(text.to_owned())
-            );
+            assert_eq!(Url::parse(text).map(|url| url.to_string()), Ok(text.to_owned()));
         }
         for (text, reason) in [
-            (
-                "127.0.0.1:2379",
-                "URL scheme must be http, https, unix, or unixs",
-            ),
-            (
-                "ftp://127.0.0.1:1",
-                "URL scheme must be http, https, unix, or unixs",
-            ),
-            (
-                "http://127.0.0.1",
-                "URL address does not have the form \"host:port\"",
-            ),
-            (
-                "http://::1:2379",
-                "URL address does not have the form \"host:port\"",
-            ),
-            (
-                "http://[::1:2379",
-                "URL address does not have the form \"host:port\"",
-            ),
-            (
-                "http://a:70000",
-                "URL address does not have the form \"host:port\"",
-            ),
-            (
-                "http://a:+1",
-                "URL address does not have the form \"host:port\"",
-            ),
-            (
-                "http://u@a:1",
-                "URL address does not have the form \"host:port\"",
-            ),
+            ("127.0.0.1:2379", "URL scheme must be http, https, unix, or unixs"),
+            ("ftp://127.0.0.1:1", "URL scheme must be http, https, unix, or unixs"),
+            ("http://127.0.0.1", "URL address does not have the form \"host:port\""),
+            ("http://::1:2379", "URL address does not have the form \"host:port\""),
+            ("http://[::1:2379", "URL address does not have the form \"host:port\""),
+            ("http://a:70000", "URL address does not have the form \"host:port\""),
+            ("http://a:+1", "URL address does not have the form \"host:port\""),
+            ("http://u@a:1", "URL address does not have the form \"host:port\""),
             ("http://a:1/x", "URL must not contain a path"),
             ("http://a:1?q", "URL must not contain a path"),
             ("unix://", "URL must contain the path of a unix socket"),
@@ -330,14 +295,8 @@ mod tests {
     #[test]
     fn a_listen_url_needs_an_ip_address_or_localhost() {
         let bind = |text| ListenUrl::from_url(Url::parse(text).unwrap());
-        assert_eq!(
-            bind("http://localhost:7").unwrap().address.to_string(),
-            "127.0.0.1:7"
-        );
-        assert_eq!(
-            bind("http://[::1]:7").unwrap().address.to_string(),
-            "[::1]:7"
-        );
+        assert_eq!(bind("http://localhost:7").unwrap().address.to_string(), "127.0.0.1:7");
+        assert_eq!(bind("http://[::1]:7").unwrap().address.to_string(), "[::1]:7");
         let error = bind("http://foo.bar:23").expect_err("refused").to_string();
         assert_eq!(error, "expected IP in URL for binding (http://foo.bar:23)");
     }

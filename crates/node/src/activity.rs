@@ -67,9 +67,7 @@ impl Activity {
     pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
         let names = self.state.view(|state_machine| {
             let members = state_machine.membership().members().values();
-            members
-                .map(|member| (member.id, name_of(member)))
-                .collect::<Vec<_>>()
+            members.map(|member| (member.id, name_of(member))).collect::<Vec<_>>()
         });
         let members = names.await.into_iter().map(async |(id, name)| {
             let activity = self.of_member(id, request).await;
@@ -79,11 +77,7 @@ impl Activity {
                 error: error.to_string(),
                 ..MemberActivity::default()
             });
-            MemberActivity {
-                id,
-                name,
-                ..activity
-            }
+            MemberActivity { id, name, ..activity }
         });
         let mut members = join_all(members).await;
         members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -60,11 +60,7 @@ impl AuditLog {
             lines.drain(|lines| file.append(lines));
             drop(end);
         })?;
-        Ok(Self {
-            prefixes: config.prefixes.clone(),
-            queue,
-            ended,
-        })
+        Ok(Self { prefixes: config.prefixes.clone(), queue, ended })
     }
 
     /// Waits until the remaining lines are written, unless the file blocks. Later lines are lost.
@@ -132,11 +128,7 @@ pub(crate) struct PendingWrite {
 
 impl PendingWrite {
     pub(crate) fn new(log: Arc<AuditLog>, client: Client, operation: Operation) -> Self {
-        Self {
-            log,
-            write: Write::new(client, operation),
-            is_finished: false,
-        }
+        Self { log, write: Write::new(client, operation), is_finished: false }
     }
 
     /// Logs the write.

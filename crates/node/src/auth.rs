@@ -77,20 +77,12 @@ impl Caller {
             let text = String::from_utf8_lossy(text);
             Arc::from(text.strip_prefix("Bearer ").unwrap_or(&text))
         });
-        Self {
-            token,
-            certificate: certificate.cloned(),
-            identity: None,
-            is_untrusted: false,
-        }
+        Self { token, certificate: certificate.cloned(), identity: None, is_untrusted: false }
     }
 
     /// This member itself, which may do everything.
     pub fn member() -> Self {
-        Self {
-            identity: Some(Requester::Member),
-            ..Self::default()
-        }
+        Self { identity: Some(Requester::Member), ..Self::default() }
     }
 
     /// The same caller, who stays this user when its token expires. For calls that wait. The
@@ -254,21 +246,16 @@ impl Identities {
         // As in etcd, a token takes precedence over the certificate, even if the token is invalid.
         let Some(token) = &caller.token else {
             let certificate = caller.certificate.as_ref();
-            return Some(
-                match certificate.and_then(|certificate| self.user_of(certificate)) {
-                    Some(name) => Requester::User {
-                        name: name.clone(),
-                        revision: auth.revision(),
-                    },
-                    None => Requester::Anonymous,
-                },
-            );
+            return Some(match certificate.and_then(|certificate| self.user_of(certificate)) {
+                Some(name) => Requester::User { name: name.clone(), revision: auth.revision() },
+                None => Requester::Anonymous,
+            });
         };
         let found = match &self.tokens {
             Tokens::None | Tokens::Operator(..) => None,
-            Tokens::Simple(tokens) => tokens
-                .user(token)
-                .filter(|(name, revision)| auth.is_logged_in(name, *revision)),
+            Tokens::Simple(tokens) => {
+                tokens.user(token).filter(|(name, revision)| auth.is_logged_in(name, *revision))
+            }
             Tokens::Jwt(jwt) => jwt.user(token, (self.tenant, self.instance)),
         };
         found.map(|(name, revision)| Requester::User { name, revision })

@@ -70,12 +70,7 @@ impl Backups {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
         // Read this before listing the backup, or a concurrent upload would look like missing data.
-        let uploaded = self
-            .progress
-            .lock()
-            .status(self.started.elapsed(), wall_clock())
-            .end
-            .index;
+        let uploaded = self.progress.lock().status(self.started.elapsed(), wall_clock()).end.index;
         let mut verified = quorate_backup::verify(&location.open()?.newest()?, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);

@@ -32,9 +32,7 @@ impl MemoryBudget {
     /// The flag, or else the limit of the process's control group or machine.
     pub fn of(config: &Config) -> Self {
         Self {
-            bytes: config
-                .memory_limit_bytes
-                .unwrap_or_else(quorate_os::memory_limit_bytes),
+            bytes: config.memory_limit_bytes.unwrap_or_else(quorate_os::memory_limit_bytes),
             max_request_bytes: config.max_request_bytes,
         }
     }
@@ -93,10 +91,7 @@ mod tests {
     fn two_states_and_the_queues_fit_into_any_budget() {
         for bytes in [32 << 20, 256 << 20, 1 << 40, u64::MAX] {
             let max_request_bytes = 3 << 19;
-            let budget = MemoryBudget {
-                bytes,
-                max_request_bytes,
-            };
+            let budget = MemoryBudget { bytes, max_request_bytes };
             let rest = bytes - PROCESS_BYTES - 2 * budget.state_bytes();
             assert!(rest >= bytes / 4 && budget.state_bytes() >= bytes / 8);
             assert!(budget.queue_bytes() as u64 > 4 * max_request_bytes);

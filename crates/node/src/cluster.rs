@@ -127,15 +127,11 @@ impl Handover<'_> {
     /// cluster need not wait for an election timeout when this member stops.
     pub async fn hand_over(self) {
         // With no successor, waiting would only delay the shutdown.
-        if !self
-            .0
-            .with_member(|member, now| member.consensus().successors(now).is_empty())
-        {
+        if !self.0.with_member(|member, now| member.consensus().successors(now).is_empty()) {
             self.0.inbox.step(Input::HandOver);
             let local_id = self.0.process.member_id();
             let is_over = |leader| leader != Some(local_id);
-            self.wait_for_leader(is_over, self.0.process.config().election_timeout)
-                .await;
+            self.wait_for_leader(is_over, self.0.process.config().election_timeout).await;
         }
     }
 
@@ -143,8 +139,7 @@ impl Handover<'_> {
     /// time.
     pub async fn transfer(self, member: u64, within: Duration) -> bool {
         self.0.inbox.step(Input::Transfer { member });
-        self.wait_for_leader(|leader| leader == Some(member), within)
-            .await
+        self.wait_for_leader(|leader| leader == Some(member), within).await
     }
 
     async fn wait_for_leader(

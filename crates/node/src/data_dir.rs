@@ -157,9 +157,7 @@ fn is_auxiliary(name: &OsStr) -> bool {
 pub(crate) fn move_aside(path: &Path, member: u64) -> io::Result<PathBuf> {
     // An outdated copy of one member may be moved aside more than once.
     let mut names = (1..u32::MAX).map(|number| format!("{MOVED}{member:x}-{number}"));
-    let name = names
-        .find(|name| !path.join(name).exists())
-        .unwrap_or_default();
+    let name = names.find(|name| !path.join(name).exists()).unwrap_or_default();
     // This directory records the intent: after a crash, the next start completes the move.
     fs::create_dir(path.join(format!("{name}{MOVING}")))?;
     sync(path)?;
@@ -176,9 +174,7 @@ pub(crate) fn finish_interrupted(path: &Path) -> io::Result<()> {
     let files = files.filter(|name| !is_auxiliary(name));
     let moving = entries.iter().find_map(|entry| {
         let name = entry.file_name().into_string().ok()?;
-        let moved = name
-            .strip_suffix(MOVING)
-            .filter(|name| name.starts_with(MOVED))?;
+        let moved = name.strip_suffix(MOVING).filter(|name| name.starts_with(MOVED))?;
         Some((entry.path(), path.join(moved)))
     });
     let has = |name| path.join(name).exists();
@@ -331,10 +327,7 @@ mod tests {
         fs::write(path.join(IDENTITY), "second").unwrap();
         finish_interrupted(path).unwrap();
         assert_eq!(read("removed-ab-1/identity"), "first");
-        assert_eq!(
-            read("removed-ab-2/identity") + &read("removed-ab-2/1.log"),
-            "secondlog"
-        );
+        assert_eq!(read("removed-ab-2/identity") + &read("removed-ab-2/1.log"), "secondlog");
         check_unused(path).unwrap();
     }
 

@@ -86,9 +86,7 @@ impl EventLoop {
     /// Runs until the member stops, then syncs the log and ends its thread.
     pub(super) async fn run(mut self, mut driver: Driver, mut stop: oneshot::Receiver<()>) {
         // A corrupt log can put the member in quarantine from the start.
-        let quarantine = self
-            .cluster
-            .with_member(|member, _| member.consensus().quarantine());
+        let quarantine = self.cluster.with_member(|member, _| member.consensus().quarantine());
         self.set_quarantine(quarantine);
         unlocked(|unlocked| self.link(unlocked)).await;
         let inbox = self.inbox.clone();
@@ -109,9 +107,7 @@ impl EventLoop {
                 break;
             }
             let turn = |unlocked: &mut Unlocked| {
-                catch_unwind(AssertUnwindSafe(|| {
-                    self.turn(&mut driver, unlocked, is_tick)
-                }))
+                catch_unwind(AssertUnwindSafe(|| self.turn(&mut driver, unlocked, is_tick)))
             };
             match unlocked(turn).await {
                 Ok(Ok(false)) => continue,
@@ -244,21 +240,12 @@ impl EventLoop {
         let admission = &self.peers.admission;
         let (peers, role, others) = admission.decide_with(unlocked, |handshake, view| {
             let membership = view.state_machine.membership();
-            let others = membership
-                .members()
-                .keys()
-                .filter(|id| **id != local_id)
-                .count();
-            let role = membership
-                .members()
-                .get(&local_id)
-                .map(|member| member.role);
+            let others = membership.members().keys().filter(|id| **id != local_id).count();
+            let role = membership.members().get(&local_id).map(|member| member.role);
             (handshake.peers(view), role, others)
         });
         // A new member is not in its own state until it has caught up.
-        self.state
-            .role
-            .store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
+        self.state.role.store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
         self.inbox.lock().others = others;
         let ids = peers.iter().map(|(member, _)| *member);
         self.process.metrics().peers.set_members(ids.clone());
@@ -309,10 +296,6 @@ impl EventLoop {
     ) -> Option<Arc<WriteTimes>> {
         self.process.tracer()?;
         let synced = self.turns.sync_times.take(batch.last()?.index);
-        Some(Arc::new(WriteTimes {
-            synced,
-            apply_began,
-            applied: apply_began + took,
-        }))
+        Some(Arc::new(WriteTimes { synced, apply_began, applied: apply_began + took }))
     }
 }

@@ -172,10 +172,8 @@ impl StoreHandle {
     /// Waits until the member refuses new requests, or the store is closed. Long-lived requests
     /// then end.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (member, store) = (
-            self.0.reader.inbox.closed(),
-            self.scope().closed(self.0.reader.is_operator),
-        );
+        let (member, store) =
+            (self.0.reader.inbox.closed(), self.scope().closed(self.0.reader.is_operator));
         async move {
             tokio::select! {
                 () = member => {}
@@ -260,9 +258,7 @@ impl StoreHandle {
     /// respond may have a small disk, so it counts as 0.
     pub async fn longest_command(&self) -> u64 {
         let members = self.member_list().await;
-        let reports = members
-            .iter()
-            .map(|member| self.0.inspector.status_of(member.id));
+        let reports = members.iter().map(|member| self.0.inspector.status_of(member.id));
         let lengths = join_all(reports).await.into_iter().map(|report| {
             let status = report.and_then(|report| report.status);
             status.map_or(0, |status| status.longest_command)

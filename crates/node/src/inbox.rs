@@ -193,10 +193,7 @@ impl Inbox {
     pub(crate) async fn halted(&self) -> String {
         let mut stopped = self.stopped.subscribe();
         let reason = stopped.wait_for(Option::is_some).await;
-        reason
-            .ok()
-            .and_then(|reason| reason.clone())
-            .unwrap_or_default()
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     /// Waits until the member refuses new requests; long-lived requests then end.

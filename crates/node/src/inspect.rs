@@ -140,10 +140,7 @@ impl Inspector {
     /// The status of any member; `None` if it does not answer within a second.
     pub async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
         if member == self.process.member_id() {
-            return Some(PeerStatus {
-                status: Some(self.local_status().await),
-                clock_ahead_ms: 0,
-            });
+            return Some(PeerStatus { status: Some(self.local_status().await), clock_ahead_ms: 0 });
         }
         if !self.links.is_up(member) {
             return None;
@@ -152,18 +149,12 @@ impl Inspector {
         // Older versions respond only to requests with an id.
         let request = [0; size_of::<i64>()];
         let deadline = Instant::now() + TIMEOUT.min(self.process.config().election_timeout);
-        let response = self
-            .links
-            .request(member, RequestKind::Status, &request, deadline)
-            .await?;
+        let response = self.links.request(member, RequestKind::Status, &request, deadline).await?;
         // An empty response means "unsupported", but would decode as a status of all zeros.
         let status = (!response.is_empty()).then(|| MemberStatus::decode(response).ok());
         let status = status.flatten();
         let clock = status.as_ref().map_or(0, |status| status.clock);
-        Some(PeerStatus {
-            clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0),
-            status,
-        })
+        Some(PeerStatus { clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0), status })
     }
 
     pub(crate) async fn encoded_status(self: &Arc<Self>) -> Option<Bytes> {
@@ -186,9 +177,7 @@ impl Inspector {
             db_size_in_use: live_bytes,
             quota: config.quota_bytes.unwrap_or(0),
             disk_free: free_bytes.unwrap_or(0),
-            is_disk_short: self
-                .disk_reserve()
-                .is_some_and(|reserve| reserve.is_low_on_space),
+            is_disk_short: self.disk_reserve().is_some_and(|reserve| reserve.is_low_on_space),
             is_memory_short: self.shortages().is_memory_full(),
             has_replica_flag: config.is_replica,
             quarantine: self.state.quarantine().map(describe).unwrap_or_default(),
@@ -200,9 +189,7 @@ impl Inspector {
             longest_command: self.space.longest_entry as u64,
             backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
-            work_problems: (self.background().problems.into_iter())
-                .map(work_problem)
-                .collect(),
+            work_problems: (self.background().problems.into_iter()).map(work_problem).collect(),
             refusals: self.refusals(),
             memory,
             disk,
@@ -230,32 +217,17 @@ impl Inspector {
         let capacity = |total, used, limit| {
             let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
             let limit_sum = limits.reduce(u64::saturating_add)?;
-            Some(Capacity {
-                total,
-                used,
-                limit_sum,
-            })
+            Some(Capacity { total, used, limit_sum })
         };
-        let (memory, network) = (
-            self.shortages().memory_use(),
-            &self.process.metrics().network,
-        );
+        let (memory, network) = (self.shortages().memory_use(), &self.process.metrics().network);
         let disk = self.directory_bytes().zip(free_bytes);
         let connections = network.connections.count() as u64;
         [
             capacity(memory.max_keys_bytes, memory.keys_bytes, Limit::MemoryBytes),
             disk.and_then(|(used, free)| {
-                capacity(
-                    used + free,
-                    used.max(memory.stored_bytes),
-                    Limit::QuotaBytes,
-                )
+                capacity(used + free, used.max(memory.stored_bytes), Limit::QuotaBytes)
             }),
-            capacity(
-                network.connections_bound.get(),
-                connections,
-                Limit::Connections,
-            ),
+            capacity(network.connections_bound.get(), connections, Limit::Connections),
         ]
     }
 

@@ -87,20 +87,14 @@ mod tests {
     const ELECTION: Duration = Duration::from_secs(1);
 
     fn status(leader: Option<u64>) -> Status {
-        Status {
-            leader,
-            ..Status::default()
-        }
+        Status { leader, ..Status::default() }
     }
 
     #[test]
     fn a_stalled_member_has_lost_the_leader_that_it_hears() {
         let leadership = Leadership::default();
         for is_stalled in [false, true, false] {
-            let status = Status {
-                is_stalled,
-                ..status(Some(1))
-            };
+            let status = Status { is_stalled, ..status(Some(1)) };
             leadership.note(status, Instant::now(), ELECTION);
             assert_eq!(*leadership.is_lost.borrow(), is_stalled);
         }
@@ -132,9 +126,6 @@ mod tests {
         leadership.note(status(None), start + Duration::from_secs(9), ELECTION);
         leadership.note(status(Some(2)), found, ELECTION);
         let blames = |ms| leadership.was_between(start + Duration::from_millis(ms), ELECTION);
-        assert_eq!(
-            [7_900, 8_100, 9_900, 10_100].map(blames),
-            [false, true, true, false]
-        );
+        assert_eq!([7_900, 8_100, 9_900, 10_100].map(blames), [false, true, true, false]);
     }
 }

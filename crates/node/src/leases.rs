@@ -39,8 +39,7 @@ impl Leases {
     /// The ids of all leases, in the order in which they expire.
     pub fn leases_by_end(&self) -> Vec<i64> {
         let store = self.store();
-        self.cluster
-            .with_member(|member, _| member.consensus().leases_by_end(store))
+        self.cluster.with_member(|member, _| member.consensus().leases_by_end(store))
     }
 
     /// Renews one or more leases together. Returns the time of each; `None` if it is unknown or
@@ -116,8 +115,7 @@ impl Leases {
     }
 
     fn ask(&self, call: &mut LeaseCall) -> LeaseStep {
-        self.cluster
-            .with_member(|member, now| call.ask(member.consensus_mut(), now))
+        self.cluster.with_member(|member, now| call.ask(member.consensus_mut(), now))
     }
 
     async fn propose(&self, operation: Operation) -> Result<Option<Reply>, Unavailable> {
@@ -130,9 +128,7 @@ impl Leases {
 
     /// The response to another member, whose request has the ids of the leases.
     pub(crate) fn respond(&self, query: LeaseQuery, store: StoreId, mut request: Read) -> Bytes {
-        let leases: Vec<_> = std::iter::from_fn(|| request.i64().ok())
-            .take(MAX_RENEWALS)
-            .collect();
+        let leases: Vec<_> = std::iter::from_fn(|| request.i64().ok()).take(MAX_RENEWALS).collect();
         self.cluster
             .with_member(|member, now| query.respond(member.consensus_mut(), now, store, &leases))
     }

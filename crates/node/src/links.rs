@@ -76,10 +76,7 @@ impl Links {
         let mut links = self.links();
         let mut old = std::mem::take(&mut *links);
         for member in members {
-            let new = || Outbox {
-                member,
-                ..Outbox::default()
-            };
+            let new = || Outbox { member, ..Outbox::default() };
             // Reuse existing outboxes: their connection tasks hold references to them.
             links.insert(member, old.remove(&member).unwrap_or_else(|| new().into()));
         }
@@ -118,10 +115,7 @@ impl Links {
         frame.u8(kind as u8);
         frame.extend_from_slice(request);
         self.send(member, REQUEST, frame.into());
-        tokio::time::timeout_at(deadline.into(), response)
-            .await
-            .ok()?
-            .ok()
+        tokio::time::timeout_at(deadline.into(), response).await.ok()?.ok()
     }
 
     /// Passes a response to the task that waits in [`Self::request`].
@@ -131,9 +125,7 @@ impl Links {
 
     pub fn is_up(&self, member: u64) -> bool {
         let links = self.links();
-        links
-            .get(&member)
-            .is_some_and(|link| link.queue().up_since.is_some())
+        links.get(&member).is_some_and(|link| link.queue().up_since.is_some())
     }
 
     /// Whether the link has been up since `at`.
@@ -215,10 +207,7 @@ mod tests {
     #[test]
     fn queue_is_written_in_pieces_and_breaks_the_link_when_it_is_full() {
         let (links, member) = (Links::default(), 1);
-        let outbox = Arc::new(Outbox {
-            member,
-            ..Outbox::default()
-        });
+        let outbox = Arc::new(Outbox { member, ..Outbox::default() });
         outbox.queue().up_since = Some(Instant::now());
         links.links().insert(member, outbox.clone());
         let frame = Bytes::from(vec![0; WRITE_BYTES / 2]);

@@ -30,11 +30,7 @@ pub struct Largest<T> {
 impl<T> Largest<T> {
     /// Keeps up to `limit` items; not 0.
     pub fn new(limit: usize) -> Self {
-        Self {
-            limit,
-            items: Vec::new(),
-            min_weight: None,
-        }
+        Self { limit, items: Vec::new(), min_weight: None }
     }
 
     /// Adds an item, which is created only if it may stay.

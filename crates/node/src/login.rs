@@ -58,10 +58,7 @@ impl Logins {
     /// # Errors
     /// [`IdentifyError`].
     pub async fn identify(&self, caller: &Caller) -> Result<Requester, IdentifyError> {
-        let known = || {
-            self.reader
-                .view(|store| self.identities.of(caller, store.auth()))
-        };
+        let known = || self.reader.view(|store| self.identities.of(caller, store.auth()));
         if !self.identities.is_enabled() {
             // This member may not know yet that authentication was enabled. Without a leader, its
             // own state decides.
@@ -154,11 +151,7 @@ impl Logins {
             }
             Tokens::Simple(_) => auth::random_token(),
         };
-        let login = Login {
-            user: name,
-            token,
-            revision,
-        };
+        let login = Login { user: name, token, revision };
         // Replicate the token, so that the client can use it on every member.
         let operation = Operation::Auth(Change::Login(login));
         let done = self.proposer.propose(&Requester::Member, operation).await;

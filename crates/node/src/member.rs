@@ -58,8 +58,7 @@ impl SharedMember {
         let status = consensus.status();
         self.term.store(status.term, Ordering::Release);
         self.is_stalled.store(status.is_stalled, Ordering::Relaxed);
-        self.reads_at_once
-            .store(consensus.reads_at_once(), Ordering::Release);
+        self.reads_at_once.store(consensus.reads_at_once(), Ordering::Release);
         result
     }
 }

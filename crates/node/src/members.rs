@@ -37,10 +37,7 @@ impl Members {
     /// This member's status for other servers with `--join`: for the response to `caller`, or for
     /// a request.
     pub async fn server_status(&self, caller: Option<&ServerStatus>) -> ServerStatus {
-        let name_and_urls = (
-            self.process.config().name.clone(),
-            self.admission.peer_urls().await,
-        );
+        let name_and_urls = (self.process.config().name.clone(), self.admission.peer_urls().await);
         self.admission
             .decide(|handshake, view| join::member_status(handshake, view, name_and_urls, caller))
             .await
@@ -48,16 +45,12 @@ impl Members {
 
     /// Whether a peer or a leader is missing, so that other servers should be asked.
     pub async fn is_searching(&self) -> bool {
-        self.admission
-            .decide(|_, view| join::is_searching(view))
-            .await
+        self.admission.decide(|_, view| join::is_searching(view)).await
     }
 
     /// The URLs at which the other members were last seen or recorded.
     pub async fn peer_urls(&self) -> Vec<String> {
-        let peers = self
-            .admission
-            .decide(|handshake, view| handshake.peers(view));
+        let peers = self.admission.decide(|handshake, view| handshake.peers(view));
         peers.await.into_iter().flat_map(|(_, urls)| urls).collect()
     }
 
@@ -136,11 +129,7 @@ impl Members {
     pub fn addition(&self, urls: &[Url], is_learner: bool) -> MemberChange {
         MemberChange::Add {
             peer_urls: urls.iter().map(Url::to_string).collect(),
-            role: if is_learner {
-                Role::Learner
-            } else {
-                Role::Joining
-            },
+            role: if is_learner { Role::Learner } else { Role::Joining },
             max_learners: u32::try_from(self.process.config().max_learners).unwrap_or(u32::MAX),
         }
     }

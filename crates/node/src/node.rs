@@ -65,16 +65,7 @@ pub(crate) struct Base {
 impl Node {
     /// Creates the parts, each from those below it.
     pub(crate) fn new(base: Base) -> Self {
-        let Base {
-            process,
-            inbox,
-            state,
-            space,
-            tls,
-            member,
-            backlog,
-            handshake,
-        } = base;
+        let Base { process, inbox, state, space, tls, member, backlog, handshake } = base;
         let scope = state.scopes.default.clone();
         let identities = scope.identities.clone();
         let links = Arc::new(Links::default());

@@ -79,22 +79,12 @@ impl Running {
     /// If the directory has no member: see [`MemberDir::create_member`].
     pub async fn start(config: Config, dir: MemberDir, tls: Arc<Tls>) -> Result<Self, OpenError> {
         let began = Instant::now();
-        let MemberDir {
-            disk,
-            lock,
-            journal: config_of_journal,
-            identity,
-            has_state,
-            others,
-        } = dir;
+        let MemberDir { disk, lock, journal: config_of_journal, identity, has_state, others } = dir;
         let mut identity = identity.expect("the caller has created a member");
         // Check this before replaying or contacting peers: a member that lost data must not vote.
         if is_outdated(&disk)? {
             let marker = config.data_dir.join(OUTDATED_MARKER).display().to_string();
-            return Err(OpenError::Outdated(
-                marker,
-                WipeAdvice::new(&config.data_dir),
-            ));
+            return Err(OpenError::Outdated(marker, WipeAdvice::new(&config.data_dir)));
         }
         let audit_log = config.audit.as_ref().map(|audit| {
             let path = audit.path.display().to_string();
@@ -160,12 +150,7 @@ impl Running {
         }
         if config.is_replica {
             startup = startup.becoming_replica();
-            if opened
-                .state_machine
-                .membership()
-                .voters()
-                .any(|id| id == identity.member)
-            {
+            if opened.state_machine.membership().voters().any(|id| id == identity.member) {
                 tracing::warn!(
                     "--replica is ignored because this member is a voter; remove it from the \
                      cluster first"
@@ -186,11 +171,7 @@ impl Running {
         let segment_bytes = config_of_journal.segment_bytes;
         let schedule = opened.schedule(segment_bytes.into());
         let settings = settings(&config, &identity, budget);
-        let boot = if is_forced {
-            opened.boot_alone(settings)
-        } else {
-            opened.boot(settings)
-        };
+        let boot = if is_forced { opened.boot_alone(settings) } else { opened.boot(settings) };
         let sizes = Sizes {
             segment_bytes,
             checkpoint_growth: u64::from(segment_bytes / 2),
@@ -198,19 +179,9 @@ impl Running {
             purge_changes: PURGE_CHANGES,
         };
         let local_member = Member::new(boot, sizes, schedule)?;
-        let Opened {
-            journal,
-            state_machine,
-            ..
-        } = opened;
-        let times = DiskTimes {
-            log: log_times,
-            checkpoints: checkpoint_times,
-        };
-        let local_alarm = Alarm {
-            member: identity.member,
-            kind: AlarmKind::NoSpace,
-        };
+        let Opened { journal, state_machine, .. } = opened;
+        let times = DiskTimes { log: log_times, checkpoints: checkpoint_times };
+        let local_alarm = Alarm { member: identity.member, kind: AlarmKind::NoSpace };
         let alarms = state_machine.default_store().alarms();
         let (reserve, reserved) = watch::channel(None);
         let (disk_size, measured) = watch::channel(None);
@@ -348,10 +319,7 @@ impl Running {
                 );
             }
         }
-        tracing::info!(
-            name = config.name,
-            "published local member to cluster through raft"
-        );
+        tracing::info!(name = config.name, "published local member to cluster through raft");
         Ok(())
     }
 
@@ -369,9 +337,7 @@ impl Running {
         let (state, admission) = (self.node.state(), &self.node.peers().admission);
         let disk = state.segments.disk();
         let is_final = state.view(|state_machine| {
-            admission
-                .handshake()
-                .is_refused_for_good(state_machine.membership())
+            admission.handshake().is_refused_for_good(state_machine.membership())
         });
         // Persist the rejection: at the next start, the members that know about it may be down.
         if self.node.members().is_expelled()

@@ -36,9 +36,7 @@ pub(crate) use sockets::{Pipe, Sockets};
 /// Whether a request asks to upgrade to the protocol between members. Scripts on web pages cannot
 /// set this header.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    headers
-        .get(UPGRADE)
-        .is_some_and(|protocol| protocol == PROTOCOL)
+    headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
 }
 
 /// Accepts a connection from another member, for [`LINK`], [`STATE`] or [`PULL_STATE`].
@@ -60,10 +58,7 @@ pub async fn accept(
         return Err(refusal);
     }
     let theirs = theirs.filter(|_| is_upgrade(headers));
-    let ours = peers
-        .admission
-        .accept(theirs.as_ref(), hello::read_urls(headers))
-        .await?;
+    let ours = peers.admission.accept(theirs.as_ref(), hello::read_urls(headers)).await?;
     let theirs = theirs.expect("an invalid hello is refused");
     // The paths are named from the caller's side, so the direction is reversed here.
     let purpose = match request.uri().path() {

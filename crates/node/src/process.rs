@@ -97,10 +97,7 @@ impl Process {
 
     pub(crate) fn now(&self) -> Now {
         let monotonic = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Now {
-            monotonic: Monotonic(monotonic),
-            wall: wall_clock(),
-        }
+        Now { monotonic: Monotonic(monotonic), wall: wall_clock() }
     }
 
     pub(crate) fn deadline(&self) -> Instant {

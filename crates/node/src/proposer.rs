@@ -163,19 +163,15 @@ impl Proposer {
         }
         // It is dropped with this future, when the client disconnects (RETRY-3).
         let client = Arc::new(());
-        let submitted = self.submit(
-            requester,
-            &pending.write.operation,
-            Some(Arc::downgrade(&client)),
-        );
+        let submitted =
+            self.submit(requester, &pending.write.operation, Some(Arc::downgrade(&client)));
         let result = match submitted.await {
             Ok(Submitted::Queued(receiver, deadline)) => {
                 // Await the receiver inside `audited`, so that its `Drop` can take over on
                 // cancellation.
                 let result = audited.receiver.insert(receiver).await;
                 audited.receiver = None;
-                self.conclude(result.unwrap_or(Err(TIMED_OUT)), deadline)
-                    .await
+                self.conclude(result.unwrap_or(Err(TIMED_OUT)), deadline).await
             }
             Ok(Submitted::Refused(outcome)) => Ok(outcome),
             Err(error) => Err(error),
@@ -289,9 +285,8 @@ impl Proposer {
             }
             Ok(admitted)
         };
-        let checked = self
-            .state
-            .view(|state_machine| self.reader.store_in(state_machine).map(check));
+        let checked =
+            self.state.view(|state_machine| self.reader.store_in(state_machine).map(check));
         checked.await.ok_or(Unavailable::TenantClosed)?
     }
 
@@ -361,10 +356,7 @@ impl Proposer {
             if is_disk_full && !lane.is_upkeep {
                 accounts.use_reserve(lane.account, proposal.len() as u64)?;
             }
-            inbox
-                .waiters
-                .lanes
-                .submit(accounts, lane, weight, is_crowded)
+            inbox.waiters.lanes.submit(accounts, lane, weight, is_crowded)
         });
         decision.map_err(|refusal| {
             self.process.metrics().requests_refused.increment();
@@ -442,12 +434,7 @@ impl Proposer {
             } else if is_full && !lane.is_upkeep {
                 Err(self.too_many_requests())
             } else {
-                self.proposal(
-                    &inbox,
-                    write.scope.store(),
-                    &write.requester,
-                    &write.operation,
-                )
+                self.proposal(&inbox, write.scope.store(), &write.requester, &write.operation)
             };
             match proposal {
                 Ok(proposal) => {
@@ -476,13 +463,9 @@ impl Proposer {
         let began = || deadline - self.process.request_timeout();
         match result {
             // Clients retry this elsewhere, or later.
-            Ok((
-                Outcome {
-                    result: Err(Refusal::Tenant(tenant::Refusal::Closed)),
-                    ..
-                },
-                _,
-            )) => Err(Unavailable::TenantClosed),
+            Ok((Outcome { result: Err(Refusal::Tenant(tenant::Refusal::Closed)), .. }, _)) => {
+                Err(Unavailable::TenantClosed)
+            }
             Ok((outcome, times)) => {
                 if let (Some(tracer), Some(times)) = (self.process.tracer(), times) {
                     tracer.write(began(), &times);
@@ -576,19 +559,11 @@ impl Proposer {
         identities: Arc<Identities>,
         is_operator: bool,
     ) -> Arc<Self> {
-        let mut reader = Reader {
-            scope,
-            identities,
-            is_operator,
-            ..Reader::clone(&self.reader)
-        };
+        let mut reader = Reader { scope, identities, is_operator, ..Reader::clone(&self.reader) };
         if reader.is_limited() {
             (reader.limits, reader.scans) = (CostLimits::TENANT, reader.scope.scans.clone());
         }
-        Arc::new(Self {
-            reader: Arc::new(reader),
-            ..self.clone()
-        })
+        Arc::new(Self { reader: Arc::new(reader), ..self.clone() })
     }
 
     /// Proposes a command that this member has decided on.
@@ -599,17 +574,10 @@ impl Proposer {
             None => tracing::Span::none(),
         };
         let task = async move {
-            let outcome = proposer
-                .propose(&Requester::Member, operation.clone())
-                .await;
+            let outcome = proposer.propose(&Requester::Member, operation.clone()).await;
             match (&operation, outcome.map(|outcome| outcome.result)) {
                 (Operation::Tick, Ok(_)) | (_, Err(Unavailable::Stopped)) => {}
-                (
-                    Operation::Alarm {
-                        alarm, raise: true, ..
-                    },
-                    Ok(Ok(_)),
-                ) => {
+                (Operation::Alarm { alarm, raise: true, .. }, Ok(Ok(_))) => {
                     tracing::warn!(kind = ?alarm.kind, "raised an alarm");
                 }
                 (_, Ok(Ok(_))) => {
@@ -656,10 +624,6 @@ impl Proposer {
             }
             Some(leader) => !is_connected(leader),
         };
-        if is_cut_off {
-            TimeoutCause::ConnectionLost
-        } else {
-            TimeoutCause::Unknown
-        }
+        if is_cut_off { TimeoutCause::ConnectionLost } else { TimeoutCause::Unknown }
     }
 }

@@ -92,10 +92,8 @@ impl Repairer {
         for link in self.links.states().iter().filter(|link| link.is_up) {
             let deadline = Instant::now() + self.process.config().election_timeout;
             // An empty response means that the member has no such value.
-            let data = self
-                .links
-                .request(link.member, RequestKind::Value, &request, deadline)
-                .await;
+            let data =
+                self.links.request(link.member, RequestKind::Value, &request, deadline).await;
             if let Some(data) = data.filter(|data| Value::verifies(&corrupt.at, data)) {
                 return Some(data);
             }
@@ -112,12 +110,7 @@ impl Repairer {
     ) -> Option<()> {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
-        let live = LiveValue {
-            store,
-            key,
-            revision,
-            at,
-        };
+        let live = LiveValue { store, key, revision, at };
         self.state.relocate(thread, live, data)
     }
 }

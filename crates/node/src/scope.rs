@@ -156,10 +156,7 @@ impl Scope {
     }
 
     pub(crate) fn load(&self) -> Load {
-        Load {
-            watches: self.watches(),
-            usage: self.meter.usage(),
-        }
+        Load { watches: self.watches(), usage: self.meter.usage() }
     }
 
     /// Waits until the store is deleted or, unless `only_deleted`, ceases to be active.
@@ -179,9 +176,7 @@ impl Scope {
     /// This scope's store, unless it is deleted.
     #[inline]
     pub(crate) fn find<'a>(&self, state: &'a ReplicatedState) -> Option<&'a Store> {
-        state
-            .get(self.store)
-            .filter(|store| Owner::of(store) == self.owner)
+        state.get(self.store).filter(|store| Owner::of(store) == self.owner)
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -196,10 +191,8 @@ impl Scope {
     /// Copies what requests read without the lock, and returns the state before (SCOPE-1).
     pub(crate) fn follow(&self, store: &Store) -> Mark {
         self.follow_logins(store);
-        self.is_incomplete
-            .store(store.is_incomplete(), Ordering::Relaxed);
-        self.revision
-            .store(store.revision().get(), Ordering::Release);
+        self.is_incomplete.store(store.is_incomplete(), Ordering::Relaxed);
+        self.revision.store(store.revision().get(), Ordering::Release);
         let no_space = NoSpace {
             in_store: store.is_raised(AlarmKind::NoSpace),
             in_cluster: store.is_raised_except_quota(AlarmKind::NoSpace),
@@ -280,11 +273,7 @@ impl Scopes {
     /// All scopes, the default one first.
     pub(crate) fn all(&self) -> Vec<Arc<Scope>> {
         let tenants = self.tenants.lock();
-        [&self.default]
-            .into_iter()
-            .chain(tenants.values())
-            .cloned()
-            .collect()
+        [&self.default].into_iter().chain(tenants.values()).cloned().collect()
     }
 
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
@@ -302,11 +291,7 @@ impl Scopes {
         });
         for (id, store) in state.stores(StoreId::DEFAULT) {
             if let Some(tenant) = store.tenant() {
-                let identities = || {
-                    self.default
-                        .identities
-                        .for_tenant(tenant.id, tenant.instance)
-                };
+                let identities = || self.default.identities.for_tenant(tenant.id, tenant.instance);
                 scopes
                     .entry(id)
                     .or_insert_with(|| Scope::new(id, store, identities(), &self.ledger));

@@ -54,14 +54,8 @@ impl SlowRequests {
         let leaderless = took.saturating_sub(led.unwrap_or_default());
         let steps = [
             ("waiting for a leader", leaderless),
-            (
-                "syncing the log to disk",
-                self.process.disk_times().log.long_sync.share_since(began),
-            ),
-            (
-                "applying log entries",
-                self.process.metrics().applied.long.share_since(began),
-            ),
+            ("syncing the log to disk", self.process.disk_times().log.long_sync.share_since(began)),
+            ("applying log entries", self.process.metrics().applied.long.share_since(began)),
         ];
         let longest = steps.into_iter().max_by_key(|(_, share)| *share);
         match longest.filter(|(_, share)| *share > took / 2) {

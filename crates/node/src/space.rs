@@ -75,8 +75,7 @@ impl Space {
 
     /// Whether the disk ran out of space and has not recovered since.
     pub(super) fn is_low_on_space(&self) -> bool {
-        self.reserve()
-            .is_some_and(|reserve| reserve.is_low_on_space)
+        self.reserve().is_some_and(|reserve| reserve.is_low_on_space)
     }
 
     /// Whether the disk is short of space, or more than half of the quota is used.

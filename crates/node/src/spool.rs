@@ -125,9 +125,7 @@ impl Spool {
                 delays_writes,
             ) {
                 Action::WriteToFile => {
-                    return self
-                        .queue
-                        .push(&self.reader.process.config().data_dir, &chunk);
+                    return self.queue.push(&self.reader.process.config().data_dir, &chunk);
                 }
                 Action::Abort => return Err(no_space()),
                 Action::Wait => std::thread::sleep(POLL_INTERVAL - wait),
@@ -175,8 +173,7 @@ impl Spool {
     }
 
     fn deliver(&mut self, chunk: Bytes) -> io::Result<()> {
-        self.in_flight
-            .retain(|chunk| !chunk.is_empty() && !chunk.is_unique());
+        self.in_flight.retain(|chunk| !chunk.is_empty() && !chunk.is_unique());
         self.in_flight.push(chunk.clone());
         let sent = self.sender.try_send(chunk);
         sent.map_err(|_| io::Error::other("the receiver disconnected"))
@@ -197,11 +194,7 @@ fn decide(
     purge_delay: Duration,
     delays_writes: bool,
 ) -> Action {
-    let max_delay = if delays_writes {
-        MAX_WRITE_DELAY
-    } else {
-        MAX_PURGE_DELAY
-    };
+    let max_delay = if delays_writes { MAX_WRITE_DELAY } else { MAX_PURGE_DELAY };
     // Aborting deletes the file, which returns its space to the log.
     if file_bytes > 0 && free_bytes < MIN_FREE_BYTES {
         Action::Abort
@@ -245,9 +238,7 @@ impl FileQueue {
         let mut chunk = vec![0; length];
         file.read_exact_at(&mut chunk, offset)?;
         if crc_fast::crc32_iscsi(&chunk) != checksum {
-            return Err(io::Error::other(
-                "a temporary file is corrupt: check the disk",
-            ));
+            return Err(io::Error::other("a temporary file is corrupt: check the disk"));
         }
         // The receiver has caught up, so release the disk space.
         if self.chunks.is_empty() {

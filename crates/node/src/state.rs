@@ -88,10 +88,7 @@ impl State {
         unlocked: &'a mut Unlocked,
         fetched: &'a Fetched,
     ) -> (RwLockReadGuard<'a, StateMachine>, disk::Reader<'a>) {
-        (
-            self.lock_shared(),
-            self.segments.nonblocking_reader(unlocked, fetched),
-        )
+        (self.lock_shared(), self.segments.nonblocking_reader(unlocked, fetched))
     }
 
     /// [`Self::write`], with all values. Reading them may block.
@@ -141,11 +138,7 @@ impl State {
 
     /// Refuses new requests that need the state during a quarantine.
     pub fn admit(&self) -> Result<(), Unavailable> {
-        if self.gate.is_shut() {
-            Err(Unavailable::Quarantined)
-        } else {
-            Ok(())
-        }
+        if self.gate.is_shut() { Err(Unavailable::Quarantined) } else { Ok(()) }
     }
 
     /// How often the state was replaced. Results read from different states must not be combined.
@@ -166,15 +159,8 @@ impl State {
 
     /// The number of open holds and pins, which may delay the purge.
     pub async fn hold_count(&self) -> usize {
-        let pins: usize = self
-            .scopes
-            .all()
-            .iter()
-            .map(|scope| scope.long_reads.count())
-            .sum();
-        pins + self
-            .view(|state_machine| state_machine.holds().count())
-            .await
+        let pins: usize = self.scopes.all().iter().map(|scope| scope.long_reads.count()).sum();
+        pins + self.view(|state_machine| state_machine.holds().count()).await
     }
 
     /// Updates [`Self::purged`].

@@ -24,10 +24,7 @@ pub(crate) struct RequestThrottle {
 
 impl RequestThrottle {
     pub(crate) fn new(metrics: &Arc<Metrics>) -> Self {
-        Self {
-            metrics: metrics.clone(),
-            requests: Cell::new(metrics.requests()),
-        }
+        Self { metrics: metrics.clone(), requests: Cell::new(metrics.requests()) }
     }
 
     /// Sleeps; call it on a thread that may block.
@@ -40,9 +37,7 @@ impl RequestThrottle {
 
 fn pause_after(requests: u64) -> Duration {
     let requests = u32::try_from(requests).unwrap_or(u32::MAX);
-    PAUSE_PER_REQUEST
-        .saturating_mul(requests)
-        .min(LONGEST_PAUSE)
+    PAUSE_PER_REQUEST.saturating_mul(requests).min(LONGEST_PAUSE)
 }
 
 #[cfg(test)]

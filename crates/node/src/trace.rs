@@ -68,10 +68,7 @@ impl Tracer {
     ) -> Option<RequestSpan> {
         let method = format!("{service}/{method}");
         self.request(method.clone(), header, || {
-            [
-                KeyValue::new("rpc.system.name", "grpc"),
-                KeyValue::new("rpc.method", method),
-            ]
+            [KeyValue::new("rpc.system.name", "grpc"), KeyValue::new("rpc.method", method)]
         })
     }
 

@@ -74,13 +74,7 @@ pub(super) struct Waiters {
 impl Default for Waiters {
     fn default() -> Self {
         // Counter 0 is for entries that the consensus layer proposes by itself.
-        Self {
-            first: 1,
-            slots: VecDeque::new(),
-            bytes: 0,
-            open: 0,
-            lanes: Lanes::default(),
-        }
+        Self { first: 1, slots: VecDeque::new(), bytes: 0, open: 0, lanes: Lanes::default() }
     }
 }
 
@@ -190,11 +184,7 @@ impl Waiters {
 
     fn forget_completed(&mut self) {
         // Pop only from the front: removing a slot in the middle would shift the later counters.
-        while self
-            .slots
-            .front()
-            .is_some_and(|slot| slot.responder.is_none())
-        {
+        while self.slots.front().is_some_and(|slot| slot.responder.is_none()) {
             self.slots.pop_front();
             self.first += 1;
         }

@@ -61,11 +61,7 @@ impl TrafficCounters {
 
 impl<R: AsyncRead + Unpin> Frames<R> {
     pub(crate) fn new(from: R, traffic: Arc<TrafficCounters>) -> Self {
-        Self {
-            from,
-            traffic,
-            gathered: BytesMut::new(),
-        }
+        Self { from, traffic, gathered: BytesMut::new() }
     }
 
     /// The next frame, in its own allocation; `None` at the end.
@@ -148,10 +144,7 @@ mod tests {
         for frame in [&b"one"[..], b"", &long] {
             put(frame, &mut bytes);
         }
-        assert_eq!(
-            read(&bytes).await.expect("it is whole"),
-            [&b"one"[..], b"", &long]
-        );
+        assert_eq!(read(&bytes).await.expect("it is whole"), [&b"one"[..], b"", &long]);
         for cut in [1, HEAD, HEAD + 2, bytes.len() - 1] {
             assert!(read(&bytes[..cut]).await.is_err(), "cut at {cut}");
         }

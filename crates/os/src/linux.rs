@@ -55,11 +55,7 @@ pub fn populate_mapping(address: *const u8, len: usize) -> io::Result<()> {
     #[allow(unsafe_code)]
     // SAFETY: This advice changes no memory, and fails if the range is not mapped.
     let status = unsafe { libc::madvise(start.cast(), padding + len, libc::MADV_POPULATE_READ) };
-    if status == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Whether an open file has no name any more.
@@ -165,13 +161,7 @@ pub fn backlog_len(listener: BorrowedFd<'_>) -> Option<u32> {
     #[allow(unsafe_code)]
     // SAFETY: It writes at most `len` bytes to `info`, and their number to `len`.
     let status = unsafe {
-        libc::getsockopt(
-            socket,
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            buffer,
-            &raw mut len,
-        )
+        libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut len)
     };
     (status == 0).then_some(info[FIELD])
 }

@@ -186,9 +186,7 @@ pub fn socket_address(text: &OsStr) -> io::Result<SocketAddr> {
 
 /// A monotonic clock. On macOS it also runs while the machine sleeps, unlike `std::time::Instant`.
 pub fn uptime() -> Duration {
-    clock_gettime(ClockId::Monotonic)
-        .try_into()
-        .unwrap_or_default()
+    clock_gettime(ClockId::Monotonic).try_into().unwrap_or_default()
 }
 
 /// Returns `None`: the number of connections that wait to be accepted is unknown.

@@ -102,11 +102,7 @@ macro_rules! test_implementation {
                 let _exclusive = LIMIT.lock().unwrap();
                 crate::shared::set_open_file_limit(Some(200)).unwrap();
                 os::raise_open_file_limit().unwrap();
-                assert!(
-                    getrlimit(Resource::Nofile)
-                        .current
-                        .is_none_or(|max| max > 200)
-                );
+                assert!(getrlimit(Resource::Nofile).current.is_none_or(|max| max > 200));
             }
 
             #[test]

@@ -11,9 +11,8 @@ pub(crate) fn generate(files: &FileDescriptorSet) -> String {
     // `Method::find` searches in order, so etcd's services, which are called most, come first.
     let mut files: Vec<_> = files.file.iter().collect();
     files.sort_by_key(|file| file.package() != "etcdserverpb");
-    let services = files
-        .iter()
-        .flat_map(|file| file.service.iter().map(|service| (file.package(), service)));
+    let services =
+        files.iter().flat_map(|file| file.service.iter().map(|service| (file.package(), service)));
     let (mut code, mut unary, mut streams, mut rows) = (String::new(), vec![], vec![], vec![]);
     for (package, service) in services {
         let (name, mut variants) = (service.name().replace("KV", "Kv"), vec![]);
@@ -22,11 +21,7 @@ pub(crate) fn generate(files: &FileDescriptorSet) -> String {
                 let variant = format!("{name}{}", method.name().trim_start_matches(&name));
                 streams.push(variant.clone());
                 let is_bidi = method.client_streaming();
-                let kind = if is_bidi {
-                    "BidiStream"
-                } else {
-                    "ServerStream"
-                };
+                let kind = if is_bidi { "BidiStream" } else { "ServerStream" };
                 (format!("Stream(StreamMethod::{variant})"), kind)
             } else {
                 assert!(!method.client_streaming(), "no such kind is served");
@@ -35,10 +30,7 @@ pub(crate) fn generate(files: &FileDescriptorSet) -> String {
                 (format!("Unary(UnaryMethod::{variant})"), "Unary")
             };
             let signature = format!("(\"{package}.{}\", {:?}, ", service.name(), method.name());
-            rows.push((
-                format!("Method::{value}"),
-                signature + "Kind::" + kind + ")",
-            ));
+            rows.push((format!("Method::{value}"), signature + "Kind::" + kind + ")"));
         }
         if !variants.is_empty() {
             code += &enumeration(&format!("{name}Method"), &variants.join(", "));

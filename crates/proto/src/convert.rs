@@ -78,10 +78,7 @@ pub fn put(request: PutRequest) -> Result<command::Put, Refusal> {
 /// [`Refusal`] for an empty key.
 pub fn delete(request: DeleteRangeRequest) -> Result<command::DeleteRange, Refusal> {
     let range = KeyRange::from_wire(request.key, request.range_end)?;
-    Ok(command::DeleteRange {
-        range,
-        prev_kv: request.prev_kv,
-    })
+    Ok(command::DeleteRange { range, prev_kv: request.prev_kv })
 }
 
 /// A transaction with its nested transactions.
@@ -145,11 +142,7 @@ fn comparison(request: Compare) -> Result<command::Compare, Refusal> {
         }
         (Ok(_), Err(_)) => (Relation::Less, Operand::Version(0)),
     };
-    Ok(command::Compare {
-        range,
-        relation,
-        operand,
-    })
+    Ok(command::Compare { range, relation, operand })
 }
 
 fn relation(result: CompareResult) -> Relation {
@@ -183,10 +176,7 @@ pub fn alarm(alarm: &Alarm) -> AlarmMember {
         AlarmKind::NoSpace => AlarmType::Nospace,
         AlarmKind::Corrupt => AlarmType::Corrupt,
     };
-    AlarmMember {
-        member_id: alarm.member,
-        alarm: kind.into(),
-    }
+    AlarmMember { member_id: alarm.member, alarm: kind.into() }
 }
 
 /// The kind of an alarm; `None` for `NONE` and for unknown numbers.

@@ -69,13 +69,7 @@ impl Contender {
         let sign = if lease < 0 { "-" } else { "" };
         let lease_hex = format!("{sign}{:x}", lease.unsigned_abs());
         let key = [&prefix, lease_hex.as_bytes()].concat();
-        Self {
-            prefix: prefix.into(),
-            key: key.into(),
-            lease,
-            proposal,
-            created: 0,
-        }
+        Self { prefix: prefix.into(), key: key.into(), lease, proposal, created: 0 }
     }
 
     /// The first request: joins the queue, or finds this lease's place in it.
@@ -93,10 +87,7 @@ impl Contender {
     /// The request after waiting. It checks whether the contender's key still exists, and which key
     /// is before it.
     pub fn check(&self) -> Txn {
-        let before = Op::Newest {
-            prefix: self.prefix.clone(),
-            before: self.created,
-        };
+        let before = Op::Newest { prefix: self.prefix.clone(), before: self.created };
         Txn::only_if(self.grant().guard(), before)
     }
 
@@ -107,10 +98,9 @@ impl Contender {
         }
         match response.rows.last() {
             _ if !response.succeeded => Next::Lost,
-            Some(Some(before)) => Next::Wait {
-                key: before.key.clone(),
-                from: response.revision + 1,
-            },
+            Some(Some(before)) => {
+                Next::Wait { key: before.key.clone(), from: response.revision + 1 }
+            }
             _ => Next::Acquired(self.grant()),
         }
     }
@@ -131,11 +121,7 @@ impl Contender {
             txn.then.insert(0, put);
             return Next::Send(txn);
         }
-        if oldest.key == self.key {
-            Next::Acquired(self.grant())
-        } else {
-            Next::Send(self.check())
-        }
+        if oldest.key == self.key { Next::Acquired(self.grant()) } else { Next::Send(self.check()) }
     }
 
     /// Whether a response has shown its key in the queue.
@@ -163,10 +149,7 @@ impl Contender {
     }
 
     fn grant(&self) -> LockGrant {
-        LockGrant {
-            key: self.key.clone(),
-            revision: self.created,
-        }
+        LockGrant { key: self.key.clone(), revision: self.created }
     }
 }
 

@@ -35,14 +35,8 @@ impl LeaderStatus {
     pub fn new(name: &[u8], response: &TxnResponse) -> Self {
         let from = response.revision + 1;
         match response.rows.first() {
-            Some(Some(row)) => Self::Leader {
-                row: row.clone(),
-                from,
-            },
-            _ => Self::NoLeader {
-                prefix: prefix(name),
-                from,
-            },
+            Some(Some(row)) => Self::Leader { row: row.clone(), from },
+            _ => Self::NoLeader { prefix: prefix(name), from },
         }
     }
 }

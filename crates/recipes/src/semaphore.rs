@@ -19,12 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::txn::{Compare, Op, Txn, TxnResponse};
 
 /// What Go's `url.QueryEscape` escapes, without the space, which becomes `+`.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~')
-    .remove(b' ');
+const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
 
 /// The document that was read, with changes that are not written yet.
 #[derive(Clone, Debug)]
@@ -181,12 +177,7 @@ impl Semaphore {
 
 impl Default for Document {
     fn default() -> Self {
-        Self {
-            free: 1,
-            max: 1,
-            holders: None,
-            since: BTreeMap::new(),
-        }
+        Self { free: 1, max: 1, holders: None, since: BTreeMap::new() }
     }
 }
 

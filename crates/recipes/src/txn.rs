@@ -16,18 +16,12 @@ pub struct Txn {
 impl Txn {
     /// Executes one operation unconditionally.
     pub fn always(op: Op) -> Self {
-        Self {
-            then: vec![op],
-            ..Self::default()
-        }
+        Self { then: vec![op], ..Self::default() }
     }
 
     /// A transaction that executes `op` if `condition` holds, and nothing otherwise.
     pub fn only_if(condition: Compare, op: Op) -> Self {
-        Self {
-            when: vec![condition],
-            ..Self::always(op)
-        }
+        Self { when: vec![condition], ..Self::always(op) }
     }
 }
 

@@ -83,11 +83,7 @@ fn operation(op: &Op) -> RequestOp {
             Request::RequestPut(PutRequest::of(key.clone(), value.clone(), *lease))
         }
         Op::Delete(key) => Request::RequestDeleteRange(DeleteRangeRequest::of(key.clone())),
-        Op::DeleteBehind {
-            key,
-            prefix,
-            before,
-        } => {
+        Op::DeleteBehind { key, prefix, before } => {
             // A comparison of a range holds if it holds for all keys.
             let none_is_older = pb::Compare {
                 result: CompareResult::Greater.into(),
@@ -104,7 +100,5 @@ fn operation(op: &Op) -> RequestOp {
         Op::Oldest(prefix) => first(prefix, SortOrder::Ascend, 0),
         Op::Newest { prefix, before } => first(prefix, SortOrder::Descend, before - 1),
     };
-    RequestOp {
-        request: Some(request),
-    }
+    RequestOp { request: Some(request) }
 }

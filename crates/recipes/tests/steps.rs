@@ -33,10 +33,7 @@ fn scripts() {
 fn run(script: &str) -> String {
     let (rule, blocks) = script.split_once('\n').expect("a rule");
     assert!(rule.starts_with("# "), "the first line says the rule");
-    let mut world = World {
-        revision: 1,
-        ..World::default()
-    };
+    let mut world = World { revision: 1, ..World::default() };
     let blocks = blocks.trim_end().split("\n\n").map(|block| {
         let (commands, _) = block.split_once("\n---").unwrap_or((block, ""));
         for command in commands.lines() {
@@ -139,11 +136,7 @@ impl World {
             lease: 0,
         };
         let when = vec![self.grant[&lease].guard()];
-        self.execute(&Txn {
-            when,
-            then: vec![put],
-            otherwise: Vec::new(),
-        });
+        self.execute(&Txn { when, then: vec![put], otherwise: Vec::new() });
     }
 
     fn end(&mut self, lease: i64) {
@@ -173,11 +166,7 @@ impl World {
             "save" => self.semaphore.as_ref().expect("it was read").write(),
             "by" => {
                 let value = words[2..].join(" ").into();
-                let put = Op::Put {
-                    key,
-                    value,
-                    lease: 0,
-                };
+                let put = Op::Put { key, value, lease: 0 };
                 self.execute(&Txn::always(put));
                 return;
             }
@@ -235,21 +224,13 @@ impl World {
         let ops: Vec<_> = ops.iter().map(operation).collect();
         let branch = if succeeded { "then" } else { "else" };
         self.print(&format!("  {}{branch}: {}", when.join(" "), ops.join(", ")));
-        TxnResponse {
-            revision: self.revision,
-            succeeded,
-            rows,
-        }
+        TxnResponse { revision: self.revision, succeeded, rows }
     }
 
     fn deletes(&self, op: &Op) -> bool {
         match op {
             Op::Delete(key) => self.keys.contains_key(key),
-            Op::DeleteBehind {
-                key,
-                prefix,
-                before,
-            } => {
+            Op::DeleteBehind { key, prefix, before } => {
                 let is_older = |row: &Row| row.key.starts_with(prefix) && row.created < *before;
                 self.keys.contains_key(key) && self.keys.values().any(is_older)
             }
@@ -318,15 +299,9 @@ fn operation(op: &Op) -> String {
             format!("put {}={} lease {lease:x}", text(key), text(value))
         }
         Op::Delete(key) => format!("delete {}", text(key)),
-        Op::DeleteBehind {
-            key,
-            prefix,
-            before,
-        } => format!(
-            "delete {} if any {}* before {before}",
-            text(key),
-            text(prefix)
-        ),
+        Op::DeleteBehind { key, prefix, before } => {
+            format!("delete {} if any {}* before {before}", text(key), text(prefix))
+        }
         Op::Get(key) => format!("get {}", text(key)),
         Op::Oldest(prefix) => format!("oldest {}*", text(prefix)),
         Op::Newest { prefix, before } => format!("newest {}* before {before}", text(prefix)),

@@ -22,11 +22,7 @@ pub(crate) struct Cascade {
 
 impl Cascade {
     pub(crate) fn insert(&mut self, key: &[u8], revision: Revision) {
-        if self
-            .deletions
-            .insert(Bytes::copy_from_slice(key), revision)
-            .is_none()
-        {
+        if self.deletions.insert(Bytes::copy_from_slice(key), revision).is_none() {
             self.bytes += key.len();
         }
     }
@@ -60,10 +56,7 @@ impl Cascade {
 
 fn list(keys: &[&Bytes]) -> String {
     let names = keys.iter().take(MAX_NAMES);
-    let names = names
-        .map(|key| key.escape_ascii().to_string())
-        .collect::<Vec<_>>()
-        .join(", ");
+    let names = names.map(|key| key.escape_ascii().to_string()).collect::<Vec<_>>().join(", ");
     let rest = if keys.len() > MAX_NAMES { ", …" } else { "" };
     format!("{} ({names}{rest})", keys.len())
 }

@@ -74,11 +74,7 @@ impl Changes {
     /// Adds the batch from [`Self::read`]. Returns whether the page needs another step.
     pub fn add(&mut self, mut batch: Batch) -> bool {
         (batch.writes).retain(|write| !self.only_deletions || write.after.is_none());
-        self.work += if batch.writes.is_empty() {
-            1
-        } else {
-            EMPTY_STEPS
-        };
+        self.work += if batch.writes.is_empty() { 1 } else { EMPTY_STEPS };
         self.page.gaps.extend(batch.gap);
         (self.scan.next, self.page.more, self.is_done) =
             (batch.next, batch.has_more, batch.is_last);
@@ -149,10 +145,7 @@ fn describe(write: &Write) -> Change {
     let [before, after] = [&write.before, &write.after].map(|value| value.as_deref());
     let objects = [before, after].map(|value| decode(value?));
     let is_object = objects.iter().any(Option::is_some);
-    let plain = |text| Summary {
-        text,
-        ..Summary::default()
-    };
+    let plain = |text| Summary { text, ..Summary::default() };
     let summary = match (before, after, objects) {
         (_, None, _) => plain("deleted".into()),
         (None, _, [_, Some(Ok(new))]) => Summary::of(None, &new),

@@ -33,14 +33,8 @@ const RECORD_BYTES: usize = 256;
 /// first of its last updates, which have at most this pause between them, in milliseconds.
 const TERMINATION_PAUSE_MS: u64 = 60_000;
 /// Encrypted objects of these resources count as created by a controller.
-const GENERATED_RESOURCES: [&str; 6] = [
-    "controllerrevisions",
-    "endpoints",
-    "endpointslices",
-    "ipaddresses",
-    "pods",
-    "replicasets",
-];
+const GENERATED_RESOURCES: [&str; 6] =
+    ["controllerrevisions", "endpoints", "endpointslices", "ipaddresses", "pods", "replicasets"];
 
 /// The records of a period exceed 16 MiB.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
@@ -76,11 +70,7 @@ impl Deletions {
     pub fn new(request: &DeletionsRequest) -> Self {
         let until = Moment::from_wire(request.until);
         Self {
-            scan: Scan {
-                since: Moment::from_wire(request.since),
-                until,
-                next: None,
-            },
+            scan: Scan { since: Moment::from_wire(request.since), until, next: None },
             filter: Filter::new(request.filter.as_ref()),
             limit: limit(request.limit, LIMIT),
             is_in_past: until.is_some(),
@@ -244,10 +234,8 @@ impl Deletions {
         // `helm uninstall` first marks the newest Secret, and deletes it last.
         let uninstall = secret.as_ref().and_then(|(release, number)| {
             let (highest, written) = self.releases.get(release)?;
-            let is_marked = object.map_or(
-                written.is_within_uninstall_of(stamp),
-                Object::is_uninstalled,
-            );
+            let is_marked =
+                object.map_or(written.is_within_uninstall_of(stamp), Object::is_uninstalled);
             (highest == number && is_marked).then_some(*written)
         });
         let previous = decode(before).and_then(Result::ok);

@@ -39,23 +39,17 @@ impl ObjectPattern {
     /// Reads `RESOURCE/NAME…` or `RESOURCE[,RESOURCE…] [NAME…]`. Returns `None` for other words.
     pub fn parse_all(words: &[&str]) -> Option<Vec<Self>> {
         match words {
-            [resources] if !resources.contains('/') => resources
-                .split(',')
-                .map(|resource| Self::new(resource, None))
-                .collect(),
+            [resources] if !resources.contains('/') => {
+                resources.split(',').map(|resource| Self::new(resource, None)).collect()
+            }
             [resources, names @ ..] if !resources.contains('/') => {
-                let named = |resource| {
-                    names
-                        .iter()
-                        .map(move |name| Self::new(resource, Some(name)))
-                };
+                let named =
+                    |resource| names.iter().map(move |name| Self::new(resource, Some(name)));
                 resources.split(',').flat_map(named).collect()
             }
             _ => {
                 let parts = words.iter().map(|word| word.split_once('/'));
-                parts
-                    .map(|parts| Self::new(parts?.0, Some(parts?.1)))
-                    .collect()
+                parts.map(|parts| Self::new(parts?.0, Some(parts?.1))).collect()
             }
         }
     }

@@ -113,11 +113,7 @@ impl Recovery {
             selection: Selection::new(request, query)?,
             with_secrets: request.with_secrets,
             deleted_by: Revision::from_wire(request.deleted_by),
-            scan: Scan {
-                since,
-                until: None,
-                next: None,
-            },
+            scan: Scan { since, until: None, next: None },
             at: None,
             candidates: BTreeMap::new(),
             keys_by_uid: BTreeMap::new(),
@@ -254,9 +250,7 @@ impl Recovery {
             self.gaps.extend(batch.gap);
             batch.writes.iter().for_each(|write| self.follow(write));
         }
-        (self.bytes + self.cascade.bytes <= MAX_BYTES)
-            .then_some(batch.has_more)
-            .ok_or(TooLarge)
+        (self.bytes + self.cascade.bytes <= MAX_BYTES).then_some(batch.has_more).ok_or(TooLarge)
     }
 
     /// Adds what [`Self::read_keys`] has returned for one key.
@@ -270,8 +264,7 @@ impl Recovery {
         if count > 0 && self.selection.is_dependency(key) {
             let beginning = versions[count - 1].position.revision;
             self.bytes += key.len();
-            self.terminating
-                .insert(Bytes::copy_from_slice(key), beginning);
+            self.terminating.insert(Bytes::copy_from_slice(key), beginning);
         }
         let value = versions[count.min(versions.len() - 1)].after.as_ref();
         let is_needed = self.selection.contains(key) || self.selection.query.is_for_apply;
@@ -296,10 +289,7 @@ impl Recovery {
         }
         self.follow_release(write);
         let candidate = self.candidates.get_mut(&write.key[..]);
-        if self
-            .deleted_by
-            .is_some_and(|last| write.position.revision > last)
-        {
+        if self.deleted_by.is_some_and(|last| write.position.revision > last) {
             // An object that was still terminating then is not a new one.
             if let Some(candidate) = candidate {
                 let was_created = candidate.exists_again || write.before.is_none();
@@ -308,14 +298,10 @@ impl Recovery {
             return;
         }
         match (&write.before, &write.after) {
-            (None, _) => candidate
-                .into_iter()
-                .for_each(|candidate| candidate.exists_again = true),
+            (None, _) => candidate.into_iter().for_each(|candidate| candidate.exists_again = true),
             // Only a rollback of an uninstalled release makes a candidate live again.
             (Some(_), Some(after)) if !is_terminating(after) => {
-                candidate
-                    .into_iter()
-                    .for_each(|record| record.exists_again = true);
+                candidate.into_iter().for_each(|record| record.exists_again = true);
             }
             (Some(before), _) if !is_terminating(before) => {
                 let ended = (write.position.revision, write.time);

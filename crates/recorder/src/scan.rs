@@ -61,22 +61,12 @@ pub struct Batch {
 impl Batch {
     /// The writes before `next`, from a source that has more.
     pub fn of(writes: Vec<Write>, gap: Option<Gap>, next: Position) -> Self {
-        Self {
-            writes,
-            next: Some(next),
-            gap,
-            has_more: true,
-            ..Self::default()
-        }
+        Self { writes, next: Some(next), gap, has_more: true, ..Self::default() }
     }
 
     /// An empty batch that ends the period.
     pub fn last(next: Option<Position>) -> Self {
-        Self {
-            next,
-            is_last: true,
-            ..Self::default()
-        }
+        Self { next, is_last: true, ..Self::default() }
     }
 
     /// Whether the period ends with it.
@@ -123,10 +113,7 @@ impl Scan {
         let (store, (start, gap)) = (source.store, self.start(source));
         let last = self.until.map(|until| source.revision_at(until));
         let last = last.map(|last| last.unwrap_or(Revision::ZERO));
-        let mut batch = Batch {
-            gap,
-            ..Batch::default()
-        };
+        let mut batch = Batch { gap, ..Batch::default() };
         let (mut changes, mut versions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let end = last.map_or(store.revision(), |last| last.min(store.revision()));
         let mut next = start.max(Position::start_of(end.next()));
@@ -151,10 +138,7 @@ impl Scan {
         let mut values = source.read_all(&versions)?.into_iter();
         batch.writes.extend(changes.into_iter().map(|change| Write {
             key: change.key.clone(),
-            position: Position {
-                revision: change.revision,
-                sub: change.sub,
-            },
+            position: Position { revision: change.revision, sub: change.sub },
             time: change.wall,
             before: values.next().flatten(),
             after: values.next().flatten(),
@@ -203,10 +187,7 @@ impl Scan {
 impl Batch {
     /// Revisions that cannot be searched.
     pub fn of_gap(gap: Gap) -> Self {
-        Self {
-            gap: Some(gap),
-            ..Self::default()
-        }
+        Self { gap: Some(gap), ..Self::default() }
     }
 
     /// The write of the first version. Returns `None` if the version before it is missing.
@@ -216,24 +197,15 @@ impl Batch {
             1 => None,
             _ => Some(versions.get(1)?.value.clone()),
         };
-        let writes = vec![Write {
-            before,
-            ..Write::of(key, newest)
-        }];
-        Some(Self {
-            writes,
-            ..Self::default()
-        })
+        let writes = vec![Write { before, ..Write::of(key, newest) }];
+        Some(Self { writes, ..Self::default() })
     }
 
     /// A key at a moment: its version then, followed by older ones.
     pub fn of_versions(key: &[u8], versions: &[Version]) -> Self {
         let versions = versions.iter().take_while(|version| !version.is_deletion);
         let writes = versions.map(|version| Write::of(key, version)).collect();
-        Self {
-            writes,
-            ..Self::default()
-        }
+        Self { writes, ..Self::default() }
     }
 
     /// Replaces each value for which `decrypt`, given its key and the value, returns a plaintext.

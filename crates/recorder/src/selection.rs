@@ -44,10 +44,7 @@ pub(crate) struct Selection {
 impl Selection {
     pub(crate) fn new(request: &RecoverRequest, query: Query) -> Result<Self, InvalidSelection> {
         let root = Some(&request.root[..]).filter(|root| !root.is_empty());
-        let root = root
-            .unwrap_or(DEFAULT_ROOT)
-            .trim_end_matches('/')
-            .to_owned();
+        let root = root.unwrap_or(DEFAULT_ROOT).trim_end_matches('/').to_owned();
         let namespace = Some(request.namespace.clone()).filter(|name| !name.is_empty());
         let scope = namespace.clone().unwrap_or("default".into());
         let has_names = !query.objects.is_empty() || query.release.is_some();
@@ -72,14 +69,7 @@ impl Selection {
         };
         prefixes.sort_unstable();
         prefixes.dedup_by(|prefix, earlier| prefix.starts_with(earlier));
-        Ok(Self {
-            root,
-            keys,
-            prefixes,
-            namespace,
-            query,
-            scope,
-        })
+        Ok(Self { root, keys, prefixes, namespace, query, scope })
     }
 
     pub(crate) fn parse<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
@@ -121,11 +111,8 @@ impl Selection {
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.is_named(key)
             || self.parse(key).is_some_and(|object| {
-                let namespace = if is_namespace(object) {
-                    Some(object.name)
-                } else {
-                    object.namespace
-                };
+                let namespace =
+                    if is_namespace(object) { Some(object.name) } else { object.namespace };
                 let before =
                     &self.prefixes[..self.prefixes.partition_point(|prefix| prefix[..] <= *key)];
                 let has_prefix = before.last().is_some_and(|prefix| key.starts_with(prefix));
@@ -141,8 +128,7 @@ impl Selection {
 
     /// Whether other objects can depend on the one with this key.
     pub(crate) fn is_dependency(&self, key: &[u8]) -> bool {
-        self.parse(key)
-            .is_some_and(|object| is_namespace(object) || is_definition(object))
+        self.parse(key).is_some_and(|object| is_namespace(object) || is_definition(object))
     }
 
     /// Whether the object with this key is deleted together with a selected one.
@@ -177,14 +163,7 @@ impl Selection {
     pub(crate) fn definition_key(&self, object: ObjectKey<'_>) -> Option<Bytes> {
         let is_built_in = ["apiextensions.k8s.io", "apiregistration.k8s.io"];
         object.group.filter(|group| !is_built_in.contains(group))?;
-        Some(
-            format!(
-                "{}/{DEFINITIONS}/{}",
-                self.root,
-                object.qualified_resource()
-            )
-            .into(),
-        )
+        Some(format!("{}/{DEFINITIONS}/{}", self.root, object.qualified_resource()).into())
     }
 
     /// The position of a key in the output: an object follows what it needs.
@@ -227,10 +206,7 @@ fn is_rollout_revision(key: ObjectKey<'_>) -> bool {
 /// A webhook does so until its server runs, and a quota until its usage is counted.
 fn can_refuse_others(key: ObjectKey<'_>) -> bool {
     let prefixes = ["mutating", "validating", "resourcequotas"];
-    key.group.is_none()
-        && prefixes
-            .iter()
-            .any(|prefix| key.resource.starts_with(prefix))
+    key.group.is_none() && prefixes.iter().any(|prefix| key.resource.starts_with(prefix))
 }
 
 pub(crate) fn is_namespace(key: ObjectKey<'_>) -> bool {
@@ -250,9 +226,7 @@ mod tests {
         let names = (0..100_000).map(|number| format!("x{number}/"));
         let names = names.chain(["b/c", "b", "b/a", "d/e"].map(String::from));
         let request = RecoverRequest {
-            keys: names
-                .map(|name| format!("/registry/pods/{name}").into())
-                .collect(),
+            keys: names.map(|name| format!("/registry/pods/{name}").into()).collect(),
             is_prefix: true,
             ..RecoverRequest::default()
         };

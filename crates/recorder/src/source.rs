@@ -50,11 +50,7 @@ impl<'a> Source<'a> {
     /// The history that is not compacted.
     pub fn of(store: &'a Store, values: &'a dyn Values) -> Self {
         let oldest = store.oldest();
-        Self {
-            store,
-            values,
-            oldest,
-        }
+        Self { store, values, oldest }
     }
 
     /// Returns the last revision up to a moment; `None` if that is a time before `oldest`.
@@ -72,11 +68,7 @@ impl<'a> Source<'a> {
         let (mut low, mut high) = (oldest.get(), self.store.revision().get() + 1);
         while low < high {
             let middle = low.midpoint(high);
-            (low, high) = if is_later(middle) {
-                (low, middle)
-            } else {
-                (middle + 1, high)
-            };
+            (low, high) = if is_later(middle) { (low, middle) } else { (middle + 1, high) };
         }
         let revision = Revision::new(low - 1);
         (revision >= oldest || oldest == Revision::FIRST).then_some(revision.max(oldest))
@@ -95,9 +87,7 @@ impl<'a> Source<'a> {
         versions: &[(&Key, Option<&KeyVersion>)],
     ) -> Result<Vec<Option<Bytes>>, ValueError> {
         let read = |(key, version): &(&Key, Option<&KeyVersion>)| {
-            let value = version
-                .map(|version| version.read(key, self.values))
-                .transpose()?;
+            let value = version.map(|version| version.read(key, self.values)).transpose()?;
             Ok(value.map(|value| value.into_owned().into()))
         };
         let values: Result<_, _> = versions.iter().map(read).collect();
@@ -125,11 +115,7 @@ pub fn version(
     let change = store.changes_from(Position { revision, sub }).next();
     let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
     let value = version.read(key, values)?.into_owned().into();
-    Ok(version_of(
-        version,
-        change.map_or(UnixMs(0), |change| change.wall),
-        value,
-    ))
+    Ok(version_of(version, change.map_or(UnixMs(0), |change| change.wall), value))
 }
 
 /// The same for a time and a value that are known.

@@ -36,19 +36,14 @@ impl Cluster {
             operation,
         };
         let position = LogPosition::unsynced(0);
-        self.0
-            .apply(command, position, &Self::default())
-            .expect("no value is read");
+        self.0.apply(command, position, &Self::default()).expect("no value is read");
         self.0.revision().to_wire()
     }
 
     fn put(&mut self, key: &str, value: impl ToString) -> i64 {
         self.apply(Operation::Put(Put {
             key: key.to_owned().into(),
-            value: Blob {
-                at: 1,
-                ..Blob::new(value.to_string().into())
-            },
+            value: Blob { at: 1, ..Blob::new(value.to_string().into()) },
             lease: 0,
             prev_kv: false,
             ignore_value: false,
@@ -69,11 +64,7 @@ impl Cluster {
     }
 
     fn page(&self, changes: &mut Changes) -> ChangesResponse {
-        while changes.add(
-            changes
-                .read(Source::of(&self.0, self))
-                .expect("values are in memory"),
-        ) {}
+        while changes.add(changes.read(Source::of(&self.0, self)).expect("values are in memory")) {}
         changes.take_page()
     }
 
@@ -104,11 +95,9 @@ impl Cluster {
         if let Some(at) = request.at {
             recovery.read_at(Revision::from_wire(at.revision).expect("a revision"));
         }
-        while recovery.add(
-            recovery
-                .read(Source::of(&self.0, self))
-                .expect("values are in memory"),
-        )? {}
+        while recovery
+            .add(recovery.read(Source::of(&self.0, self)).expect("values are in memory"))?
+        {}
         recovery.finish()
     }
 
@@ -126,11 +115,7 @@ fn time(time: u64) -> Option<Moment> {
 }
 
 fn period(since: Option<Moment>, until: Option<Moment>) -> ChangesRequest {
-    ChangesRequest {
-        since,
-        until,
-        ..ChangesRequest::default()
-    }
+    ChangesRequest { since, until, ..ChangesRequest::default() }
 }
 
 fn revisions(changes: &[Change]) -> Vec<i64> {
@@ -162,10 +147,7 @@ fn a_period_is_given_by_revisions_or_times_and_includes_both_ends() {
         (revision(7), time(50), 0..0),
     ] {
         let pages = cluster.pages(period(since, until));
-        assert_eq!(
-            revisions(&pages[0].changes),
-            expected.into_iter().collect::<Vec<_>>()
-        );
+        assert_eq!(revisions(&pages[0].changes), expected.into_iter().collect::<Vec<_>>());
         assert_eq!((pages.len(), pages[0].gaps.len()), (1, 0));
     }
 }
@@ -175,26 +157,15 @@ fn a_period_is_given_by_revisions_or_times_and_includes_both_ends() {
 fn compacted_writes_are_reported_as_a_gap() {
     let mut cluster = Cluster::default();
     (2..=9).for_each(|number| _ = cluster.put("k", number));
-    let mut running = Changes::new(&ChangesRequest {
-        limit: 1,
-        ..period(None, None)
-    });
+    let mut running = Changes::new(&ChangesRequest { limit: 1, ..period(None, None) });
     assert_eq!(revisions(&cluster.page(&mut running).changes), [2]);
     cluster.compact(6);
-    let gap = |first_revision| {
-        vec![Gap {
-            first_revision,
-            last_revision: 6,
-        }]
-    };
+    let gap = |first_revision| vec![Gap { first_revision, last_revision: 6 }];
     let page = cluster.page(&mut running);
     assert_eq!((revisions(&page.changes), page.gaps), (vec![7], gap(3)));
-    for (since, gaps) in [
-        (time(30), gap(0)),
-        (revision(6), gap(6)),
-        (time(61), vec![]),
-        (None, vec![]),
-    ] {
+    for (since, gaps) in
+        [(time(30), gap(0)), (revision(6), gap(6)), (time(61), vec![]), (None, vec![])]
+    {
         let page = cluster.pages(period(since, None)).remove(0);
         assert_eq!((revisions(&page.changes), page.gaps), (vec![7, 8, 9], gaps));
     }
@@ -228,18 +199,9 @@ fn pages_far_beyond_the_limits_have_each_write_once() {
     let keys: Vec<_> = (0..30_000).map(|number| format!("a{number:05}")).collect();
     keys.iter().for_each(|key| _ = cluster.put(key, ""));
     let deletion = cluster.delete("a");
-    let request = ChangesRequest {
-        limit: i64::MAX,
-        ..period(revision(deletion), None)
-    };
+    let request = ChangesRequest { limit: i64::MAX, ..period(revision(deletion), None) };
     assert_eq!(cluster.pages(request.clone()).len(), 3);
-    assert!(
-        cluster
-            .changes(request)
-            .iter()
-            .map(|change| &change.key)
-            .eq(&keys)
-    );
+    assert!(cluster.changes(request).iter().map(|change| &change.key).eq(&keys));
 
     let long = "b".repeat(100_000);
     let first = cluster.put(&long, "");
@@ -259,18 +221,12 @@ fn a_page_ends_after_bounded_work_even_if_it_is_empty() {
         lease["spec"]["renewTime"] = number.into();
         cluster.put("lease", &lease);
     }
-    let request = ChangesRequest {
-        prefix: "lease".into(),
-        ..period(None, None)
-    };
+    let request = ChangesRequest { prefix: "lease".into(), ..period(None, None) };
     let pages = cluster.pages(request.clone());
     assert!(pages[..3].iter().all(|page| page.changes.is_empty()));
     assert!(pages.iter().all(|page| page.renewals <= 16));
     assert_eq!(pages.iter().map(|page| page.renewals).sum::<i64>(), 39);
-    let unfolded = ChangesRequest {
-        with_renewals: true,
-        ..request
-    };
+    let unfolded = ChangesRequest { with_renewals: true, ..request };
     assert_eq!(cluster.changes(unfolded).len(), 40);
 }
 
@@ -279,14 +235,7 @@ fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
     let mut cluster = Cluster::default();
     let long = |middle| format!("{0}{middle}{0}", "é".repeat(10_000));
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"a": "hunter2"}});
-    let values = [
-        "1",
-        "{\"a\":\x1b}",
-        &long("è"),
-        &long("ê"),
-        &long("ê"),
-        &secret.to_string(),
-    ];
+    let values = ["1", "{\"a\":\x1b}", &long("è"), &long("ê"), &long("ê"), &secret.to_string()];
     values.iter().for_each(|value| _ = cluster.put("k", value));
     cluster.put("k", "text");
     cluster.put("k", "k8s:enc:kms:v2:vault:");
@@ -297,13 +246,7 @@ fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
     let part = |middle| format!("…'{}{middle}{}'…", "é".repeat(16), "é".repeat(23));
     assert_eq!(summaries[3], format!("{} → {}", part("è"), part("ê")));
     let encrypted = r#"replaced (encrypted by provider "kms" with key "vault")"#;
-    let expected = [
-        "value unchanged",
-        "replaced",
-        "replaced",
-        encrypted,
-        "deleted",
-    ];
+    let expected = ["value unchanged", "replaced", "replaced", encrypted, "deleted"];
     assert_eq!(summaries[4..], expected);
 }
 
@@ -312,17 +255,11 @@ const DEPLOYMENT: &str = "/registry/deployments/shop/web";
 const DEFINITION: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/cats.x.io";
 
 fn shop() -> RecoverRequest {
-    RecoverRequest {
-        namespace: "shop".into(),
-        ..RecoverRequest::default()
-    }
+    RecoverRequest { namespace: "shop".into(), ..RecoverRequest::default() }
 }
 
 fn named(key: &'static str) -> RecoverRequest {
-    RecoverRequest {
-        keys: vec![key.into()],
-        ..RecoverRequest::default()
-    }
+    RecoverRequest { keys: vec![key.into()], ..RecoverRequest::default() }
 }
 
 /// The keys of the manifests, without the root.
@@ -334,14 +271,8 @@ fn printed(response: &RecoverResponse) -> Vec<&str> {
 
 fn notes(response: &RecoverResponse) -> String {
     let notes = response.notes.iter();
-    let lines = notes.map(|note| {
-        format!(
-            "{} {} {}\n",
-            note.is_error,
-            note.key.escape_ascii(),
-            note.text
-        )
-    });
+    let lines =
+        notes.map(|note| format!("{} {} {}\n", note.is_error, note.key.escape_ascii(), note.text));
     lines.collect()
 }
 
@@ -357,10 +288,7 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
         (DEPLOYMENT, object("Deployment", "old")),
         (DEPLOYMENT, object("Deployment", "live")),
         ("/registry/x.io/cats/shop/tom", object("Cat", "live")),
-        (
-            "/registry/configmaps/shop/obsolete",
-            object("ConfigMap", "old"),
-        ),
+        ("/registry/configmaps/shop/obsolete", object("ConfigMap", "old")),
         ("/registry/configmaps/other/a", object("ConfigMap", "other")),
         ("/registry/secrets/shop/plain", object("Secret", "live")),
         ("/registry/pods/shop/web-1", pod),
@@ -376,12 +304,7 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
 
     let response = cluster.recover(&shop());
     let definition = &DEFINITION["/registry/".len()..];
-    let expected = [
-        "namespaces/shop",
-        definition,
-        "deployments/shop/web",
-        "x.io/cats/shop/tom",
-    ];
+    let expected = ["namespaces/shop", definition, "deployments/shop/web", "x.io/cats/shop/tom"];
     assert_eq!(printed(&response), expected);
     assert_eq!(response.manifests.matches("spec: live").count(), 3);
     assert_eq!((response.objects, response.generated), (4, 1));
@@ -400,14 +323,8 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
     for key in [NAMESPACE, DEFINITION, DEPLOYMENT] {
         cluster.put(key, object("W", "new"));
     }
-    let response = cluster.recover(&RecoverRequest {
-        with_secrets: true,
-        ..shop()
-    });
-    assert_eq!(
-        printed(&response),
-        ["secrets/shop/plain", "x.io/cats/shop/tom"]
-    );
+    let response = cluster.recover(&RecoverRequest { with_secrets: true, ..shop() });
+    assert_eq!(printed(&response), ["secrets/shop/plain", "x.io/cats/shop/tom"]);
     assert!(notes(&response).contains("shop/web skipped because it was recreated"));
     let response = cluster.recover(&named(DEPLOYMENT));
     assert_eq!(printed(&response), ["deployments/shop/web"]);
@@ -420,30 +337,17 @@ fn a_terminating_version_is_printed_only_if_no_other_is_left() {
     let mut cluster = Cluster::default();
     let live = cluster.put(DEPLOYMENT, object("Deployment", "live"));
     let ending = cluster.put(DEPLOYMENT, terminating("Deployment"));
-    let at = |at| RecoverRequest {
-        at: revision(at),
-        ..shop()
-    };
+    let at = |at| RecoverRequest { at: revision(at), ..shop() };
     for moment in [live, ending] {
-        assert!(
-            cluster
-                .recover(&at(moment))
-                .manifests
-                .contains("spec: live")
-        );
+        assert!(cluster.recover(&at(moment)).manifests.contains("spec: live"));
     }
-    let response = cluster.recover(&RecoverRequest {
-        at: revision(1),
-        ..named(DEPLOYMENT)
-    });
+    let response = cluster.recover(&RecoverRequest { at: revision(1), ..named(DEPLOYMENT) });
     assert!(
         notes(&response)
             .starts_with("true /registry/deployments/shop/web the object did not exist")
     );
 
-    let last = (0..1_000)
-        .map(|_| cluster.put(DEPLOYMENT, terminating("Deployment")))
-        .last();
+    let last = (0..1_000).map(|_| cluster.put(DEPLOYMENT, terminating("Deployment"))).last();
     assert!(notes(&cluster.recover(&at(last.unwrap()))).contains("already terminating"));
     assert!(cluster.recover(&shop()).manifests.contains("spec: live"));
     cluster.delete(DEPLOYMENT);
@@ -471,32 +375,13 @@ fn a_recovery_spans_many_steps_and_is_refused_beyond_its_limit() {
 #[test]
 fn a_selection_must_name_objects_below_the_root() {
     let error = |request: RecoverRequest| Recovery::new(&request).err();
-    assert_eq!(
-        error(RecoverRequest::default()),
-        Some(InvalidSelection::Empty)
-    );
-    let both = RecoverRequest {
-        at: revision(2),
-        since: time(1),
-        ..shop()
-    };
+    assert_eq!(error(RecoverRequest::default()), Some(InvalidSelection::Empty));
+    let both = RecoverRequest { at: revision(2), since: time(1), ..shop() };
     assert_eq!(error(both), Some(InvalidSelection::TwoMoments));
     assert!(error(named("/a/pods/shop/web")).is_some());
-    assert_eq!(
-        error(RecoverRequest {
-            root: "/a/".into(),
-            ..named("/a/pods/shop/web")
-        }),
-        None
-    );
+    assert_eq!(error(RecoverRequest { root: "/a/".into(), ..named("/a/pods/shop/web") }), None);
     assert!(error(named("/registry/pods/")).is_some());
-    assert_eq!(
-        error(RecoverRequest {
-            is_prefix: true,
-            ..named("/registry/pods/")
-        }),
-        None
-    );
+    assert_eq!(error(RecoverRequest { is_prefix: true, ..named("/registry/pods/") }), None);
 }
 
 /// RECOVER-3.
@@ -519,25 +404,13 @@ fn a_compaction_during_the_deletion_of_a_namespace_is_an_error() {
 #[test]
 fn a_namespace_narrows_prefixes_and_an_account_precedes_its_token() {
     let mut cluster = Cluster::default();
-    for key in [
-        "secrets/bank/a",
-        "secrets/shop/a",
-        "serviceaccounts/shop/a",
-        "pods/shop/a",
-    ] {
+    for key in ["secrets/bank/a", "secrets/shop/a", "serviceaccounts/shop/a", "pods/shop/a"] {
         cluster.put(&format!("/registry/{key}"), object("W", 1));
     }
     cluster.delete("/registry/");
     let (keys, is_prefix) = (vec!["/registry/se".into()], true);
-    let response = cluster.recover(&RecoverRequest {
-        keys,
-        is_prefix,
-        ..shop()
-    });
-    assert_eq!(
-        printed(&response),
-        ["serviceaccounts/shop/a", "secrets/shop/a"]
-    );
+    let response = cluster.recover(&RecoverRequest { keys, is_prefix, ..shop() });
+    assert_eq!(printed(&response), ["serviceaccounts/shop/a", "secrets/shop/a"]);
 }
 
 fn owned(kind: &str) -> Value {
@@ -550,10 +423,7 @@ fn owned(kind: &str) -> Value {
 fn delete_with_cats(cluster: &mut Cluster, key: &str) -> i64 {
     let cat = |name: &str| format!("/registry/x.io/cats/shop/{name}");
     cluster.put(key, object("W", "live"));
-    for name in (100..400)
-        .map(|number| number.to_string())
-        .chain(["early".into()])
-    {
+    for name in (100..400).map(|number| number.to_string()).chain(["early".into()]) {
         cluster.put(&cat(&name), object("Cat", "live"));
     }
     cluster.put(&cat("owned"), owned("Cat"));
@@ -569,10 +439,9 @@ fn delete_with_cats(cluster: &mut Cluster, key: &str) -> i64 {
 /// RECOVER-4.
 #[test]
 fn a_definition_or_namespace_alone_names_what_was_deleted_with_it() {
-    for (key, flag) in [
-        (DEFINITION, "--prefix /registry/x.io/cats/"),
-        (NAMESPACE, "--namespace shop"),
-    ] {
+    for (key, flag) in
+        [(DEFINITION, "--prefix /registry/x.io/cats/"), (NAMESPACE, "--namespace shop")]
+    {
         let mut cluster = Cluster::default();
         delete_with_cats(&mut cluster, key);
         cluster.put("/registry/x.io/cats/shop/100", object("Cat", "new"));
@@ -590,18 +459,12 @@ fn a_definition_or_namespace_alone_names_what_was_deleted_with_it() {
 /// RECOVER-4.
 #[test]
 fn a_moment_within_a_deletion_names_what_was_gone_already() {
-    let cats = RecoverRequest {
-        is_prefix: true,
-        ..named("/registry/x.io/cats/")
-    };
+    let cats = RecoverRequest { is_prefix: true, ..named("/registry/x.io/cats/") };
     for (key, request) in [(DEFINITION, cats), (NAMESPACE, shop())] {
         let mut cluster = Cluster::default();
         let beginning = delete_with_cats(&mut cluster, key);
         let notes_at = |cluster: &Cluster, at| {
-            notes(&cluster.recover(&RecoverRequest {
-                at: revision(at),
-                ..request.clone()
-            }))
+            notes(&cluster.recover(&RecoverRequest { at: revision(at), ..request.clone() }))
         };
         let text = notes_at(&cluster, beginning + 1);
         for part in [
@@ -644,10 +507,7 @@ fn a_compaction_between_deletions_is_named_unless_the_namespace_was_deleted_late
     let (early, _) = (delete("early"), delete("late"));
     assert_eq!(cluster.recover(&shop()).gaps, []);
     cluster.compact(early);
-    let gap = Gap {
-        first_revision: 0,
-        last_revision: early,
-    };
+    let gap = Gap { first_revision: 0, last_revision: early };
     let response = cluster.recover(&shop());
     assert_eq!(printed(&response), ["configmaps/shop/late"]);
     assert_eq!(response.gaps, [gap]);
@@ -689,19 +549,10 @@ fn a_release_returns_as_it_was_before_its_uninstallation() {
     cluster.delete("/registry/clusterroles/pruned");
     cluster.put(record, with_status("uninstalling"));
     cluster.delete("/registry/");
-    let request = RecoverRequest {
-        with_secrets: true,
-        ..shop()
-    };
-    let query = Query {
-        release: Some("web".into()),
-        ..Query::default()
-    };
+    let request = RecoverRequest { with_secrets: true, ..shop() };
+    let query = Query { release: Some("web".into()), ..Query::default() };
     let response = cluster.query(&request, query).unwrap();
-    assert_eq!(
-        printed(&response),
-        ["clusterroles/current", &record["/registry/".len()..]]
-    );
+    assert_eq!(printed(&response), ["clusterroles/current", &record["/registry/".len()..]]);
     assert!(response.manifests.contains("status: deployed"));
     assert!(notes(&cluster.recover(&request)).contains("use --release web -n shop"));
 }
@@ -710,44 +561,24 @@ fn a_release_returns_as_it_was_before_its_uninstallation() {
 fn objects_are_selected_in_the_words_of_kubectl() {
     let mut cluster = Cluster::default();
     delete_with_cats(&mut cluster, DEFINITION);
-    for key in [
-        DEPLOYMENT,
-        "/registry/deployments/bank/web",
-        "/registry/y.io/cats/shop/100",
-    ] {
+    for key in [DEPLOYMENT, "/registry/deployments/bank/web", "/registry/y.io/cats/shop/100"] {
         cluster.put(key, object("W", 1));
         cluster.delete(key);
     }
     for (words, objects, note) in [
         (&["deploy", "web"][..], 1, ""),
         (&["deployments"], 1, ""),
-        (
-            &["deployment/web", "svc/web"],
-            1,
-            "true svc/web no deletion",
-        ),
+        (&["deployment/web", "svc/web"], 1, "true svc/web no deletion"),
         (&["crd/cats.x.io"], 301, "skipped 1 of its objects"),
         (&["cat.x.io/early"], 2, ""),
-        (
-            &["cat/100"],
-            3,
-            "true cat/100 the resource type is ambiguous",
-        ),
+        (&["cat/100"], 3, "true cat/100 the resource type is ambiguous"),
     ] {
-        let query = Query {
-            objects: ObjectPattern::parse_all(words).unwrap(),
-            ..Query::default()
-        };
+        let query = Query { objects: ObjectPattern::parse_all(words).unwrap(), ..Query::default() };
         let response = cluster.query(&shop(), query).unwrap();
         assert_eq!(response.objects, objects, "{words:?}");
         assert!(notes(&response).contains(note), "{}", notes(&response));
     }
-    for words in [
-        &["pod/"][..],
-        &["pods/shop/a"],
-        &["pod/a", "b"],
-        &["pod", "svc/a"],
-    ] {
+    for words in [&["pod/"][..], &["pods/shop/a"], &["pod/a", "b"], &["pod", "svc/a"]] {
         assert!(ObjectPattern::parse_all(words).is_none(), "{words:?}");
     }
 }
@@ -762,18 +593,9 @@ fn a_recovery_with_apply_names_its_oldest_deletion() {
         cluster.put(key, value);
         cluster.delete(key);
     }
-    let request = RecoverRequest {
-        namespace: "shop".into(),
-        ..RecoverRequest::default()
-    };
-    let query = Query {
-        is_for_apply: true,
-        ..Query::default()
-    };
+    let request = RecoverRequest { namespace: "shop".into(), ..RecoverRequest::default() };
+    let query = Query { is_for_apply: true, ..Query::default() };
     let notes = cluster.query(&request, query).unwrap().notes;
     assert_eq!(notes[0].key, keys[0]);
-    assert!(
-        notes[0].text.contains("starting with this one"),
-        "{notes:?}"
-    );
+    assert!(notes[0].text.contains("starting with this one"), "{notes:?}");
 }

@@ -57,11 +57,7 @@ pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Pla
         member_id = format!("{:x}", plan.member_id),
         members = plan.members.iter().map(text).collect::<Vec<_>>().join(","),
         "{}",
-        if plan.joining {
-            "joining a cluster"
-        } else {
-            "creating a cluster"
-        }
+        if plan.joining { "joining a cluster" } else { "creating a cluster" }
     );
     Ok(plan)
 }
@@ -72,10 +68,7 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
         || PeerUrls::from([(name.clone(), config.member.advertise_peer_urls.clone())]);
     let (members, token) = match &config.initial_cluster {
         InitialCluster::Static(members) => (members.clone(), &config.initial_cluster_token),
-        InitialCluster::Srv {
-            domain,
-            service_suffix,
-        } => {
+        InitialCluster::Srv { domain, service_suffix } => {
             let members = srv::members(config, domain, service_suffix).await?;
             (members, &config.initial_cluster_token)
         }
@@ -100,11 +93,7 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
     // A cluster restored from a snapshot has a different ID than the flags yield. Join it and fetch
     // its state, instead of starting from an empty one.
     if let Some(cluster_id) = peers::refuse_running(client, &new).await? {
-        return Ok(Plan {
-            cluster_id,
-            joining: true,
-            ..new
-        });
+        return Ok(Plan { cluster_id, joining: true, ..new });
     }
     let discovered = match &config.initial_cluster {
         InitialCluster::Static(_) | InitialCluster::Srv { .. } => return Ok(new),

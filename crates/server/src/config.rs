@@ -80,9 +80,9 @@ pub fn parse(
     match args.first().map(String::as_str) {
         Some("util") => {
             let util = parse_command::<util::Util>(args)?;
-            return Ok(util.map_or_else(Invocation::Help, |util| {
-                Invocation::Util(util.command.into())
-            }));
+            return Ok(
+                util.map_or_else(Invocation::Help, |util| Invocation::Util(util.command.into()))
+            );
         }
         Some("migrate") => {
             let migrate = parse_command::<Migrate>(args)?;
@@ -94,9 +94,7 @@ pub fn parse(
         }
         Some("demo") => return demo::parse(args[1..].to_vec(), env),
         Some(command @ ("gateway" | "grpc-proxy")) => {
-            return Err(UsageError::config(format!(
-                "Quorate has no command '{command}'"
-            )));
+            return Err(UsageError::config(format!("Quorate has no command '{command}'")));
         }
         Some(word) if !word.starts_with('-') => return Err(unknown_command(word)),
         _ => {}
@@ -169,10 +167,7 @@ fn read_config_file(
 ) -> Result<Settings, UsageError> {
     let refuse = |reason: String| UsageError::config(format!("{}: {reason}", path.display()));
     let text = read_file(path).map_err(|error| refuse(error.to_string()))?;
-    let mut settings = Settings {
-        is_file: true,
-        ..Settings::default()
-    };
+    let mut settings = Settings { is_file: true, ..Settings::default() };
     yaml::read(&text, &mut settings).map_err(|error| refuse(error.to_string()))?;
 
     let flags = flags.iter().filter(|name| *name != "config-file");
@@ -194,20 +189,14 @@ fn read_config_file(
 /// Parses the arguments of a command, or returns the help text that they ask for.
 fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>, UsageError> {
     let is_short_help = args.iter().any(|arg| arg == "-h");
-    let matches = C::command()
-        .mut_args(help::hide_advanced)
-        .try_get_matches_from(args);
+    let matches = C::command().mut_args(help::hide_advanced).try_get_matches_from(args);
     match matches.and_then(|matches| C::from_arg_matches(&matches)) {
         Ok(command) => Ok(Ok(command)),
         // clap reports a request for help as an error.
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
             // `--help` stays unwrapped: the manual pages are built from it.
             let text = error.to_string();
-            Ok(Err(if is_short_help {
-                help::wrap(&text)
-            } else {
-                text
-            }))
+            Ok(Err(if is_short_help { help::wrap(&text) } else { text }))
         }
         Err(error) => Err(UsageError {
             text: with_restore_tip(without_hidden(error, &C::command())).to_string(),

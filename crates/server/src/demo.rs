@@ -88,10 +88,7 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
 }
 
 fn unix_seconds() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .unwrap_or_default()
-        .as_secs()
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// Reads standard input in a thread of its own. Its end is not the end of the demo.
@@ -197,9 +194,7 @@ impl Cluster {
             if !self.has_formed && code.is_some_and(|code| code != 0) {
                 let log = fs::read_to_string(self.dir.join(format!("{name}.log")))?;
                 let last = log.lines().last().unwrap_or_default();
-                return Err(io::Error::other(format!(
-                    "member {name} failed to start: {last}"
-                )));
+                return Err(io::Error::other(format!("member {name} failed to start: {last}")));
             }
         }
         Ok(())
@@ -272,10 +267,7 @@ impl Cluster {
             failover.failed_writes += 1;
             return None;
         }
-        let (pause_ms, failed) = (
-            failover.killed_at.elapsed().as_millis(),
-            failover.failed_writes,
-        );
+        let (pause_ms, failed) = (failover.killed_at.elapsed().as_millis(), failover.failed_writes);
         self.failover = None;
         Some(format!("writes paused for {pause_ms} ms, {failed} failed"))
     }
@@ -285,11 +277,7 @@ impl Cluster {
     fn wipe(&mut self) -> io::Result<bool> {
         let voters: Vec<_> = self.members.iter().map(Member::is_ready).collect();
         let missing = voters.iter().position(|is_ready| !is_ready);
-        let follower = || {
-            self.members
-                .iter()
-                .position(|member| member.role() == "follower")
-        };
+        let follower = || self.members.iter().position(|member| member.role() == "follower");
         let index = missing.or_else(follower);
         let Some(index) =
             index.filter(|_| voters.iter().filter(|is_ready| **is_ready).count() >= 2)
@@ -361,12 +349,7 @@ impl Member {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
-        Ok(Self {
-            process: command.spawn()?,
-            name,
-            port,
-            command,
-        })
+        Ok(Self { process: command.spawn()?, name, port, command })
     }
 
     fn url(&self) -> String {

@@ -38,10 +38,7 @@ pub fn run() -> ExitCode {
             initial_memory_map_size,
         }) => {
             warn_if_set("--wal-dir", wal_dir.is_some());
-            warn_if_set(
-                "--initial-memory-map-size",
-                initial_memory_map_size.is_some(),
-            );
+            warn_if_set("--initial-memory-map-size", initial_memory_map_size.is_some());
             util::run(&UtilCommand::Snapshot(SnapshotCommand::Restore {
                 file,
                 restore: *target,

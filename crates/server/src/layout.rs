@@ -188,9 +188,5 @@ fn in_dir<T>(
     root: &Path,
     work: impl FnOnce() -> Result<T, Cause>,
 ) -> Result<T, LayoutError> {
-    work().map_err(|cause| LayoutError {
-        action,
-        root: root.to_owned(),
-        cause: cause.into(),
-    })
+    work().map_err(|cause| LayoutError { action, root: root.to_owned(), cause: cause.into() })
 }

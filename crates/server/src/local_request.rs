@@ -87,11 +87,7 @@ impl LocalRequest {
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
         // A running server holds this lock.
         if DirLock::take(&disk).is_ok() {
-            return Err(format!(
-                "no server is using {}: {}",
-                path.display(),
-                self.no_server
-            ));
+            return Err(format!("no server is using {}: {}", path.display(), self.no_server));
         }
         let request = path.join(self.file);
         // Do not mistake an earlier command's result for this one's.
@@ -144,10 +140,7 @@ impl LocalRequest {
     /// Informs the command that its request has no effect.
     pub(crate) fn reject(&self, path: &Path, reason: &str) {
         let _ = self.remove(path);
-        self.respond(
-            path,
-            &format!("request rejected, nothing was changed: {reason}"),
-        );
+        self.respond(path, &format!("request rejected, nothing was changed: {reason}"));
     }
 
     /// Takes the request. Fails if its command has withdrawn it, or has exited.
@@ -156,9 +149,7 @@ impl LocalRequest {
         match request.file.try_lock_shared() {
             Err(TryLockError::WouldBlock) => Ok(()),
             Err(TryLockError::Error(error)) => Err(error),
-            Ok(()) => Err(io::Error::other(
-                "the command was interrupted: run it again",
-            )),
+            Ok(()) => Err(io::Error::other("the command was interrupted: run it again")),
         }
     }
 
@@ -181,10 +172,7 @@ impl LocalRequest {
 fn write_locked(request: &Path, content: &str) -> io::Result<File> {
     let unfinished = request.with_extension("tmp");
     // Truncate only under the lock: another command may be writing to the same file.
-    let mut file = File::options()
-        .append(true)
-        .create(true)
-        .open(&unfinished)?;
+    let mut file = File::options().append(true).create(true).open(&unfinished)?;
     file.try_lock()?;
     file.set_len(0)?;
     file.write_all(content.as_bytes())?;

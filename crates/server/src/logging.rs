@@ -93,10 +93,7 @@ pub fn init(config: &Config) -> Result<(), LoggingError> {
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then_some(backtrace);
         flush();
-        tracing::error!(
-            backtrace = backtrace.map(tracing::field::display),
-            "{panic}"
-        );
+        tracing::error!(backtrace = backtrace.map(tracing::field::display), "{panic}");
         flush();
     }));
     Ok(())
@@ -110,10 +107,7 @@ fn open(output: &LogOutput) -> Result<Output, LoggingError> {
         LogOutput::Stdout => Box::new(io::stdout()),
         LogOutput::File(path) => {
             let file = OpenOptions::new().create(true).append(true).open(path);
-            Box::new(file.map_err(|source| LoggingError::Open {
-                path: path.clone(),
-                source,
-            })?)
+            Box::new(file.map_err(|source| LoggingError::Open { path: path.clone(), source })?)
         }
     })
 }
@@ -152,10 +146,7 @@ impl Queue {
     fn of(output: Output, format: LogFormat) -> Self {
         let (waiting, lines) = sync_channel(MAX_WAITING);
         let state = Arc::<OutputState>::default();
-        let queue = Self {
-            waiting,
-            state: state.clone(),
-        };
+        let queue = Self { waiting, state: state.clone() };
         std::thread::spawn(move || write_lines(output, &lines, &state, format));
         queue
     }
@@ -196,11 +187,7 @@ fn write_lines(
     state: &OutputState,
     format: LogFormat,
 ) {
-    let mut write = |line: &str| {
-        output
-            .write_all(line.as_bytes())
-            .and_then(|()| output.flush())
-    };
+    let mut write = |line: &str| output.write_all(line.as_bytes()).and_then(|()| output.flush());
     for waiting in lines {
         state.progress.fetch_add(1, Relaxed);
         let count = state.lost_lines.load(Relaxed);
@@ -235,10 +222,7 @@ fn subscriber(
     outputs: Vec<Queue>,
 ) -> (impl Subscriber + Send + Sync + use<>, LevelHandle) {
     let (level, handle) = reload::Layer::new(LevelFilter::from_level(config.log_level));
-    let lines = Lines {
-        format: config.log_format,
-        outputs,
-    };
+    let lines = Lines { format: config.log_format, outputs };
     (Registry::default().with(level).with(lines), handle)
 }
 
@@ -417,9 +401,7 @@ mod tests {
         assert_eq!(lines[0], lines[1]);
         let (head, tail) = lines[0].split_once(",\"ts\":\"").unwrap();
         assert_eq!(head, "{\"level\":\"info\"");
-        let (ts, tail) = tail
-            .split_once("\",\"caller\":\"quorate/logging.rs:")
-            .unwrap();
+        let (ts, tail) = tail.split_once("\",\"caller\":\"quorate/logging.rs:").unwrap();
         assert_eq!(ts.len(), "2026-11-22T11:00:00.000Z".len());
         let (_, tail) = tail.split_once('"').unwrap();
         assert_eq!(
@@ -441,16 +423,10 @@ mod tests {
 
     #[test]
     fn the_console_format_has_columns() {
-        let config = Config {
-            log_format: LogFormat::Console,
-            ..Config::default()
-        };
+        let config = Config { log_format: LogFormat::Console, ..Config::default() };
         let [line, _] = log_with(&config, |_| tracing::warn!(key = 1, "two\nlines"));
         let columns: Vec<_> = line.split('\t').collect();
-        assert_eq!(
-            (columns[1], columns[3], columns[4]),
-            ("warn", "two lines", "{\"key\":1}\n")
-        );
+        assert_eq!((columns[1], columns[3], columns[4]), ("warn", "two lines", "{\"key\":1}\n"));
         let [line, _] = log_with(&config, |_| tracing::error!("no fields"));
         assert!(line.ends_with("\tno fields\n"), "{line}");
     }
@@ -462,10 +438,7 @@ mod tests {
             tracing::info!("info {round}");
             tracing::error!("error {round}");
         }
-        let config = Config {
-            log_format: LogFormat::Console,
-            ..Config::default()
-        };
+        let config = Config { log_format: LogFormat::Console, ..Config::default() };
         let [lines, _] = log_with(&config, |handle| {
             speak(1);
             handle.reload(LevelFilter::DEBUG).unwrap();
@@ -473,24 +446,14 @@ mod tests {
             handle.reload(LevelFilter::ERROR).unwrap();
             speak(3);
         });
-        let messages: Vec<_> = lines
-            .lines()
-            .map(|line| line.rsplit_once('\t').unwrap().1)
-            .collect();
-        assert_eq!(
-            messages,
-            [
-                "info 1", "error 1", "debug 2", "info 2", "error 2", "error 3"
-            ]
-        );
+        let messages: Vec<_> =
+            lines.lines().map(|line| line.rsplit_once('\t').unwrap().1).collect();
+        assert_eq!(messages, ["info 1", "error 1", "debug 2", "info 2", "error 2", "error 3"]);
     }
 
     #[test]
     fn dependencies_log_only_warnings_and_errors() {
-        let config = Config {
-            log_level: Level::DEBUG,
-            ..Config::default()
-        };
+        let config = Config { log_level: Level::DEBUG, ..Config::default() };
         let [lines, _] = log_with(&config, |_| {
             tracing::info!(target: "h2::proto", "chatter");
             tracing::warn!(target: "h2::proto", "trouble");
@@ -589,10 +552,7 @@ mod tests {
             (1_795_345_200, 7, "2026-11-22T11:00:00.007Z"),
             (4_107_542_400, 0, "2100-03-01T00:00:00.000Z"),
         ] {
-            assert_eq!(
-                timestamp(UNIX_EPOCH + Duration::from_millis(secs * 1_000 + millis)),
-                text
-            );
+            assert_eq!(timestamp(UNIX_EPOCH + Duration::from_millis(secs * 1_000 + millis)), text);
         }
     }
 
@@ -600,18 +560,12 @@ mod tests {
     fn log_files_are_appended_to_and_open_errors_name_the_file() {
         let path = std::env::temp_dir().join(format!("quorate-log-{}", std::process::id()));
         std::fs::write(&path, "before\n").unwrap();
-        open(&LogOutput::File(path.clone()))
-            .unwrap()
-            .write_all(b"after\n")
-            .unwrap();
+        open(&LogOutput::File(path.clone())).unwrap().write_all(b"after\n").unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "before\nafter\n");
         std::fs::remove_file(&path).unwrap();
 
         let below = LogOutput::File("/dev/null/log".into());
         let error = open(&below).err().unwrap().to_string();
-        assert!(
-            error.starts_with("cannot open the log file /dev/null/log: "),
-            "{error}"
-        );
+        assert!(error.starts_with("cannot open the log file /dev/null/log: "), "{error}");
     }
 }

@@ -184,9 +184,7 @@ pub(crate) fn restore_founder(
         tracing::warn!("{note}");
     }
     let (summary, next) = (cluster.summary(), founding.generation);
-    Ok(format!(
-        "{source} of the backup at {summary}; the new cluster will write {next}"
-    ))
+    Ok(format!("{source} of the backup at {summary}; the new cluster will write {next}"))
 }
 
 /// Restores `--restore-from` into the empty directory `path`, and returns a summary. The cluster id
@@ -208,7 +206,7 @@ pub(crate) fn restore_source(
     if is_beyond_end(at, &catalog, UPLOAD_DELAY) {
         let periods = periods(&catalog);
         return Err(
-            format!("the backup has not reached {at}: choose an earlier time\n{periods}").into(),
+            format!("the backup has not reached {at}: choose an earlier time\n{periods}").into()
         );
     }
     let cluster = write(plan, path, |journal| {
@@ -262,9 +260,7 @@ fn choose_generation(
     }
     if generations.len() > 1 {
         let count = generations.len();
-        note(format!(
-            "restoring {chosen} of {count}; use --list to see them all"
-        ));
+        note(format!("restoring {chosen} of {count}; use --list to see them all"));
     }
     Ok(chosen)
 }
@@ -306,14 +302,7 @@ fn write(
     let notes = write_checkpoint(options, restored, plan, &mut journal)?;
     // Reading the files back verifies them, and yields the state that the cluster ID depends on.
     let values = DiskValues(disk.clone());
-    let opened = Opened::read(
-        disk.clone(),
-        identity.directory,
-        config,
-        0,
-        &values,
-        &mut |_| {},
-    )?;
+    let opened = Opened::read(disk.clone(), identity.directory, config, 0, &values, &mut |_| {})?;
     let state = opened.state_machine.state();
     // Members restored from different states get different IDs, and so reject each other instead of
     // diverging silently.
@@ -324,23 +313,13 @@ fn write(
     );
     identity.set_cluster(&disk, id)?;
     let revision = state.default_store().revision().get();
-    Ok(NewCluster {
-        id,
-        revision,
-        notes,
-    })
+    Ok(NewCluster { id, revision, notes })
 }
 
 /// Returns the warnings for the operator.
 fn write_checkpoint(
     mut options: Options,
-    Restored {
-        state_machine,
-        head,
-        mut tenants,
-        mut notes,
-        ..
-    }: Restored,
+    Restored { state_machine, head, mut tenants, mut notes, .. }: Restored,
     plan: &Plan,
     journal: &mut Journal<FsDisk>,
 ) -> Result<Vec<String>, RestoreError> {
@@ -362,9 +341,7 @@ fn write_checkpoint(
     };
     // The tenants need their restore. A mirror must keep the revision of its source.
     if is_incomplete {
-        notes.push(format!(
-            "{reason} into the default store: finish the migration"
-        ));
+        notes.push(format!("{reason} into the default store: finish the migration"));
         (options.bump_revision, options.mark_compacted) = (0, false);
     }
     options.apply(&mut head, &mut notes)?;
@@ -381,22 +358,16 @@ fn restore_tenants(
     notes: &mut Vec<String>,
 ) -> Result<(), RestoreError> {
     // The flag is for an operator who has lost the password.
-    let options = Options {
-        without_auth: false,
-        ..options
-    };
+    let options = Options { without_auth: false, ..options };
     for (id, tenant, head) in &mut tenants.heads {
         // The lost cluster may have committed the move, so the expiry must not let it serve.
         tenant.is_suspended |= matches!(tenant.phase, Phase::Held(_));
-        let mut head = Head {
-            alarms: Vec::new(),
-            ..head.clone()
-        };
+        let mut head = Head { alarms: Vec::new(), ..head.clone() };
         let is_mirror = state.get(*id).is_some_and(|store| store.mirror().is_some());
         let warning = match tenant.phase {
-            Phase::Filling(job) => Some(format!(
-                "had an unfinished job ({job}): see `quoratectl job list`"
-            )),
+            Phase::Filling(job) => {
+                Some(format!("had an unfinished job ({job}): see `quoratectl job list`"))
+            }
             Phase::Prepared(job) => Some(format!(
                 "was being moved to this cluster (job {job}). Any writes it accepted after the \
                  restore point are lost. See `quoratectl job list`"
@@ -422,10 +393,7 @@ fn restore_tenants(
                     tenant.name
                 ));
             }
-            let options = Options {
-                bump_revision: options.bump_revision.min(room),
-                ..options
-            };
+            let options = Options { bump_revision: options.bump_revision.min(room), ..options };
             options.apply(&mut head, notes)?;
         } else if !tenant.is_listed() && (options.bump_revision > 0 || options.mark_compacted) {
             // A later attempt of the move may take the copy over, and continue at its revision.
@@ -456,10 +424,7 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
             Some(end) => {
                 // The search for a time also reads the chunk after it.
                 let mut earlier = catalog.log.iter().rev().map(|chunk| chunk.end);
-                let time = earlier
-                    .find(|position| position.index < end.index)
-                    .unwrap_or(end)
-                    .time;
+                let time = earlier.find(|position| position.index < end.index).unwrap_or(end).time;
                 format!(
                     "{error}. To restore the writes before it, use --at={}. If the cluster has \
                      tenants, that may lose most of their writes: use --at={} or slightly earlier",
@@ -470,10 +435,9 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
             None => error.to_string(),
         },
         BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
-        BackupError::NotCovered(_) => format!(
-            "{error}: choose another revision or time with --at\n{}",
-            periods(catalog)
-        ),
+        BackupError::NotCovered(_) => {
+            format!("{error}: choose another revision or time with --at\n{}", periods(catalog))
+        }
         _ => error.to_string(),
     }
 }

@@ -123,19 +123,13 @@ impl RootPassword {
                     password: Some(hash.await.expect("its length was checked")),
                 }
             }
-            Some(Step::GrantRole) => Change::GrantRole {
-                user: ROOT.into(),
-                role: ROOT.into(),
-            },
+            Some(Step::GrantRole) => Change::GrantRole { user: ROOT.into(), role: ROOT.into() },
             Some(Step::Enable) => Change::Enable,
         };
         let is_last = change == Change::Enable;
         let operation = Operation::Auth(change);
         // Propose as the member, since there is no client whose permissions could be checked.
-        let outcome = node
-            .proposer()
-            .propose(&Requester::Member, operation)
-            .await?;
+        let outcome = node.proposer().propose(&Requester::Member, operation).await?;
         if is_last && outcome.result.is_ok() {
             tracing::info!("enabled authentication using --root-password-file");
         }
@@ -184,20 +178,12 @@ async fn reset(
         name: ROOT.into(),
         password: hash.await.expect("its length was checked"),
     });
-    let outcome = node
-        .proposer()
-        .propose(&Requester::Member, operation)
-        .await?;
-    outcome
-        .result
-        .map(drop)
-        .map_err(|refusal| refusal.to_string().into())
+    let outcome = node.proposer().propose(&Requester::Member, operation).await?;
+    outcome.result.map(drop).map_err(|refusal| refusal.to_string().into())
 }
 
 async fn stored_hash(node: &Node) -> Option<String> {
-    node.reader()
-        .view(|store| store.auth().users().get(ROOT)?.password.clone())
-        .await
+    node.reader().view(|store| store.auth().users().get(ROOT)?.password.clone()).await
 }
 
 async fn next_step(node: &Node) -> Option<Step> {
@@ -209,11 +195,7 @@ fn step_after(auth: &Auth) -> Option<Step> {
         return None;
     }
     if auth.users().is_empty() {
-        return Some(if auth.roles().contains_key(ROOT) {
-            Step::AddUser
-        } else {
-            Step::AddRole
-        });
+        return Some(if auth.roles().contains_key(ROOT) { Step::AddUser } else { Step::AddRole });
     }
     // ROOT-2. The work is half done only if root is the only user, and nothing but its role has
     // followed its creation. Each change increases the auth revision, and disabling authentication
@@ -222,11 +204,7 @@ fn step_after(auth: &Auth) -> Option<Step> {
     let (created, has_role) = (root.password_revision(), root.roles.contains(ROOT));
     let is_half_done =
         auth.revision() == created + u64::from(has_role) && auth.is_logged_in(ROOT, created);
-    is_half_done.then_some(if has_role {
-        Step::Enable
-    } else {
-        Step::GrantRole
-    })
+    is_half_done.then_some(if has_role { Step::Enable } else { Step::GrantRole })
 }
 
 #[cfg(test)]

@@ -287,13 +287,7 @@ impl Server<'_> {
                 self.ready.take().into_iter().for_each(|ready| ready(&node));
                 Ok(())
             };
-            let publishing = async {
-                if is_published {
-                    Ok(())
-                } else {
-                    publishing.await
-                }
-            };
+            let publishing = async { if is_published { Ok(()) } else { publishing.await } };
             // Run both concurrently, so that the client port does not wait for publishing.
             tokio::try_join!(opening, publishing)?;
             if let Some(password) = &self.root_password {
@@ -414,10 +408,7 @@ fn open(
     let dir = MemberDir::open(&settings)?;
     let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
     let tls = Tls::load(&config.tls, root, urls)?;
-    for warning in tls.wrong_hosts(
-        &settings.advertise_client_urls,
-        &settings.advertise_peer_urls,
-    ) {
+    for warning in tls.wrong_hosts(&settings.advertise_client_urls, &settings.advertise_peer_urls) {
         tracing::warn!("{warning}");
     }
     Ok((settings, dir, tls))

@@ -85,12 +85,7 @@ impl Exporter {
             let builder = OtlpExporter::builder().with_tonic();
             builder.with_endpoint(&collector).build()?
         };
-        Ok(Self {
-            otlp,
-            runtime,
-            collector,
-            lost: Mutex::default(),
-        })
+        Ok(Self { otlp, runtime, collector, lost: Mutex::default() })
     }
 
     fn report_lost(&self, spans: usize, error: &dyn Error) {

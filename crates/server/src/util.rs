@@ -45,25 +45,19 @@ fn execute(command: &UtilCommand) -> Done {
             restore: target,
             skip_hash_check,
         }) => restore_snapshot(file, target, *skip_hash_check),
-        UtilCommand::ForceNewCluster {
-            data_dir,
-            ignore_backup,
-        } => print(
+        UtilCommand::ForceNewCluster { data_dir, ignore_backup } => print(
             FORCE_NEW_CLUSTER.send(data_dir, if *ignore_backup { IGNORE_BACKUP } else { "" })?,
         ),
         UtilCommand::ResetRootPassword { data_dir } => {
             print(RESET_ROOT_PASSWORD.send(data_dir, "")?)
         }
         UtilCommand::Import(command) => import(command),
-        UtilCommand::Export {
-            data_dir,
-            file,
-            tenant,
-        } => export(&layout::files(data_dir)?, tenant.as_deref(), file),
-        UtilCommand::Certificates {
-            directory,
-            subjects,
-        } => certificates::create(directory, subjects),
+        UtilCommand::Export { data_dir, file, tenant } => {
+            export(&layout::files(data_dir)?, tenant.as_deref(), file)
+        }
+        UtilCommand::Certificates { directory, subjects } => {
+            certificates::create(directory, subjects)
+        }
         UtilCommand::Secret { file } => secret::create(file),
         UtilCommand::Completion { shell } => {
             let (mut command, mut script) = (config::command_line(), Vec::new());
@@ -94,11 +88,7 @@ fn status(file: &Path, write_out: WriteOut) -> Done {
 
 /// Creates a data directory from a snapshot file.
 pub(crate) fn restore_snapshot(file: &Path, target: &Restore, skip_hash_check: bool) -> Done {
-    let check = if skip_hash_check {
-        HashCheck::Skipped
-    } else {
-        HashCheck::Required
-    };
+    let check = if skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
     restore(file, target, &etcd_files::open(file, check)?, None)
 }
 
@@ -171,14 +161,7 @@ fn restore(
         Ok((imported, cluster))
     };
     let (imported, cluster) = layout::create(directory, write)?;
-    let Imported {
-        keys,
-        leases,
-        revision,
-        compacted,
-        notes,
-        ..
-    } = imported;
+    let Imported { keys, leases, revision, compacted, notes, .. } = imported;
     for note in notes {
         self::note(note);
     }

@@ -222,9 +222,7 @@ impl Store {
         range: &KeyRange,
     ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
         let horizon = self.horizon();
-        let found = range
-            .bounds()
-            .map(|bounds| self.keys.range_at(bounds, horizon));
+        let found = range.bounds().map(|bounds| self.keys.range_at(bounds, horizon));
         let chains = found.into_iter().flatten();
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(horizon)?)))
     }
@@ -235,10 +233,7 @@ impl Store {
             return Err(self.refuse_compacted(requested));
         }
         if requested > self.revision.to_wire() {
-            return Err(Refusal::Future {
-                requested,
-                latest: self.revision,
-            });
+            return Err(Refusal::Future { requested, latest: self.revision });
         }
         // Only the boundary moves, so a compaction takes constant time. `purge` removes the
         // versions later, in steps.

@@ -141,12 +141,8 @@ impl Auth {
     ) -> Self {
         // The revision is increased later, and a loaded state must not exceed the limit.
         let revision = revision.min(crate::Revision::MAX_ASSIGNED.get());
-        let mut auth = Self {
-            enabled,
-            revision: revision.max(1),
-            since: revision,
-            ..Self::default()
-        };
+        let mut auth =
+            Self { enabled, revision: revision.max(1), since: revision, ..Self::default() };
         // Roles first: a user's rights are computed from them.
         for (name, role) in roles {
             auth.set_role(&name, Some(role));
@@ -190,11 +186,7 @@ impl Auth {
     /// Decided when the request arrives and not when its command is applied, so that the logs of
     /// earlier builds, which always had guests, are replayed with the same results.
     pub fn v2_anonymous(&self) -> Requester {
-        if self.has_guests {
-            Requester::Guest
-        } else {
-            Requester::Anonymous
-        }
+        if self.has_guests { Requester::Guest } else { Requester::Anonymous }
     }
 
     /// The auth revision: 1 in a fresh store.
@@ -264,9 +256,7 @@ impl Auth {
         // Collect first: `set_user` changes the map.
         let users = self.users.iter();
         let users = users.filter(|(_, user)| user.roles.contains(role));
-        let users: Vec<_> = users
-            .map(|(name, user)| (name.clone(), user.clone()))
-            .collect();
+        let users: Vec<_> = users.map(|(name, user)| (name.clone(), user.clone())).collect();
         for (name, mut user) in users {
             user.roles.remove(role);
             self.set_user(&name, Some(user));
@@ -277,11 +267,7 @@ impl Auth {
 impl User {
     /// A user with this password hash; without one, the user can never log in with a password.
     pub fn new(password: Option<String>, roles: impl IntoIterator<Item = String>) -> Self {
-        Self {
-            password,
-            roles: roles.into_iter().collect(),
-            ..Self::default()
-        }
+        Self { password, roles: roles.into_iter().collect(), ..Self::default() }
     }
 
     /// The auth revision at which the password was set; 0 for an imported user.

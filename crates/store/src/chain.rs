@@ -63,20 +63,12 @@ pub struct V2Event {
 impl V2Event {
     /// A change with its own v2 event.
     pub const fn visible(action: Action) -> Self {
-        Self {
-            action,
-            covered: false,
-            refresh: false,
-        }
+        Self { action, covered: false, refresh: false }
     }
 
     /// A change without a v2 event.
     pub const fn covered(action: Action) -> Self {
-        Self {
-            action,
-            covered: true,
-            refresh: false,
-        }
+        Self { action, covered: true, refresh: false }
     }
 
     /// The event of a v3 write, after which its key has the version `count`.
@@ -291,18 +283,12 @@ impl<V: Versioned> Lifetime for Chain<V> {
 
 impl<V: Versioned> Chain<V> {
     pub(crate) fn new(version: V) -> Self {
-        Self {
-            newest: version,
-            older: None,
-        }
+        Self { newest: version, older: None }
     }
 
     pub(crate) fn push(&mut self, version: V) {
         // CHAIN-1
-        assert!(
-            self.newest.revision() < version.revision(),
-            "versions of a key rise"
-        );
+        assert!(self.newest.revision() < version.revision(), "versions of a key rise");
         let previous = core::mem::replace(&mut self.newest, version);
         let older = self.older.get_or_insert_default();
         if older.len() == older.capacity() {
@@ -341,8 +327,7 @@ impl<V: Versioned> Chain<V> {
 
     /// The version written exactly at `revision`.
     pub(crate) fn written_at(&self, revision: Revision) -> Option<&V> {
-        self.at(revision)
-            .filter(|version| version.revision() == revision)
+        self.at(revision).filter(|version| version.revision() == revision)
     }
 
     pub(crate) fn written_at_mut(&mut self, revision: Revision) -> Option<&mut V> {
@@ -357,26 +342,16 @@ impl<V: Versioned> Chain<V> {
 
     /// All versions, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
-        self.older
-            .as_deref()
-            .into_iter()
-            .flatten()
-            .chain(core::iter::once(&self.newest))
+        self.older.as_deref().into_iter().flatten().chain(core::iter::once(&self.newest))
     }
 
     /// The tombstones and the replaced versions, each with the revision that made it obsolete.
     pub(crate) fn obsolete(&self) -> impl Iterator<Item = (&V, Revision)> {
         let successors = self.iter().skip(1).map(Some).chain([None]);
-        self.iter()
-            .zip(successors)
-            .filter_map(|(version, successor)| {
-                let end = if version.is_tombstone() {
-                    version
-                } else {
-                    successor?
-                };
-                Some((version, end.revision()))
-            })
+        self.iter().zip(successors).filter_map(|(version, successor)| {
+            let end = if version.is_tombstone() { version } else { successor? };
+            Some((version, end.revision()))
+        })
     }
 
     /// The versions after `after` and up to `last`, oldest first.
@@ -414,21 +389,15 @@ impl<V: Versioned> Chain<V> {
             let visible = older.partition_point(|version| version.revision() <= compacted);
             // The last version at or before `compacted` stays, in `older` or as the newest.
             let mut removed_count = (visible + newest_counts).saturating_sub(1).min(visible);
-            let oldest_visible = older
-                .get(removed_count)
-                .filter(|_| newest_counts == 0 && removed_count < visible);
+            let oldest_visible =
+                older.get(removed_count).filter(|_| newest_counts == 0 && removed_count < visible);
             // Unless it is an old tombstone: reads find nothing with or without it.
             removed_count += usize::from(
                 oldest_visible
                     .is_some_and(|last| last.is_tombstone() && last.revision() < compacted),
             );
-            assert!(
-                removed_count <= visible,
-                "newer versions than `compacted` stay"
-            );
-            older
-                .drain(..removed_count)
-                .for_each(|version| dropped(&version));
+            assert!(removed_count <= visible, "newer versions than `compacted` stay");
+            older.drain(..removed_count).for_each(|version| dropped(&version));
             if older.is_empty() {
                 self.older = None;
             } else if older.capacity() > 4 * older.len() {

@@ -115,10 +115,7 @@ pub struct Read {
 impl Read {
     /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Self {
-        Self {
-            total: bytes.len(),
-            rest: bytes,
-        }
+        Self { total: bytes.len(), rest: bytes }
     }
 
     /// Number of bytes read.
@@ -294,11 +291,7 @@ impl Read {
     /// # Errors
     /// [`DecodeError::Bad`] otherwise.
     pub fn finish(self) -> Result<(), DecodeError> {
-        if self.rest.is_empty() {
-            Ok(())
-        } else {
-            Err(DecodeError::Bad("trailing bytes"))
-        }
+        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Bad("trailing bytes")) }
     }
 }
 

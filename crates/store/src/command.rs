@@ -253,10 +253,7 @@ pub struct Range {
 impl Range {
     /// Reads all of `range` at the latest revision, in key order.
     pub fn all(range: KeyRange) -> Self {
-        Self {
-            range,
-            ..Self::default()
-        }
+        Self { range, ..Self::default() }
     }
 }
 

@@ -147,10 +147,7 @@ impl Store {
 
     /// The number of keys that exist.
     pub fn live_key_count(&self) -> u64 {
-        self.keys_in(&KeyRange::from_parts(
-            [0].as_slice().into(),
-            [0].as_slice().into(),
-        ))
+        self.keys_in(&KeyRange::from_parts([0].as_slice().into(), [0].as_slice().into()))
     }
 
     fn keys_in(&self, range: &KeyRange) -> u64 {
@@ -181,11 +178,7 @@ struct Access<'a> {
 
 impl<'a> Access<'a> {
     fn latest(range: &'a KeyRange, reads_values: bool) -> Self {
-        Self {
-            range,
-            revision: 0,
-            reads_values,
-        }
+        Self { range, revision: 0, reads_values }
     }
 
     fn of_compare(compare: &'a Compare) -> Self {
@@ -300,12 +293,7 @@ impl<'a> Walk<'a> {
         let (range, keys_only) = (&request.range, request.keys_only);
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let filters = [
-            request.min_mod,
-            request.max_mod,
-            request.min_create,
-            request.max_create,
-        ];
+        let filters = [request.min_mod, request.max_mod, request.min_create, request.max_create];
         let returns_first =
             request.sort == Sort::default() && filters == [0; 4] && !self.writes.has_deletion;
         let stored_bytes = if returns_first || limit == usize::MAX {
@@ -347,12 +335,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn count_range(
-        &mut self,
-        &Access {
-            range, revision, ..
-        }: &Access<'_>,
-    ) {
+    fn count_range(&mut self, &Access { range, revision, .. }: &Access<'_>) {
         if range.end == KeyEnd::Point {
             self.cost.keys += 1;
             self.cost.work += 1;
@@ -401,10 +384,7 @@ impl<'a> Walk<'a> {
             self.examined_bytes += value_bytes as u64;
         }
         // One pass over the whole store is always allowed: a single range may need that.
-        let max_steps = self
-            .limits
-            .steps
-            .saturating_add(self.store.keys.len() as u64);
+        let max_steps = self.limits.steps.saturating_add(self.store.keys.len() as u64);
         self.cost.is_too_much_work |=
             self.steps > max_steps || self.examined_bytes > self.limits.examined_bytes;
     }
@@ -435,11 +415,7 @@ impl<'a> Walk<'a> {
         let (store, path) = (self.store, request.path.as_bytes());
         let is_file = store.live_version(path).is_some();
         let (dir, write) = match &request.op {
-            tree::Op::Create {
-                dir,
-                in_order: true,
-                ..
-            } => {
+            tree::Op::Create { dir, in_order: true, .. } => {
                 return self.count_tree_node(&[path, b"/"].concat(), *dir);
             }
             tree::Op::Set { dir, write } | tree::Op::Create { dir, write, .. } => {
@@ -451,11 +427,7 @@ impl<'a> Walk<'a> {
             tree::Op::Update { write } => (!is_file, write),
             // v3 can write keys below a file, and a recursive deletion includes them.
             tree::Op::Delete { recursive, .. } if *recursive || !is_file => {
-                self.cost.keys = if *recursive {
-                    store.nodes_below(path)
-                } else {
-                    0
-                };
+                self.cost.keys = if *recursive { store.nodes_below(path) } else { 0 };
                 self.cost.work = self.cost.keys.max(RANGE_WORK);
                 return;
             }
@@ -506,11 +478,7 @@ fn overlap(mut edges: Vec<(Bytes, bool)>) -> u64 {
 }
 
 fn row_bytes(row: &Row<'_>, keys_only: bool) -> u64 {
-    let value_bytes = if keys_only {
-        0
-    } else {
-        row.version.value.len()
-    };
+    let value_bytes = if keys_only { 0 } else { row.version.value.len() };
     ROW_BYTES + (row.key.len() + value_bytes) as u64
 }
 
@@ -561,9 +529,7 @@ impl<'a> Writes<'a> {
     /// Approximate size of the rows that the puts add to a range, in bytes.
     fn bytes_in(&self, range: &KeyRange) -> u64 {
         // The puts are sorted by key, so those in the range are adjacent.
-        let start = self
-            .puts
-            .partition_point(|(key, _)| *key < &range.start[..]);
+        let start = self.puts.partition_point(|(key, _)| *key < &range.start[..]);
         let count = self.puts[start..].partition_point(|(key, _)| range.contains(key));
         let bytes_before = |position: usize| self.puts[..position].last().map_or(0, |put| put.1);
         bytes_before(start + count) - bytes_before(start)

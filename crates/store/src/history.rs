@@ -108,11 +108,7 @@ impl History {
         }
         self.dropped += 1;
         self.len -= 1;
-        if self
-            .pieces
-            .front()
-            .is_some_and(|piece| piece.len() == self.dropped)
-        {
+        if self.pieces.front().is_some_and(|piece| piece.len() == self.dropped) {
             self.pieces.pop_front();
             self.dropped = 0;
         }
@@ -128,17 +124,10 @@ impl History {
     /// The index of the first change for which `before` is false.
     pub(crate) fn partition_point(&self, before: impl Fn(&Change) -> bool) -> usize {
         // Two binary searches: for the piece, then within it. Dropped changes are still in order.
-        let piece = self
-            .pieces
-            .partition_point(|piece| piece.last().is_some_and(&before));
-        let within = self
-            .pieces
-            .get(piece)
-            .map_or(0, |piece| piece.partition_point(&before));
+        let piece = self.pieces.partition_point(|piece| piece.last().is_some_and(&before));
+        let within = self.pieces.get(piece).map_or(0, |piece| piece.partition_point(&before));
         // The last piece may not be full, so the index can exceed `len`.
-        (piece * PIECE + within)
-            .saturating_sub(self.dropped)
-            .min(self.len)
+        (piece * PIECE + within).saturating_sub(self.dropped).min(self.len)
     }
 
     /// The changes from index `index` on.
@@ -179,10 +168,7 @@ mod tests {
     #[test]
     fn a_dropped_change_does_not_keep_a_long_key() {
         let key = Key::from(std::vec![b'k'; 1_000 * MAX_DROPPED_KEY_BYTES]);
-        let long = Change {
-            key: key.clone(),
-            ..change(1)
-        };
+        let long = Change { key: key.clone(), ..change(1) };
         let mut history: History = [long, change(2)].into_iter().collect();
         let dropped = history.pop_before(Revision::new(2));
         assert!(dropped.is_some_and(|change| change.key == key));
@@ -196,9 +182,7 @@ mod tests {
         for revision in 1..=5000 {
             history.push(change(revision));
             if revision % 3 > 0 {
-                let dropped = history
-                    .pop_before(Revision::new(revision))
-                    .map(|c| c.revision);
+                let dropped = history.pop_before(Revision::new(revision)).map(|c| c.revision);
                 assert_eq!(dropped, (oldest < revision).then(|| Revision::new(oldest)));
                 oldest += u64::from(dropped.is_some());
             }

@@ -172,12 +172,7 @@ mod tests {
     #[test]
     fn adjacent_ranges_together_cover_a_range() {
         let mut set = KeySet::default();
-        for part in [
-            range("a", "c"),
-            range("c", ""),
-            range("c\0", "f"),
-            range("x", "\0"),
-        ] {
+        for part in [range("a", "c"), range("c", ""), range("c\0", "f"), range("x", "\0")] {
             set.add(&part);
         }
         for (start, end, covered) in [
@@ -195,11 +190,7 @@ mod tests {
         ] {
             assert_eq!(set.covers(&range(start, end)), covered, "{start}..{end}");
         }
-        let keys = |text: &str| {
-            text.split(' ')
-                .map(|key| Key::from(key.as_bytes()))
-                .collect()
-        };
+        let keys = |text: &str| text.split(' ').map(|key| Key::from(key.as_bytes())).collect();
         assert!(set.contains_all(&keys("a b d x z")));
         assert!(!set.contains_all(&keys("a b g x z")));
     }

@@ -43,8 +43,6 @@ impl LeaseTime {
         let ends = self.ends.map_or(0, |ends| ends.0 << 1 | 1);
         let parts = [self.id as u64, self.ttl_s as u64, ends];
         // The initial value differs from that for keys.
-        parts
-            .into_iter()
-            .fold(!0, |digest, part| mix(digest ^ part))
+        parts.into_iter().fold(!0, |digest, part| mix(digest ^ part))
     }
 }

@@ -249,16 +249,9 @@ impl StoreLoader {
         self.store.obsolete = self.obsolete.finish();
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.
-        let mut clock_times = self
-            .clock_times
-            .into_iter()
-            .flat_map(ClockTimes::of)
-            .peekable();
+        let mut clock_times = self.clock_times.into_iter().flat_map(ClockTimes::of).peekable();
         let timed = self.history.in_order().map(|mut change| {
-            while clock_times
-                .next_if(|(at, _)| *at < change.revision)
-                .is_some()
-            {}
+            while clock_times.next_if(|(at, _)| *at < change.revision).is_some() {}
             let wall = clock_times.peek().filter(|(at, _)| *at == change.revision);
             // A revision without a stored time, such as one of an imported state, gets zero.
             change.wall = wall.map_or(UnixMs(0), |(_, wall)| *wall);
@@ -309,8 +302,7 @@ impl StoreLoader {
         }
         let bounds = (store.oldest(), store.revision);
         for (version, revision) in chain.obsolete() {
-            self.obsolete
-                .add(revision, version.quota_bytes(&key), bounds);
+            self.obsolete.add(revision, version.quota_bytes(&key), bounds);
         }
         if let Some(live) = chain.live() {
             store.live_memory += live.memory_bytes(&key);
@@ -385,8 +377,7 @@ impl StoreLoader {
                 self.store.discarded_wall = Some(wall);
             }
         }
-        self.clock_times
-            .extend((!self.is_digest_only).then_some(row));
+        self.clock_times.extend((!self.is_digest_only).then_some(row));
         Ok(())
     }
 
@@ -409,10 +400,7 @@ struct ClockTimes {
 
 impl ClockTimes {
     fn of(row: Bytes) -> Self {
-        Self {
-            rest: Read::new(row),
-            before: (Revision::ZERO, UnixMs(0)),
-        }
+        Self { rest: Read::new(row), before: (Revision::ZERO, UnixMs(0)) }
     }
 
     fn step(&mut self) -> Result<Option<(Revision, UnixMs)>, DecodeError> {
@@ -523,10 +511,7 @@ fn decode_key(read: &mut Read, before: Revision) -> Result<KeyVersion, DecodeErr
     }
     // Bit 0 of the flags: the value is in the log. The higher bits: the kind of expiry.
     let value = if flags & 1 == 0 {
-        Value::Inline(
-            read.varint_bytes(InlineValue::new)?
-                .ok_or(DecodeError::Bad("value"))?,
-        )
+        Value::Inline(read.varint_bytes(InlineValue::new)?.ok_or(DecodeError::Bad("value"))?)
     } else {
         Value::Logged(ValueAt {
             segment: read.varint32()?,
@@ -545,15 +530,7 @@ fn decode_key(read: &mut Read, before: Revision) -> Result<KeyVersion, DecodeErr
         2 => Expiry::from_deadline(Some(decode_deadline(read)?)),
         _ => return Err(DecodeError::Bad("expiry")),
     };
-    Ok(KeyVersion {
-        revision,
-        create,
-        count,
-        sub,
-        v2_event,
-        value,
-        expiry,
-    })
+    Ok(KeyVersion { revision, create, count, sub, v2_event, value, expiry })
 }
 
 fn decode_dir(read: &mut Read, before: Revision) -> Result<DirVersion, DecodeError> {
@@ -589,21 +566,14 @@ fn decode_stamp(read: &mut Read, before: Revision) -> Result<Stamp, DecodeError>
     let bits = read.u8()?;
     let action = Action::from_number(bits & 7).ok_or(DecodeError::Bad("action"))?;
     let v2_event = match bits >> 3 {
-        bits @ 0..=3 => V2Event {
-            action,
-            covered: bits & 1 == 1,
-            refresh: bits & 2 == 2,
-        },
+        bits @ 0..=3 => V2Event { action, covered: bits & 1 == 1, refresh: bits & 2 == 2 },
         _ => return Err(DecodeError::Bad("v2 event")),
     };
     Ok((revision, sub, v2_event))
 }
 
 fn decode_deadline(read: &mut Read) -> Result<Deadline, DecodeError> {
-    Ok(Deadline {
-        at: ClusterTime(read.varint()?),
-        expiration: UnixMs(read.varint()?),
-    })
+    Ok(Deadline { at: ClusterTime(read.varint()?), expiration: UnixMs(read.varint()?) })
 }
 
 /// The number at the end of a row, which may be missing.

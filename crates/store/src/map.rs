@@ -61,10 +61,7 @@ struct LiveCount {
 
 impl LiveCount {
     fn of(value: &impl Lifetime) -> Self {
-        Self {
-            keys: value.is_live().into(),
-            since: value.last_transition(),
-        }
+        Self { keys: value.is_live().into(), since: value.last_transition() }
     }
 
     fn add(&mut self, other: Self) {
@@ -124,10 +121,7 @@ impl Slot {
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        Self {
-            groups: SortedArray::new(Vec::new()),
-            len: 0,
-        }
+        Self { groups: SortedArray::new(Vec::new()), len: 0 }
     }
 }
 
@@ -188,9 +182,7 @@ impl<V: Lifetime> KeyMap<V> {
             self.groups.lower(slot.group, &key);
         }
         let added = LiveCount::of(&value);
-        self.counts_mut(slot)
-            .into_iter()
-            .for_each(|live| live.add(added));
+        self.counts_mut(slot).into_iter().for_each(|live| live.add(added));
         let block = self.block_mut(slot);
         block.written = block.written.max(revision);
         let written = block.written;
@@ -198,15 +190,7 @@ impl<V: Lifetime> KeyMap<V> {
             // The block was split. Both parts keep its revisions, which are upper bounds.
             let moved = keys.entries.iter().filter(|(_, value)| value.is_live());
             let live = block.live.split_off(moved.count());
-            self.insert_block(
-                slot.group,
-                slot.block + 1,
-                Block {
-                    keys,
-                    written,
-                    live,
-                },
-            );
+            self.insert_block(slot.group, slot.block + 1, Block { keys, written, live });
         }
     }
 
@@ -217,10 +201,7 @@ impl<V: Lifetime> KeyMap<V> {
         if let Some(blocks) = group.blocks.insert(at, fence, block) {
             // The group was split, too. The row of groups has no limit, so it ends here.
             let moved = blocks.entries.iter().map(|(_, block)| block.live.keys);
-            let (live, fence) = (
-                group.live.split_off(moved.sum()),
-                blocks.entries[0].0.clone(),
-            );
+            let (live, fence) = (group.live.split_off(moved.sum()), blocks.entries[0].0.clone());
             self.groups.add(number + 1, fence, Group { blocks, live });
         }
     }
@@ -232,10 +213,7 @@ impl<V: Lifetime> KeyMap<V> {
     pub(crate) fn push(&mut self, key: Key, value: V, revision: Revision) {
         let end = self.end();
         let is_first = self.len == 0;
-        assert!(
-            is_first || self.block(end).keys.entries[end.at - 1].0 < key,
-            "keys come in order"
-        );
+        assert!(is_first || self.block(end).keys.entries[end.at - 1].0 < key, "keys come in order");
         let next = end.block + usize::from(!is_first);
         // Fill the last block only up to its planned length, then start the next one.
         let blocks = end.group * MAX_ENTRIES + next;
@@ -245,11 +223,7 @@ impl<V: Lifetime> KeyMap<V> {
         let mut entries = Vec::with_capacity(room::<V>(mixed_length(blocks + 1)));
         let live = LiveCount::of(&value);
         entries.push((key.clone(), value));
-        let block = Block {
-            keys: SortedArray::new(entries),
-            written: revision,
-            live,
-        };
+        let block = Block { keys: SortedArray::new(entries), written: revision, live };
         if is_first {
             let (blocks, live) = (SortedArray::new(Vec::new()), LiveCount::default());
             self.groups.add(0, key, Group { blocks, live });
@@ -262,10 +236,7 @@ impl<V: Lifetime> KeyMap<V> {
     /// Removes a deleted key and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let slot = self.find(key).ok()?;
-        assert!(
-            !self.at(slot).is_live(),
-            "MAP-4: a live key is never purged"
-        );
+        assert!(!self.at(slot).is_live(), "MAP-4: a live key is never purged");
         let group = &mut self.groups.entries[slot.group].1.blocks;
         let keys = &mut group.entries[slot.block].1.keys;
         let value = keys.remove(slot.at);
@@ -290,10 +261,7 @@ impl<V: Lifetime> KeyMap<V> {
 
     /// The entries within `bounds`, in order. The start must not be after the end.
     pub(crate) fn range(&self, bounds: Bounds<'_>) -> Range<'_, V> {
-        Range {
-            front: [].iter(),
-            blocks: self.blocks(bounds),
-        }
+        Range { front: [].iter(), blocks: self.blocks(bounds) }
     }
 
     /// As [`Self::range`], but skips the blocks that are known to have no key at `revision`
@@ -321,12 +289,7 @@ impl<V: Lifetime> KeyMap<V> {
         };
         assert!(from <= to, "a range does not start after its end");
         let groups = &self.groups.entries;
-        Blocks {
-            groups,
-            from,
-            to,
-            live_at: None,
-        }
+        Blocks { groups, from, to, live_at: None }
     }
 
     /// Drops the last block, and returns its length. The map can only be dropped afterwards.
@@ -365,17 +328,10 @@ impl<V: Lifetime> KeyMap<V> {
             }
             let (entries, _) = blocks.next().expect("the range has not ended");
             let covers_block = entries.len() == block.keys.entries.len();
-            count += block
-                .live
-                .at(revision)
-                .filter(|_| covers_block)
-                .unwrap_or_else(|| {
-                    steps += entries.len();
-                    entries
-                        .iter()
-                        .filter(|(_, value)| value.was_live(revision))
-                        .count()
-                });
+            count += block.live.at(revision).filter(|_| covers_block).unwrap_or_else(|| {
+                steps += entries.len();
+                entries.iter().filter(|(_, value)| value.was_live(revision)).count()
+            });
         }
         (count, None)
     }
@@ -444,20 +400,13 @@ fn join<V>(group: &mut SortedArray<Block<V>>, block: usize) {
     block.live.add(moved.live);
     block.keys.entries.reserve_exact(count);
     block.keys.entries.append(&mut moved.keys.entries);
-    assert!(
-        block.keys.entries.len() <= MAX_ENTRIES / 2,
-        "both were small"
-    );
+    assert!(block.keys.entries.len() <= MAX_ENTRIES / 2, "both were small");
     block.keys.update_prefix();
 }
 
 impl<T> SortedArray<T> {
     fn new(entries: Vec<(Key, T)>) -> Self {
-        let mut array = Self {
-            entries,
-            start: Box::default(),
-            next: Vec::new(),
-        };
+        let mut array = Self { entries, start: Box::default(), next: Vec::new() };
         array.update_prefix();
         array
     }
@@ -503,17 +452,9 @@ impl<T> SortedArray<T> {
             self.add(at, key, value);
             return None;
         }
-        assert_eq!(
-            self.entries.len(),
-            MAX_ENTRIES,
-            "a row has at most {MAX_ENTRIES} entries"
-        );
+        assert_eq!(self.entries.len(), MAX_ENTRIES, "a row has at most {MAX_ENTRIES} entries");
         // If keys are inserted in order, split at the end, so that the first part stays full.
-        let split = if at == MAX_ENTRIES {
-            MAX_ENTRIES
-        } else {
-            MAX_ENTRIES / 2
-        };
+        let split = if at == MAX_ENTRIES { MAX_ENTRIES } else { MAX_ENTRIES / 2 };
         let mut second_part = self.entries.split_off(split);
         if split < MAX_ENTRIES {
             // The first part would otherwise keep the capacity of a full one.
@@ -574,12 +515,7 @@ pub(crate) struct Blocks<'a, V> {
 
 impl<V> Default for Blocks<'_, V> {
     fn default() -> Self {
-        Self {
-            groups: &[],
-            from: Slot::default(),
-            to: Slot::default(),
-            live_at: None,
-        }
+        Self { groups: &[], from: Slot::default(), to: Slot::default(), live_at: None }
     }
 }
 
@@ -589,14 +525,7 @@ impl<'a, V> Iterator for Blocks<'a, V> {
     fn next(&mut self) -> Option<Self::Item> {
         let Slot { group, block, at } = self.from;
         let (_, Group { blocks, .. }) = self.groups.get(group)?;
-        let (
-            _,
-            Block {
-                keys,
-                written,
-                live,
-            },
-        ) = &blocks.entries[block];
+        let (_, Block { keys, written, live }) = &blocks.entries[block];
         // Only the first and the last block of the range are cut.
         let entries = match (group, block).cmp(&(self.to.group, self.to.block)) {
             Ordering::Less => &keys.entries[at..],
@@ -604,16 +533,9 @@ impl<'a, V> Iterator for Blocks<'a, V> {
             Ordering::Greater => return None,
         };
         self.from = if block + 1 < blocks.entries.len() {
-            Slot {
-                group,
-                block: block + 1,
-                at: 0,
-            }
+            Slot { group, block: block + 1, at: 0 }
         } else {
-            Slot {
-                group: group + 1,
-                ..Slot::default()
-            }
+            Slot { group: group + 1, ..Slot::default() }
         };
         let is_skipped = (self.live_at).is_some_and(|revision| live.at(revision) == Some(0));
         Some((if is_skipped { &[] } else { entries }, *written))
@@ -629,10 +551,7 @@ pub(crate) struct Range<'a, V> {
 
 impl<V> Default for Range<'_, V> {
     fn default() -> Self {
-        Self {
-            front: [].iter(),
-            blocks: Blocks::default(),
-        }
+        Self { front: [].iter(), blocks: Blocks::default() }
     }
 }
 
@@ -685,10 +604,7 @@ fn mixed_length(number: usize) -> usize {
     let part = u64::from(GOLDEN.wrapping_mul(number as u32));
     // Between half full and full, with shorter blocks more frequent.
     let length = (((MAX_ENTRIES as u64) << 32) / ((2 << 32) - part)) as usize;
-    assert!(
-        (MAX_ENTRIES / 2..MAX_ENTRIES).contains(&length),
-        "at least half full"
-    );
+    assert!((MAX_ENTRIES / 2..MAX_ENTRIES).contains(&length), "at least half full");
     length
 }
 
@@ -703,10 +619,7 @@ fn shrink<V>(block: &mut Vec<(Key, V)>) {
 /// Capacity for at least `len` entries that fills an allocator's size class. There are four per
 /// power of two.
 fn room<V>(len: usize) -> usize {
-    assert!(
-        len <= MAX_ENTRIES,
-        "a row has at most {MAX_ENTRIES} entries"
-    );
+    assert!(len <= MAX_ENTRIES, "a row has at most {MAX_ENTRIES} entries");
     let entry = size_of::<(Key, V)>();
     let bytes = len.max(MIN_CAPACITY) * entry;
     (bytes.next_multiple_of(bytes.next_power_of_two() / 8) / entry).min(MAX_ENTRIES)

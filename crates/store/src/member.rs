@@ -130,10 +130,7 @@ impl ClusterSize {
     }
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            voters: decode_size(read)?,
-            removed_names: read.texts()?.into_iter().collect(),
-        })
+        Ok(Self { voters: decode_size(read)?, removed_names: read.texts()?.into_iter().collect() })
     }
 }
 
@@ -181,10 +178,7 @@ impl StorageId {
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let (low, high) = (read.u64()?, read.u64()?);
-        Ok(Self {
-            directory: u128::from(high) << 64 | u128::from(low),
-            incarnation: read.u64()?,
-        })
+        Ok(Self { directory: u128::from(high) << 64 | u128::from(low), incarnation: read.u64()? })
     }
 }
 
@@ -236,11 +230,7 @@ impl MemberChange {
     /// Encodes it.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Add {
-                peer_urls,
-                role,
-                max_learners,
-            } => {
+            Self::Add { peer_urls, role, max_learners } => {
                 out.u8(ADD);
                 out.texts(peer_urls.iter());
                 out.u8(*role as u8);
@@ -253,11 +243,7 @@ impl MemberChange {
             }
             Self::Promote => out.u8(PROMOTE),
             Self::Alone => out.u8(ALONE),
-            Self::Publish {
-                name,
-                client_urls,
-                storage,
-            } => {
+            Self::Publish { name, client_urls, storage } => {
                 out.u8(PUBLISH);
                 out.bytes(name.as_bytes());
                 out.texts(client_urls.iter());
@@ -268,11 +254,7 @@ impl MemberChange {
                 out.texts(peer_urls.iter());
             }
             Self::BecomeReplica => out.u8(BECOME_REPLICA),
-            Self::Join {
-                is_replica,
-                name,
-                peer_urls,
-            } => {
+            Self::Join { is_replica, name, peer_urls } => {
                 out.u8(if *is_replica { JOIN_REPLICA } else { JOIN });
                 out.bytes(name.as_bytes());
                 out.texts(peer_urls.iter());
@@ -298,16 +280,10 @@ impl MemberChange {
                     return Err(DecodeError::Bad("role of a new member"));
                 }
                 let max_learners = read.u32()?;
-                Self::Add {
-                    peer_urls,
-                    role,
-                    max_learners,
-                }
+                Self::Add { peer_urls, role, max_learners }
             }
             REMOVE => Self::Remove,
-            UPDATE => Self::Update {
-                peer_urls: read.texts()?,
-            },
+            UPDATE => Self::Update { peer_urls: read.texts()? },
             PROMOTE => Self::Promote,
             ALONE => Self::Alone,
             PUBLISH => Self::Publish {
@@ -315,18 +291,14 @@ impl MemberChange {
                 client_urls: read.texts()?,
                 storage: StorageId::decode(read)?,
             },
-            ANNOUNCE => Self::Announce {
-                peer_urls: read.texts()?,
-            },
+            ANNOUNCE => Self::Announce { peer_urls: read.texts()? },
             BECOME_REPLICA => Self::BecomeReplica,
             tag @ (JOIN | JOIN_REPLICA) => Self::Join {
                 is_replica: tag == JOIN_REPLICA,
                 name: read.string()?,
                 peer_urls: read.texts()?,
             },
-            RESIZE => Self::Resize {
-                voters: decode_size(read)?,
-            },
+            RESIZE => Self::Resize { voters: decode_size(read)? },
             _ => return Err(DecodeError::Bad("change of a member")),
         })
     }

@@ -92,11 +92,9 @@ impl Membership {
             return Err(Refusal::MemberRemoved { id });
         }
         match change {
-            MemberChange::Add {
-                peer_urls,
-                role,
-                max_learners,
-            } => self.add_member(id, peer_urls, role, max_learners),
+            MemberChange::Add { peer_urls, role, max_learners } => {
+                self.add_member(id, peer_urls, role, max_learners)
+            }
             MemberChange::Remove => {
                 let MemberInfo { name, role, .. } = self.remove_member(id, alarms)?;
                 let is_barred = !name.is_empty() && role != Role::Replica;
@@ -134,11 +132,7 @@ impl Membership {
                 forget_alarms(alarms, |member| member != id);
                 Ok(())
             }
-            MemberChange::Publish {
-                name,
-                client_urls,
-                storage,
-            } => {
+            MemberChange::Publish { name, client_urls, storage } => {
                 let member = self.known_member(id)?;
                 // Refuse a start from another directory, or from an older copy of this one (promise
                 // P7).
@@ -147,11 +141,9 @@ impl Membership {
                 Ok(())
             }
             MemberChange::Announce { peer_urls } => self.announce(id, peer_urls),
-            MemberChange::Join {
-                is_replica,
-                name,
-                peer_urls,
-            } => self.join(id, is_replica, name, peer_urls, alarms),
+            MemberChange::Join { is_replica, name, peer_urls } => {
+                self.join(id, is_replica, name, peer_urls, alarms)
+            }
             MemberChange::BecomeReplica => {
                 let member = self.known_member(id)?;
                 if member.role != Role::Voter {
@@ -191,10 +183,8 @@ impl Membership {
         }
         self.known_member(id)?.peer_urls = peer_urls;
         let voters = self.count_voting();
-        let size = self.size.get_or_insert_with(|| ClusterSize {
-            voters,
-            ..ClusterSize::default()
-        });
+        let size =
+            self.size.get_or_insert_with(|| ClusterSize { voters, ..ClusterSize::default() });
         // An operator has added this name again.
         size.removed_names.remove(&self.members[&id].name);
         Ok(())
@@ -218,11 +208,7 @@ impl Membership {
             id,
             // Recorded before its first start, so that its successor can replace it at any time.
             name,
-            role: if is_replica {
-                Role::Replica
-            } else {
-                Role::Joining
-            },
+            role: if is_replica { Role::Replica } else { Role::Joining },
             ..MemberInfo::default()
         };
         self.members.insert(id, member);
@@ -259,16 +245,8 @@ impl Membership {
         if role == Role::Learner && learners.count() >= max_learners as usize {
             return Err(Refusal::TooManyLearners);
         }
-        let member = MemberInfo {
-            id,
-            peer_urls,
-            role,
-            ..MemberInfo::default()
-        };
-        assert!(
-            !self.removed.contains(&id),
-            "MEMBERSHIP-1: {id:x} was removed"
-        );
+        let member = MemberInfo { id, peer_urls, role, ..MemberInfo::default() };
+        assert!(!self.removed.contains(&id), "MEMBERSHIP-1: {id:x} was removed");
         assert!(role != Role::Voter, "a quorum must not need an empty disk");
         self.members.insert(id, member);
         if role == Role::Joining {
@@ -288,9 +266,7 @@ impl Membership {
     }
 
     fn known_member(&mut self, id: u64) -> Result<&mut MemberInfo, Refusal> {
-        self.members
-            .get_mut(&id)
-            .ok_or(Refusal::MemberNotFound { id })
+        self.members.get_mut(&id).ok_or(Refusal::MemberNotFound { id })
     }
 }
 

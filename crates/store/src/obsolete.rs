@@ -47,18 +47,12 @@ impl Obsolete {
     pub(crate) fn remove(&mut self, bytes: u64) {
         self.purged_bytes += bytes;
         let purged_bytes = self.purged_bytes;
-        while self
-            .marks
-            .pop_front_if(|(_, bytes)| *bytes <= purged_bytes)
-            .is_some()
-        {}
+        while self.marks.pop_front_if(|(_, bytes)| *bytes <= purged_bytes).is_some() {}
     }
 
     /// The approximate size of the stored versions that a compaction at `revision` removes.
     pub(crate) fn bytes_up_to(&self, revision: Revision) -> u64 {
-        let count = self
-            .marks
-            .partition_point(|(marked, _)| *marked <= revision);
+        let count = self.marks.partition_point(|(marked, _)| *marked <= revision);
         let last = count.checked_sub(1).map(|last| self.marks[last].1);
         last.map_or(0, |bytes| bytes - self.purged_bytes)
     }

@@ -87,11 +87,7 @@ pub fn is_path(key: &[u8]) -> bool {
 /// The ancestors of `path`, topmost first, without the root.
 pub fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     // The first slash is skipped: the ancestor before it is the root.
-    let slashes = path
-        .iter()
-        .enumerate()
-        .skip(1)
-        .filter(|(_, byte)| **byte == b'/');
+    let slashes = path.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
     slashes.map(|(at, _)| &path[..at])
 }
 
@@ -102,9 +98,7 @@ pub fn below<'a>(path: &'a [u8], above: &[u8]) -> Option<&'a [u8]> {
 
 /// Whether an element is hidden: it begins with `_`.
 pub fn has_hidden(relative: &[u8]) -> bool {
-    relative
-        .split(|&byte| byte == b'/')
-        .any(|element| element.starts_with(b"_"))
+    relative.split(|&byte| byte == b'/').any(|element| element.starts_with(b"_"))
 }
 
 #[cfg(test)]
@@ -118,11 +112,7 @@ mod tests {
             assert!(Path::parse(Bytes::from(good)).is_ok(), "{good}");
         }
         for bad in ["a", "//", "/a/", "/a//b", "/./a", "/a/..", "a/b"] {
-            assert_eq!(
-                Path::parse(Bytes::from(bad)),
-                Err(PathError::Unclean),
-                "{bad}"
-            );
+            assert_eq!(Path::parse(Bytes::from(bad)), Err(PathError::Unclean), "{bad}");
         }
     }
 

@@ -56,10 +56,7 @@ impl KeyRange {
 
     /// The single key `key`.
     pub fn point(key: Bytes) -> Self {
-        Self {
-            start: key,
-            end: KeyEnd::Point,
-        }
+        Self { start: key, end: KeyEnd::Point }
     }
 
     /// Whether it contains `key`.
@@ -93,10 +90,7 @@ impl KeyRange {
     /// The part from `key` on.
     pub(crate) fn starting_at(&self, key: &[u8]) -> Self {
         assert!(self.contains(key), "the next key is in the range");
-        Self {
-            start: Bytes::copy_from_slice(key),
-            end: self.end.clone(),
-        }
+        Self { start: Bytes::copy_from_slice(key), end: self.end.clone() }
     }
 
     /// Bounds for an ordered map. `None` if empty, because a map would panic.

@@ -56,10 +56,7 @@ impl Store {
         };
         // A revision equal to that of the compaction can still be read.
         if revision > self.revision {
-            Err(Refusal::Future {
-                requested,
-                latest: self.revision,
-            })
+            Err(Refusal::Future { requested, latest: self.revision })
         } else if requested < self.compacted {
             Err(self.refuse_compacted(requested))
         } else {
@@ -83,12 +80,7 @@ impl Store {
         revision: Revision,
     ) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let visited = self.visit_keys(range, revision, true);
-        visited.filter_map(|(key, version)| {
-            Some(Row {
-                key,
-                version: version?,
-            })
-        })
+        visited.filter_map(|(key, version)| Some(Row { key, version: version? }))
     }
 
     /// As [`Self::scan`], but includes keys that did not exist at `revision`, so that callers can
@@ -137,10 +129,7 @@ impl Store {
         revision: Revision,
         max_keys: usize,
     ) -> (u64, Option<KeyRange>) {
-        assert!(
-            (self.unpurged..=self.revision).contains(&revision),
-            "{revision} is not stored"
-        );
+        assert!((self.unpurged..=self.revision).contains(&revision), "{revision} is not stored");
         let Some(bounds) = range.bounds() else {
             return (0, None);
         };
@@ -371,11 +360,7 @@ fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<()
     let descending = request.sort.descending;
     // Stable, so that ties stay in key order in both directions.
     let order = |ordering: Ordering| {
-        if descending {
-            ordering.reverse()
-        } else {
-            ordering
-        }
+        if descending { ordering.reverse() } else { ordering }
     };
     match request.sort.target {
         // The rows are in key order already, and keys have no ties.
@@ -413,12 +398,7 @@ mod tests {
         for (key, alive) in [("a", true), ("a", false), ("b", true), ("c", true)] {
             let mut writing = store.begin(UnixMs(0), ClusterTime(0), LogPosition::default());
             let key = Key::from(key.as_bytes());
-            let at = ValueAt {
-                segment: 1,
-                offset: 0,
-                len: 100,
-                crc: 0,
-            };
+            let at = ValueAt { segment: 1, offset: 0, len: 100, crc: 0 };
             let new = NewVersion {
                 value: Value::Logged(at),
                 expiry: Expiry::NONE,

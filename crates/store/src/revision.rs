@@ -24,10 +24,7 @@ impl Revision {
 
     /// The revision with this number.
     pub const fn new(number: u64) -> Self {
-        assert!(
-            number <= i64::MAX as u64,
-            "a revision fits the wire's int64"
-        );
+        assert!(number <= i64::MAX as u64, "a revision fits the wire's int64");
         Self(number)
     }
 
@@ -44,10 +41,7 @@ impl Revision {
     /// Converts the revision in a request. Returns `None`, which means the latest, for 0 and, as in
     /// etcd, for negative numbers.
     pub fn from_wire(wire: i64) -> Option<Self> {
-        u64::try_from(wire)
-            .ok()
-            .filter(|&number| number > 0)
-            .map(Self)
+        u64::try_from(wire).ok().filter(|&number| number > 0).map(Self)
     }
 
     /// The oldest readable revision; `compacted` is -1 before the first compaction.

@@ -36,14 +36,9 @@ impl Store {
         visited: &mut usize,
     ) -> (impl Iterator<Item = &'a Change> + use<'a>, Revision) {
         assert!(from >= self.oldest(), "changes before {from} may be purged");
-        let start = self
-            .history
-            .partition_point(|change| change.revision < from);
+        let start = self.history.partition_point(|change| change.revision < from);
         let (mut found, mut last) = (None, self.revision);
-        let mut probed = self
-            .history
-            .range(self.history.len().min(start + FEW))
-            .take(PROBED);
+        let mut probed = self.history.range(self.history.len().min(start + FEW)).take(PROBED);
         // A search for a single key is cheaper than the probe.
         let is_match = |change: &&Change| {
             change.revision > from && RangeBounds::<[u8]>::contains(&bounds, &change.key[..])
@@ -66,11 +61,9 @@ impl Store {
         let last = found.as_ref().map_or(last, |found| found.last);
         assert!(last >= from.min(self.revision), "no progress");
         // Exactly one of the two iterators exists. Chaining them gives both cases one type.
-        let walked = found.is_none().then(|| {
-            self.history
-                .range(start)
-                .take_while(move |change| change.revision <= last)
-        });
+        let walked = found
+            .is_none()
+            .then(|| self.history.range(start).take_while(move |change| change.revision <= last));
         let found = found.map(|found| found.changes(self));
         let changes = walked.into_iter().flatten();
         (changes.chain(found.into_iter().flatten()), last)
@@ -94,14 +87,7 @@ impl Search {
     pub(crate) fn new(from: Position, last: Revision, target: usize) -> Self {
         assert!(from.revision <= last, "no change is in the future");
         assert!(target > 0, "a search finds at least one change");
-        Self {
-            from,
-            last,
-            found: Vec::new(),
-            target,
-            room: 2 * target,
-            visited: 0,
-        }
+        Self { from, last, found: Vec::new(), target, room: 2 * target, visited: 0 }
     }
 
     /// Searches the keys within `bounds`. Returns `None` if more than [`MAX_VISITED`] steps are
@@ -239,11 +225,7 @@ mod tests {
                     .changes(from)
                     .filter(|change| change.kind == KeyKind::Key && range.contains(&change.key));
                 let walked: Vec<Position> = walked.map(position_of).collect();
-                assert_eq!(
-                    received(&store, &range, from).0,
-                    walked,
-                    "{seed} {range:?} {from}"
-                );
+                assert_eq!(received(&store, &range, from).0, walked, "{seed} {range:?} {from}");
 
                 let watch = Watch {
                     path: Path::parse(start.into()).unwrap(),
@@ -253,20 +235,14 @@ mod tests {
                 let matching = store.changes(from);
                 let matching = matching.filter(|change| watch.matches(&store, change));
                 let matching: Vec<Position> = matching.map(position_of).collect();
-                assert_eq!(
-                    scanned(&store, &watch, from).0,
-                    matching,
-                    "{seed} {watch:?} {from}"
-                );
+                assert_eq!(scanned(&store, &watch, from).0, matching, "{seed} {watch:?} {from}");
             }
         }
     }
 
     fn random_key(draw: &mut Draw) -> std::string::String {
         let parts = 1 + draw.below(4);
-        (0..parts)
-            .map(|_| *draw.of(&["/a", "/b", "/a-", "/c"]))
-            .collect()
+        (0..parts).map(|_| *draw.of(&["/a", "/b", "/a-", "/c"])).collect()
     }
 
     /// The changes that a v2 watcher receives, and how many were read.
@@ -292,11 +268,7 @@ mod tests {
     fn busy_store() -> Store {
         let (mut store, mut draw) = (Store::default(), Draw(1));
         for change in 0..CHANGES {
-            let key = if change < KEYS {
-                change * 7_919 % KEYS
-            } else {
-                draw.below(KEYS / 2)
-            };
+            let key = if change < KEYS { change * 7_919 % KEYS } else { draw.below(KEYS / 2) };
             put(&mut store, &format!("/{:03}/{key:05}", key % 200));
         }
         store
@@ -317,11 +289,8 @@ mod tests {
 
         let (mut events, mut cost) = (0, 0);
         for group in 0..200 {
-            let (received, visited) = received(
-                &store,
-                &range(&format!("/{group:03}/"), &format!("/{group:03}0")),
-                from,
-            );
+            let (received, visited) =
+                received(&store, &range(&format!("/{group:03}/"), &format!("/{group:03}0")), from);
             (events, cost) = (events + received.len(), cost + visited);
         }
         assert_eq!(events, CHANGES - KEYS);

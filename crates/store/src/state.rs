@@ -170,10 +170,7 @@ impl ReplicatedState {
     /// log. A segment that is missing is not needed.
     pub fn bytes_by_segment(&self) -> BTreeMap<u32, u64> {
         let mut sums = BTreeMap::new();
-        for (segment, bytes) in self
-            .walked_stores()
-            .flat_map(|(_, store)| &store.segment_bytes)
-        {
+        for (segment, bytes) in self.walked_stores().flat_map(|(_, store)| &store.segment_bytes) {
             *sums.entry(*segment).or_default() += bytes;
         }
         sums

@@ -184,12 +184,8 @@ impl WriteBatch {
             return Value::Inline(inline);
         }
         assert!(blob.at > 0, "COMMAND-2: the value is not in the log");
-        let within = ValueAt {
-            segment: 0,
-            offset: blob.at,
-            len: blob.bytes.len() as u32,
-            crc: blob.crc,
-        };
+        let within =
+            ValueAt { segment: 0, offset: blob.at, len: blob.bytes.len() as u32, crc: blob.crc };
         match self.position.unsynced_entry() {
             // The value is not copied: it stays where the log entry has it.
             None => Value::Logged(self.position.of_value(within)),
@@ -313,10 +309,7 @@ impl Store {
 
     /// The revision of the change at index `index`, counted from the oldest.
     pub fn revision_at(&self, index: usize) -> Option<Revision> {
-        self.history
-            .range(index)
-            .next()
-            .map(|change| change.revision.min(self.horizon()))
+        self.history.range(index).next().map(|change| change.revision.min(self.horizon()))
     }
 
     /// Number of changes in history.
@@ -354,10 +347,7 @@ impl Store {
         values: &dyn Values,
     ) -> Result<KeyValue, ValueError> {
         let value = Bytes::from(version.read(key, values)?.into_owned());
-        Ok(KeyValue {
-            value,
-            ..Self::without_value(key, version)
-        })
+        Ok(KeyValue { value, ..Self::without_value(key, version) })
     }
 
     /// A version with `value` left empty.
@@ -374,19 +364,11 @@ impl Store {
 
     /// The last revision whose versions may be read (SLICE-1). A command sees its own writes.
     pub(crate) fn horizon(&self) -> Revision {
-        if self.is_paused {
-            self.revision
-        } else {
-            Revision::new(i64::MAX as u64)
-        }
+        if self.is_paused { self.revision } else { Revision::new(i64::MAX as u64) }
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        Totals {
-            revision: self.revision,
-            digest: self.digest,
-            written: self.written,
-        }
+        Totals { revision: self.revision, digest: self.digest, written: self.written }
     }
 
     pub(crate) fn replace_totals(&mut self, new: Totals) -> Totals {
@@ -402,19 +384,13 @@ impl Store {
         position: LogPosition,
     ) -> WriteBatch {
         // Only a candidate: `finish` makes it the store's revision if the command writes (STORE-2).
-        WriteBatch {
-            time,
-            ..WriteBatch::of(self.revision.next(), 0, wall, position)
-        }
+        WriteBatch { time, ..WriteBatch::of(self.revision.next(), 0, wall, position) }
     }
 
     /// Makes the command's revision the latest if the command used one.
     pub(crate) fn finish(&mut self, batch: &WriteBatch) {
         if batch.has_written() {
-            assert!(
-                batch.revision >= self.revision,
-                "STORE-2: revisions increase"
-            );
+            assert!(batch.revision >= self.revision, "STORE-2: revisions increase");
             self.revision = batch.revision;
             let last = self.history.last().map(|last| last.revision);
             assert!(last <= Some(self.revision), "STORE-2: {last:?} is newer");
@@ -470,15 +446,12 @@ impl Store {
         self.count(key, &version);
         let revision = version.revision;
         let slot = self.keys.find(key);
-        let previous = slot
-            .ok()
-            .and_then(|slot| self.keys.at(slot).live())
-            .map(|previous| {
-                inherit(&mut version, previous);
-                self.obsolete.add(revision, previous.quota_bytes(key));
-                self.live_memory -= previous.memory_bytes(key);
-                (previous.expiry.clone(), digest::of_key(key, previous))
-            });
+        let previous = slot.ok().and_then(|slot| self.keys.at(slot).live()).map(|previous| {
+            inherit(&mut version, previous);
+            self.obsolete.add(revision, previous.quota_bytes(key));
+            self.live_memory -= previous.memory_bytes(key);
+            (previous.expiry.clone(), digest::of_key(key, previous))
+        });
         // A checkpoint with a higher count would be refused.
         assert!(version.count <= revision.get(), "one write per revision");
         let last = self.history.last();
@@ -495,12 +468,8 @@ impl Store {
             self.digest = self.digest.wrapping_add(digest);
         }
         match slot {
-            Ok(slot) => self
-                .keys
-                .update(slot, revision, |chain| chain.push(version)),
-            Err(slot) => self
-                .keys
-                .insert(slot, key.clone(), Chain::new(version), revision),
+            Ok(slot) => self.keys.update(slot, revision, |chain| chain.push(version)),
+            Err(slot) => self.keys.insert(slot, key.clone(), Chain::new(version), revision),
         }
         // Detach before attaching: the old and the new version may have the same lease or deadline.
         if let Some((expiry, digest)) = &previous {
@@ -557,15 +526,8 @@ impl Store {
             let is_new = self.deadlines.insert((due.at, path.clone(), KeyKind::Dir));
             assert!(is_new, "a directory has one deadline");
         }
-        let version = DirVersion {
-            revision,
-            sub,
-            v2_event,
-            tombstone,
-            created,
-            modified,
-            deadline,
-        };
+        let version =
+            DirVersion { revision, sub, v2_event, tombstone, created, modified, deadline };
         // Directories count against the quota like keys.
         self.live_bytes += dir_bytes(path);
         self.memory += node_memory_bytes(path);
@@ -578,12 +540,8 @@ impl Store {
             self.digest = self.digest.wrapping_add(digest);
         }
         match self.dirs.find(path) {
-            Ok(slot) => self
-                .dirs
-                .update(slot, revision, |chain| chain.push(version)),
-            Err(slot) => self
-                .dirs
-                .insert(slot, path.clone(), Chain::new(version), revision),
+            Ok(slot) => self.dirs.update(slot, revision, |chain| chain.push(version)),
+            Err(slot) => self.dirs.insert(slot, path.clone(), Chain::new(version), revision),
         }
     }
 
@@ -596,11 +554,7 @@ impl Store {
     /// items; `None` if nothing large is left.
     pub(crate) fn free_piece(&mut self) -> Option<usize> {
         (self.history.pop_piece())
-            .or_else(|| {
-                self.leases
-                    .pop_first()
-                    .map(|(_, lease)| 1 + lease.keys.len())
-            })
+            .or_else(|| self.leases.pop_first().map(|(_, lease)| 1 + lease.keys.len()))
             .or_else(|| self.deadlines.pop_first().map(|_| 1))
             .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
             .or_else(|| self.keys.pop_block())
@@ -616,11 +570,7 @@ impl Store {
         if core::mem::replace(&mut self.unpurged, oldest) != oldest {
             self.purged_changes = 0;
         }
-        let watched = if planted!(CompactsWatched) {
-            oldest.next()
-        } else {
-            oldest
-        };
+        let watched = if planted!(CompactsWatched) { oldest.next() } else { oldest };
         // The history lists the keys that have old versions, so unchanged keys are never visited.
         for done in 0..max {
             let Some(change) = self.history.pop_before(watched) else {
@@ -645,9 +595,7 @@ impl Store {
         let changes = self.history.range(self.purged_changes);
         let mut changes = changes.take_while(|change| change.revision == oldest);
         let keys = changes.by_ref().take(max);
-        let keys: Vec<_> = keys
-            .map(|change| (change.kind, change.key.clone()))
-            .collect();
+        let keys: Vec<_> = keys.map(|change| (change.kind, change.key.clone())).collect();
         let has_more = keys.len() == max && changes.next().is_some();
         drop(changes);
         self.purged_changes += keys.len();
@@ -673,9 +621,7 @@ impl Store {
                 if removed {
                     self.keys.remove(key);
                 }
-                dropped
-                    .iter()
-                    .for_each(|version| self.uncount(key, version));
+                dropped.iter().for_each(|version| self.uncount(key, version));
             }
             KeyKind::Dir => {
                 let Some(chain) = self.dirs.get_mut(key) else {
@@ -693,10 +639,7 @@ impl Store {
         }
         let is_empty = self.keys.len() + self.dirs.len() + self.leases.len() == 0;
         assert_eq!(is_empty, self.live_bytes == 0, "all bytes are counted");
-        assert!(
-            !is_empty || self.memory + self.live_memory == 0,
-            "all memory is counted"
-        );
+        assert!(!is_empty || self.memory + self.live_memory == 0, "all memory is counted");
         assert!(!is_empty || self.digest == 0, "an empty store has digest 0");
     }
 
@@ -704,13 +647,7 @@ impl Store {
         let (revision, wall) = (batch.revision, batch.wall);
         let sub = batch.next_sub;
         batch.next_sub += 1;
-        self.history.push(Change {
-            revision,
-            sub,
-            kind,
-            key: key.clone(),
-            wall,
-        });
+        self.history.push(Change { revision, sub, kind, key: key.clone(), wall });
         sub
     }
 
@@ -735,10 +672,7 @@ impl Store {
             None => {}
             Some(ExpiresBy::Lease(id)) => {
                 // STORE-4. A revoked lease is removed before its keys are deleted.
-                let named = self
-                    .leases
-                    .get_mut(id)
-                    .is_none_or(|lease| lease.keys.remove(key));
+                let named = self.leases.get_mut(id).is_none_or(|lease| lease.keys.remove(key));
                 assert!(named, "a lease names back each of its keys");
             }
             Some(ExpiresBy::Deadline(deadline)) => {

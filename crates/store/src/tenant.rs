@@ -155,9 +155,7 @@ impl Tenant {
         let is_label = (1..=MAX_NAME_BYTES).contains(&self.name.len())
             && self.name.bytes().all(is_allowed)
             && self.name.trim_matches('-') == self.name;
-        (is_label && self.id != 0)
-            .then_some(())
-            .ok_or(Refusal::Invalid)
+        (is_label && self.id != 0).then_some(()).ok_or(Refusal::Invalid)
     }
 
     /// The same for a tenant that a command brings. Only a job gives it another phase.
@@ -195,12 +193,7 @@ impl Change {
                 out.u8(1);
                 tenant.encode(out);
             }
-            Self::Set {
-                id,
-                is_open,
-                is_suspended,
-                limits,
-            } => {
+            Self::Set { id, is_open, is_suspended, limits } => {
                 out.u8(2);
                 out.u64(*id);
                 for setting in [is_open, is_suspended] {
@@ -231,10 +224,7 @@ impl Change {
                 limits: decode_limits(read)?,
             },
             3 => Self::Delete { id: read.u64()? },
-            4 => Self::Job {
-                id: JobId(read.u64()?),
-                action: Action::decode(read)?,
-            },
+            4 => Self::Job { id: JobId(read.u64()?), action: Action::decode(read)? },
             _ => return Err(DecodeError::Bad("change of a tenant")),
         })
     }

@@ -79,8 +79,7 @@ pub struct Head {
 impl Head {
     /// As [`Store::is_incomplete`].
     pub fn is_incomplete(&self) -> bool {
-        self.mirror
-            .is_some_and(|mirror| self.revision < mirror.complete_at)
+        self.mirror.is_some_and(|mirror| self.revision < mirror.complete_at)
     }
 }
 
@@ -345,14 +344,8 @@ impl Cursor {
     }
 
     fn of(revision: Revision, stage: Stage) -> Self {
-        let head = Head {
-            revision,
-            ..Head::default()
-        };
-        Self {
-            one_stage: true,
-            ..Self::new(head, stage)
-        }
+        let head = Head { revision, ..Head::default() };
+        Self { one_stage: true, ..Self::new(head, stage) }
     }
 
     /// The revision that the walk covers.

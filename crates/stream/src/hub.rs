@@ -150,9 +150,7 @@ impl Hub {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index
-            .lock()
-            .expect("nothing panics while it holds the index")
+        self.index.lock().expect("nothing panics while it holds the index")
     }
 }
 
@@ -268,9 +266,7 @@ impl Inbox {
     }
 
     fn state(&self) -> MutexGuard<'_, InboxState> {
-        self.state
-            .lock()
-            .expect("nothing panics while it holds an inbox")
+        self.state.lock().expect("nothing panics while it holds an inbox")
     }
 }
 
@@ -352,22 +348,11 @@ mod tests {
     #[test]
     fn each_kind_of_range_is_notified_only_of_its_keys() {
         let (hub, inbox) = hub_with_inbox();
-        let watchers = [
-            range("b", ""),
-            range("b", "d"),
-            range("c", "\0"),
-            range("bb", ""),
-        ];
-        let registrations: Vec<_> = (0..)
-            .zip(&watchers)
-            .map(|(id, range)| inbox.register(range, id))
-            .collect();
-        for (key, notified) in [
-            ("a", vec![]),
-            ("b", vec![0, 1]),
-            ("c", vec![1, 2]),
-            ("d", vec![2]),
-        ] {
+        let watchers = [range("b", ""), range("b", "d"), range("c", "\0"), range("bb", "")];
+        let registrations: Vec<_> =
+            (0..).zip(&watchers).map(|(id, range)| inbox.register(range, id)).collect();
+        for (key, notified) in [("a", vec![]), ("b", vec![0, 1]), ("c", vec![1, 2]), ("d", vec![2])]
+        {
             hub.publish([change(key, 7)].iter(), usize::MAX);
             let notified: Vec<_> = notified.into_iter().map(|id| (id, 7)).collect();
             assert_eq!(taken(&inbox), notified, "{key}");
@@ -393,28 +378,21 @@ mod tests {
     #[test]
     fn many_changes_for_many_watchers_end_with_one_notification_for_all() {
         let (hub, inbox) = hub_with_inbox();
-        let _ranges: Vec<_> = (0..99)
-            .map(|id| inbox.register(&range("k", "l"), id))
-            .collect();
+        let _ranges: Vec<_> = (0..99).map(|id| inbox.register(&range("k", "l"), id)).collect();
         let _other = inbox.register(&range("z", ""), 99);
         let changes: Vec<_> = (2..10_000).map(|revision| change("k", revision)).collect();
         let mut rest = changes.iter();
         hub.publish(&mut rest, usize::MAX);
         assert!(rest.len() > 9_900);
         let notified = taken(&inbox);
-        assert_eq!(
-            notified[..99],
-            (0..99).map(|id| (id, 2)).collect::<Vec<_>>()
-        );
+        assert_eq!(notified[..99], (0..99).map(|id| (id, 2)).collect::<Vec<_>>());
         assert_eq!(notified[99..], [(99, 35)]);
     }
 
     #[test]
     fn a_publication_ends_at_the_limit_of_its_store() {
         let (hub, inbox) = hub_with_inbox();
-        let _ranges: Vec<_> = (0..1_000)
-            .map(|id| inbox.register(&range("k", "l"), id))
-            .collect();
+        let _ranges: Vec<_> = (0..1_000).map(|id| inbox.register(&range("k", "l"), id)).collect();
         let changes: Vec<_> = (2..102).map(|revision| change("k", revision)).collect();
         let mut rest = changes.iter();
         hub.publish(rest.by_ref(), 10);
@@ -424,9 +402,7 @@ mod tests {
     #[test]
     fn a_long_key_counts_as_many_visits() {
         let (hub, inbox) = hub_with_inbox();
-        let _ranges: Vec<_> = (0..99)
-            .map(|id| inbox.register(&range("k", "l"), id))
-            .collect();
+        let _ranges: Vec<_> = (0..99).map(|id| inbox.register(&range("k", "l"), id)).collect();
         let key = "k".repeat(100 * KEY_BYTES_PER_VISIT);
         let changes: Vec<_> = (2..32).map(|revision| change(&key, revision)).collect();
         let mut rest = changes.iter();
@@ -460,18 +436,14 @@ mod tests {
     #[test]
     fn a_watcher_that_leaves_does_not_affect_the_others() {
         let (hub, inbox) = hub_with_inbox();
-        let mut registrations: Vec<_> = (0..6)
-            .map(|id| inbox.register(&range("k", ""), id))
-            .collect();
+        let mut registrations: Vec<_> =
+            (0..6).map(|id| inbox.register(&range("k", ""), id)).collect();
         for index in [2, 0, 3, 1, 1] {
             drop(registrations.remove(index));
             hub.publish([change("k", 2)].iter(), usize::MAX);
             let mut notified: Vec<_> = taken(&inbox).into_iter().map(|(id, _)| id).collect();
             notified.sort_unstable();
-            let remaining: Vec<_> = registrations
-                .iter()
-                .map(|each| each.entry.watcher)
-                .collect();
+            let remaining: Vec<_> = registrations.iter().map(|each| each.entry.watcher).collect();
             assert_eq!(notified, remaining);
             registrations.iter().for_each(Registration::listen);
         }

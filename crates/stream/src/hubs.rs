@@ -93,8 +93,7 @@ impl Hubs {
     pub fn pause(&self, revision: Revision) {
         // A second pause keeps the first revision: nothing was published in between.
         if !self.is_paused() {
-            self.unpublished
-                .store(revision.next().get(), Ordering::Release);
+            self.unpublished.store(revision.next().get(), Ordering::Release);
         }
     }
 

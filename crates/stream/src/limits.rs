@@ -18,11 +18,7 @@ impl Limits {
     pub const CHUNK_BYTES: usize = 32 << 10;
 
     /// The server's limits for v2.
-    pub const TREE: Self = Self {
-        chunk_bytes: 64 << 10,
-        changes: 2_000,
-        ..Self::new(usize::MAX)
-    };
+    pub const TREE: Self = Self { chunk_bytes: 64 << 10, changes: 2_000, ..Self::new(usize::MAX) };
 
     /// The server's limits for v3.
     pub const fn new(fragment_bytes: usize) -> Self {

@@ -219,11 +219,7 @@ mod tests {
 
         fn range(&mut self) -> Span {
             let (start, end) = (self.key(), self.key());
-            let end = if start < end {
-                KeyEnd::Before(end)
-            } else {
-                KeyEnd::Open
-            };
+            let end = if start < end { KeyEnd::Before(end) } else { KeyEnd::Open };
             Span::new(&KeyRange { start, end })
         }
     }
@@ -238,10 +234,7 @@ mod tests {
     fn check(link: &Link<u64>) {
         let Some(node) = link else { return };
         let mut reach = node.range.end();
-        for (side, order) in [
-            (&node.left, Ordering::Less),
-            (&node.right, Ordering::Greater),
-        ] {
+        for (side, order) in [(&node.left, Ordering::Less), (&node.right, Ordering::Greater)] {
             if let Some(below) = side {
                 assert_eq!(below.range.cmp(&node.range), order, "RANGES-1");
                 assert!(below.weight <= node.weight, "RANGES-2");
@@ -272,9 +265,7 @@ mod tests {
             }
             check(&ranges.root);
             let key = rng.key();
-            let expected = list
-                .iter()
-                .filter(|(range, _)| range.to_range().contains(&key));
+            let expected = list.iter().filter(|(range, _)| range.to_range().contains(&key));
             let expected: Vec<u64> = expected.map(|(_, value)| *value).collect();
             assert_eq!(found(&ranges, &key), expected);
         }
@@ -287,10 +278,7 @@ mod tests {
     fn search_of_ten_thousand_ranges_visits_fewer_than_200_nodes() {
         let mut ranges = Ranges::default();
         let prefix = |text: &str| {
-            Span::new(&KeyRange::from_parts(
-                format!("{text}/").into(),
-                format!("{text}0").into(),
-            ))
+            Span::new(&KeyRange::from_parts(format!("{text}/").into(), format!("{text}0").into()))
         };
         for number in 0..10_000 {
             ranges.insert(prefix(&format!("/registry/{number:04}")), number);

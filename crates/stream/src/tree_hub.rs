@@ -55,11 +55,7 @@ impl TreeHub {
         recursive: bool,
         client: u64,
     ) -> TreeRegistration {
-        let watcher = Arc::new(Watcher {
-            recursive,
-            client,
-            ..Watcher::default()
-        });
+        let watcher = Arc::new(Watcher { recursive, client, ..Watcher::default() });
         let path = path.as_bytes().to_vec();
         let mut watchers = self.lock();
         watchers.registered += 1;
@@ -67,12 +63,7 @@ impl TreeHub {
         let number = watchers.registered;
         let at_path = watchers.paths.entry(path.clone()).or_default();
         at_path.insert(number, Arc::clone(&watcher));
-        TreeRegistration {
-            hub: Arc::clone(self),
-            path,
-            number,
-            watcher,
-        }
+        TreeRegistration { hub: Arc::clone(self), path, number, watcher }
     }
 
     /// Wakes the watchers of the changed paths, the recursive ones above them, and, since a
@@ -249,9 +240,8 @@ mod tests {
                 wall: UnixMs(0),
             };
             hub.publish([&change, &change].into_iter(), usize::MAX);
-            let first_change = watchers
-                .each_ref()
-                .map(|watcher| watcher.progress().take_first_change());
+            let first_change =
+                watchers.each_ref().map(|watcher| watcher.progress().take_first_change());
             let expected = woken.map(|woken| woken.then(|| Revision::new(7)));
             assert_eq!(first_change, expected, "TREEHUB-1");
         }

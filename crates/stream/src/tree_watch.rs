@@ -127,10 +127,7 @@ impl TreeWatch {
             0 => store.revision().next(),
             index if index <= store.oldest().get() => {
                 let oldest = store.oldest().next();
-                return Err(Refusal::Outdated {
-                    oldest,
-                    requested: index,
-                });
+                return Err(Refusal::Outdated { oldest, requested: index });
             }
             // A larger index is no revision. The watch waits for ever with either.
             index => Revision::new(index.min(i64::MAX as u64)),
@@ -146,11 +143,7 @@ impl TreeWatch {
             registration: hubs.tree.register(&path, recursive, request.client),
             hubs,
             limits,
-            watch: Watch {
-                path,
-                recursive,
-                accepted,
-            },
+            watch: Watch { path, recursive, accepted },
             mode: request.mode,
             position: Position::start_of(from),
             has_caught_up: false,
@@ -228,11 +221,7 @@ impl TreeWatch {
         };
         let next = (!self.has_caught_up).then_some(self.position.revision);
         self.registration.progress().set_next(next);
-        Ok(if self.has_caught_up {
-            Next::Wait
-        } else {
-            Next::Yield
-        })
+        Ok(if self.has_caught_up { Next::Wait } else { Next::Yield })
     }
 
     /// Whether the client may still read the path (TREEWATCH-1).

@@ -326,13 +326,8 @@ impl WatchStream {
         if !self.queue.ids.is_empty() && self.checked_rights != store.auth().rights_version() {
             self.check_rights(store, output);
         }
-        let mut reading = Reading {
-            store,
-            values,
-            output,
-            limits: self.limits,
-            budget: self.budget,
-        };
+        let mut reading =
+            Reading { store, values, output, limits: self.limits, budget: self.budget };
         // An error is returned only from a step that has sent no events, so that it can be
         // repeated.
         let mut has_served = false;
@@ -429,9 +424,5 @@ impl Queue {
 }
 
 fn send(output: &mut impl Output, watch_id: i64, revision: Revision, content: Content<'_>) {
-    output.send(Response {
-        watch_id,
-        revision,
-        content,
-    });
+    output.send(Response { watch_id, revision, content });
 }

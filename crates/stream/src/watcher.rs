@@ -142,11 +142,7 @@ impl Watcher {
         // `next` is after `last` if the watcher starts in the future.
         self.next = unread.unwrap_or(self.next.max(last.next()));
         self.is_replaying &= !has_caught_up;
-        Ok(if has_caught_up {
-            Position::CaughtUp
-        } else {
-            Position::Behind
-        })
+        Ok(if has_caught_up { Position::CaughtUp } else { Position::Behind })
     }
 
     fn read_long_revision(
@@ -157,10 +153,7 @@ impl Watcher {
         // After a compaction at this revision, some events would have previous pairs and some not.
         let with_previous = self.sends_previous(self.next, reading.store);
         if long.with_previous != with_previous {
-            *long = LongRevision {
-                with_previous,
-                ..LongRevision::default()
-            };
+            *long = LongRevision { with_previous, ..LongRevision::default() };
         }
         let (revision, sub) = (self.next, long.sub);
         let from = quorate_store::Position { revision, sub };
@@ -289,10 +282,7 @@ impl Watcher {
         let response = |events, is_fragment| Response {
             watch_id: self.registration.watcher(),
             revision: batch.header,
-            content: Content::Events {
-                events,
-                is_fragment,
-            },
+            content: Content::Events { events, is_fragment },
         };
         // As in etcd, only a client that asked for fragments gets them, and no event is divided.
         let mut rest = &batch.events[..];

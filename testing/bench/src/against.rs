@@ -11,10 +11,7 @@ use super::pair::Side;
 use super::results::Figures;
 use super::rounds::Length;
 
-const TURN: Length = Length {
-    rounds: 1,
-    round: Duration::from_millis(500),
-};
+const TURN: Length = Length { rounds: 1, round: Duration::from_millis(500) };
 /// Names of the two servers.
 pub(super) const BEFORE: &str = "before";
 pub(super) const NOW: &str = "now";
@@ -44,9 +41,7 @@ pub(super) fn compare(
         let [before, now] = [BEFORE, NOW].map(|name| &measured[of(name).expect("started")]);
         for ((figure, _), ratios) in FIGURES.iter().zip(&mut ratios) {
             ratios.extend(
-                now.get(*figure)
-                    .zip(before.get(*figure))
-                    .map(|(now, before)| now / before),
+                now.get(*figure).zip(before.get(*figure)).map(|(now, before)| now / before),
             );
         }
         for (figure, cpus) in ["cpu_us", "main_cpu_us"].iter().zip(&mut cpus) {

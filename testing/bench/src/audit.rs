@@ -16,10 +16,7 @@ const MEASURED: [&str; 5] = ["put-1", "put-100", "put-1000", "txn", "v2-put"];
 pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
     println!("with the audit log / without:");
     for case in CASES.iter().filter(|case| MEASURED.contains(&case.name)) {
-        let mut sides = [
-            Side::start(NOW, server, 1)?,
-            Side::start(BEFORE, server, 1)?,
-        ];
+        let mut sides = [Side::start(NOW, server, 1)?, Side::start(BEFORE, server, 1)?];
         let audited = &mut sides[0].member;
         let flag = format!("--audit-log={}", audited.path("audit.log").display());
         audited.flags.push(flag);
@@ -35,10 +32,7 @@ pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
         let total = |name| sides.iter().map(|side| side.metric(name)).sum::<f64>();
         let written = total("quorate_audit_lines_written_total");
         let lost = total("quorate_audit_lines_lost_total");
-        ensure!(
-            written > 0.0 && lost == 0.0,
-            "the audit log has {written} lines, and lost {lost}"
-        );
+        ensure!(written > 0.0 && lost == 0.0, "the audit log has {written} lines, and lost {lost}");
     }
     Ok(())
 }

@@ -20,10 +20,7 @@ const URL: &str = "s3://backups/bench";
 const PUTS_PER_SECOND: u32 = 10_000;
 const RESTORED_KEYS: u32 = 1_000_000;
 /// Long enough for a turn to contain its share of uploads.
-const TURN: Length = Length {
-    rounds: 1,
-    round: Duration::from_secs(3),
-};
+const TURN: Length = Length { rounds: 1, round: Duration::from_secs(3) };
 
 /// Prints the figures.
 pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
@@ -35,38 +32,25 @@ pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
             ("ETCD_BACKUP_KEY_FILE", key.display().to_string()),
             ("ETCD_BACKUP_TO", url.to_owned()),
         ];
-        side.member
-            .variables
-            .extend(minio.variables().into_iter().chain(backup));
+        side.member.variables.extend(minio.variables().into_iter().chain(backup));
         side.member.restart();
         side.member.wait_ready();
         side.await_backup()
     };
-    let mut sides = [
-        Side::start(NOW, server, 1)?,
-        Side::start(BEFORE, server, 1)?,
-    ];
+    let mut sides = [Side::start(NOW, server, 1)?, Side::start(BEFORE, server, 1)?];
     enable(&mut sides[0], "s3://backups/load")?;
     against::compare("with / without", pairs, &mut sides, |sides, _| {
         rounds::alternate(sides, TURN, |at, time| puts(&sides[at], time))
     })?;
-    sides
-        .iter()
-        .filter(|side| side.name == NOW)
-        .try_for_each(lag)?;
+    sides.iter().filter(|side| side.name == NOW).try_for_each(lag)?;
     drop(sides);
 
     let mut side = Side::start(NOW, server, 1)?;
     pair::fill(&side, put_random(VALUE_BYTES), (0..RESTORED_KEYS).collect())?;
     enable(&mut side, URL)?;
-    println!(
-        "  start, full copy and trial restore: {:.1?} of CPU time",
-        side.cpu()?
-    );
+    println!("  start, full copy and trial restore: {:.1?} of CPU time", side.cpu()?);
     let (began, mut restore) = (Instant::now(), Command::new(server));
-    restore
-        .args(["restore", "--from", URL, "--backup-key-file"])
-        .arg(&key);
+    restore.args(["restore", "--from", URL, "--backup-key-file"]).arg(&key);
     quorate_tools::run(restore.envs(minio.variables()).current_dir(&dir))?;
     println!("  restore: {:.1?}", began.elapsed());
     Ok(())

@@ -21,10 +21,7 @@ const LISTING: Duration = Duration::from_millis(100);
 
 /// The name of a figure, and the load that it counts: sends requests until the flag is set, and
 /// returns how many per second were answered.
-pub(super) type Other<'a> = (
-    &'static str,
-    &'a (dyn Fn(&AtomicBool) -> Result<f64> + Sync),
-);
+pub(super) type Other<'a> = (&'static str, &'a (dyn Fn(&AtomicBool) -> Result<f64> + Sync));
 
 /// Measures puts beside clients that list without pause. They use all the CPU time that they get,
 /// so each server is measured alone.

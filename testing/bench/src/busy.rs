@@ -98,10 +98,7 @@ fn keep_busy(port: u16, stop: &AtomicBool) -> Result<Done> {
         let (compactions, snapshots) =
             tokio::join!(compact(channel.clone(), stop), snapshots(channel, stop));
         let snapshots = snapshots.context("a snapshot failed")?;
-        Ok(Done {
-            compactions: compactions.context("a compaction failed")?,
-            ..snapshots
-        })
+        Ok(Done { compactions: compactions.context("a compaction failed")?, ..snapshots })
     })
 }
 
@@ -112,10 +109,7 @@ async fn compact(channel: Channel, stop: &AtomicBool) -> Result<u32, Status> {
         let mut client = MaintenanceClient::new(channel.clone());
         let status = client.status(StatusRequest {}).await?.into_inner();
         let latest = status.header.map_or(0, |header| header.revision);
-        let request = CompactionRequest {
-            revision: latest - RETAINED_REVISIONS,
-            physical: false,
-        };
+        let request = CompactionRequest { revision: latest - RETAINED_REVISIONS, physical: false };
         KvClient::new(channel.clone()).compact(request).await?;
         count += 1;
         pause(start, stop).await;

@@ -48,20 +48,11 @@ const fn case(
     spread: Spread,
     templates: fn() -> Vec<(u32, Template)>,
 ) -> Case {
-    Case {
-        name,
-        about,
-        set,
-        spread,
-        templates,
-    }
+    Case { name, about, set, spread, templates }
 }
 
 const ONE: Spread = Spread::single_clients(1);
-pub(super) const THOUSAND: Spread = Spread {
-    connections: 100,
-    clients: 10,
-};
+pub(super) const THOUSAND: Spread = Spread { connections: 100, clients: 10 };
 
 /// Cases of one set are adjacent.
 #[rustfmt::skip]
@@ -120,20 +111,14 @@ pub(super) fn put_of(value: Vec<u8>) -> Template {
 
 /// A range of one existing key.
 pub(super) fn range(serializable: bool) -> Template {
-    let message = RangeRequest {
-        serializable,
-        ..grpc::range(key())
-    };
+    let message = RangeRequest { serializable, ..grpc::range(key()) };
     Template::grpc(RANGE, &message.encode_to_vec(), VALUE_BYTES)
 }
 
 /// A range of the first keys, all of which must exist.
 pub(super) fn list() -> Template {
     let name = |number: u32| format!("/bench/{number:017}").into_bytes();
-    let message = RangeRequest {
-        range_end: name(LISTED).into(),
-        ..grpc::range(name(0))
-    };
+    let message = RangeRequest { range_end: name(LISTED).into(), ..grpc::range(name(0)) };
     let min_bytes = LISTED as usize * VALUE_BYTES;
     Template::grpc(RANGE, &message.encode_to_vec(), min_bytes)
 }
@@ -148,10 +133,7 @@ fn txn() -> Template {
         target_union: Some(TargetUnion::CreateRevision(0)),
         ..Compare::default()
     };
-    let message = TxnRequest {
-        compare: vec![compare],
-        ..grpc::txn([Request::RequestPut(put)])
-    };
+    let message = TxnRequest { compare: vec![compare], ..grpc::txn([Request::RequestPut(put)]) };
     Template::grpc("/etcdserverpb.KV/Txn", &message.encode_to_vec(), 0)
 }
 

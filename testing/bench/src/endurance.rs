@@ -29,13 +29,7 @@ struct Case {
 }
 
 const CASES: [Case; 3] = [
-    Case {
-        name: "pods",
-        members: 1,
-        keys: 5_000_000,
-        put: put_pod,
-        clients: 4,
-    },
+    Case { name: "pods", members: 1, keys: 5_000_000, put: put_pod, clients: 4 },
     Case {
         name: "small",
         members: 1,
@@ -43,13 +37,7 @@ const CASES: [Case; 3] = [
         put: || put_random(VALUE_BYTES),
         clients: 10,
     },
-    Case {
-        name: "cluster",
-        members: 3,
-        keys: 1_333_000,
-        put: put_pod,
-        clients: 4,
-    },
+    Case { name: "cluster", members: 3, keys: 1_333_000, put: put_pod, clients: 4 },
 ];
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
@@ -66,16 +54,11 @@ fn endure(server: &Path, case: &Case, divisor: u32) -> Result<()> {
     let (dir, keys, put) = (scratch(), case.keys / divisor, (case.put)());
     let backup = dir.path().join("backup");
     let mut side = Side::start("quorate", server, case.members)?;
-    let flags = [
-        "--quota-backend-bytes=-1".to_owned(),
-        "--history-memory-bytes=4294967296".to_owned(),
-    ];
+    let flags =
+        ["--quota-backend-bytes=-1".to_owned(), "--history-memory-bytes=4294967296".to_owned()];
     restart_with(&mut side, &flags);
     let filled = fill_shuffled(&side, put.clone(), keys)?;
-    println!(
-        "{}: {keys} keys, written in {:.0?}",
-        case.name, filled.elapsed
-    );
+    println!("{}: {keys} keys, written in {:.0?}", case.name, filled.elapsed);
     restart_with(&mut side, &[format!("--backup-to={}", backup.display())]);
 
     println!("  minute   puts/s   p99 ms  longest ms  memory MB   disk MB  backup MB");
@@ -95,8 +78,7 @@ fn endure(server: &Path, case: &Case, divisor: u32) -> Result<()> {
         );
         if minute % COMPACTION_MINUTES == 0 {
             let revision = side.member.revision();
-            side.member
-                .call("kv/compaction", json!({"revision": revision}));
+            side.member.call("kv/compaction", json!({"revision": revision}));
         }
         if minute == MINUTES / 3 {
             side.replace_follower()?;
@@ -117,12 +99,7 @@ fn endure(server: &Path, case: &Case, divisor: u32) -> Result<()> {
     // The restore needs their disk space.
     drop(side);
     let (began, mut restore) = (Instant::now(), Command::new(server));
-    quorate_tools::run(
-        restore
-            .args(["restore", "--from"])
-            .arg(&backup)
-            .current_dir(&dir),
-    )?;
+    quorate_tools::run(restore.args(["restore", "--from"]).arg(&backup).current_dir(&dir))?;
     println!("  restore: {:.1?}", began.elapsed());
     Ok(())
 }

@@ -159,10 +159,7 @@ fn slow_disk(program: &Path, rounds: u32, role: Role) -> Result<Rows> {
         let target = json!({"targetID": status["header"]["member_id"]});
         leader.call("maintenance/transfer-leadership", target);
     }
-    let (port, others) = (
-        slow.client.number,
-        [leader.client.number, follower.client.number],
-    );
+    let (port, others) = (slow.client.number, [leader.client.number, follower.client.number]);
     let (alone, busy) = grpc::runtime()?.block_on(async {
         let alone = latencies_ms(port, others[0], rounds).await?;
         tokio::select! {
@@ -184,10 +181,7 @@ fn slow_disk(program: &Path, rounds: u32, role: Role) -> Result<Rows> {
 /// the read each need the entry of a put at `other_port`.
 async fn latencies_ms(port: u16, other_port: u16, rounds: u32) -> Result<[f64; 3]> {
     let (mut kv, mut other) = (grpc::kv(port)?, grpc::kv(other_port)?);
-    let create = WatchCreateRequest {
-        key: "watched".into(),
-        ..WatchCreateRequest::default()
-    };
+    let create = WatchCreateRequest { key: "watched".into(), ..WatchCreateRequest::default() };
     let mut watch = grpc::open_watch(port, create, false).await?;
     watch.message().await?.context("no watch was created")?;
     // One kind after the other: a request must not wait for a sync that another kind has caused.
@@ -241,10 +235,8 @@ fn distance(program: &Path, rounds: u32) -> Result<Rows> {
         let leader = cluster.leader().await?;
         let ports = [0, 1, 2].map(|offset| cluster.port((leader + offset) % 3));
         cluster.delay_links(ROUND_TRIP / 2);
-        let alone = [
-            round_trips(ports[0], 1, rounds).await?,
-            round_trips(ports[1], 1, rounds).await?,
-        ];
+        let alone =
+            [round_trips(ports[0], 1, rounds).await?, round_trips(ports[1], 1, rounds).await?];
         let busy = |port| round_trips(port, READERS_PER_MEMBER, rounds);
         let busy = tokio::try_join!(busy(ports[0]), busy(ports[1]), busy(ports[2]))?;
         Ok(vec![

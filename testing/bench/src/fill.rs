@@ -58,12 +58,7 @@ fn restart(side: &mut Side, count: u32) -> Result<Duration> {
             return Ok(start.elapsed());
         }
         let waits = start.elapsed() < START_LIMIT;
-        ensure!(
-            waits,
-            "{} does not start: {}",
-            side.name,
-            side.member.log_tail()
-        );
+        ensure!(waits, "{} does not start: {}", side.name, side.member.log_tail());
         std::thread::sleep(Duration::from_millis(2));
     }
 }

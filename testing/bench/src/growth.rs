@@ -15,10 +15,7 @@ use super::rounds::{Length, alternate};
 use super::sizes::{count_cpu_ms, list_cpu_s};
 
 const KEYS: [u32; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
-const LENGTH: Length = Length {
-    rounds: 1,
-    round: Duration::from_secs(3),
-};
+const LENGTH: Length = Length { rounds: 1, round: Duration::from_secs(3) };
 
 /// Prints and returns the figures. Sizes are divided by `divisor`.
 pub(super) fn measure(server: &Path, divisor: u32) -> Result<[Series; 4]> {

@@ -43,10 +43,7 @@ pub(super) fn measure(side: &mut Side, time: Duration) -> Result<Figures> {
     let https = add_tls_port(&mut side.member, &authority)?;
     let http = side.member.client.number;
 
-    let login = |name: &str| AuthenticateRequest {
-        name: name.into(),
-        password: PASSWORD.into(),
-    };
+    let login = |name: &str| AuthenticateRequest { name: name.into(), password: PASSWORD.into() };
     let token = grpc::runtime()?.block_on(async {
         let mut client = AuthClient::new(grpc::channel(http)?);
         anyhow::Ok(client.authenticate(login("root")).await?.into_inner().token)
@@ -86,10 +83,7 @@ fn add_users(side: &Side, users: Vec<u32>) -> Result<()> {
         password: PASSWORD.into(),
         ..AuthUserAddRequest::default()
     };
-    let grant = AuthUserGrantRoleRequest {
-        user: "root".into(),
-        role: "root".into(),
-    };
+    let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
     fill(side, auth("UserAdd", &add(DIGITS)), users)?;
     fill(side, auth("UserAdd", &add("root")), vec![0])?;
     fill(side, auth("UserGrantRole", &grant), vec![0])?;

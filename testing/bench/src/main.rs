@@ -130,19 +130,10 @@ struct Bench {
 /// Cases with more than one kind of request.
 const OTHERS: [(&str, &str); 5] = [
     ("watch", "puts at 500/s, sent to 100 watchers; per event"),
-    (
-        "beside",
-        "puts at 1,000/s beside 10 clients that list 1,000 keys",
-    ),
+    ("beside", "puts at 1,000/s beside 10 clients that list 1,000 keys"),
     ("logins", "puts beside new TLS connections and logins"),
-    (
-        "busy",
-        "puts at 5,000/s beside compactions, checkpoints and snapshots",
-    ),
-    (
-        "fill",
-        "1 M keys of 24 B with values of 256 B: memory, disk, restart",
-    ),
+    ("busy", "puts at 5,000/s beside compactions, checkpoints and snapshots"),
+    ("fill", "1 M keys of 24 B with values of 256 B: memory, disk, restart"),
 ];
 
 /// Names and descriptions of all cases.
@@ -153,10 +144,7 @@ fn cases() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 fn case_list() -> String {
     let line = |(name, about)| format!("  {name:10} {about}\n");
-    format!(
-        "Cases, in order:\n{}",
-        cases().map(line).collect::<String>()
-    )
+    format!("Cases, in order:\n{}", cases().map(line).collect::<String>())
 }
 
 fn main() -> Result<()> {
@@ -170,9 +158,7 @@ impl Bench {
     /// The given server, or that of the README's command.
     fn release_server(&self) -> Result<PathBuf> {
         match &self.server {
-            Some(path) => path
-                .canonicalize()
-                .with_context(|| format!("no {}", path.display())),
+            Some(path) => path.canonicalize().with_context(|| format!("no {}", path.display())),
             None => Ok(build_release()?.join("quorate")),
         }
     }
@@ -182,11 +168,7 @@ impl Bench {
         if self.server.is_some() {
             return self.release_server();
         }
-        quorate_tools::run(&mut cargo(&[
-            "build",
-            "--package=quorate",
-            "--profile=dist",
-        ]))?;
+        quorate_tools::run(&mut cargo(&["build", "--package=quorate", "--profile=dist"]))?;
         Ok(workspace::target().join("dist/quorate"))
     }
 
@@ -267,10 +249,7 @@ impl Bench {
     fn check_names(&self, cases: &[&str]) -> Result<()> {
         for name in &self.only {
             let is_known = cases.iter().any(|case| chosen(name, case));
-            ensure!(
-                is_known,
-                "there is no case {name:?}; see cargo xtask bench --help"
-            );
+            ensure!(is_known, "there is no case {name:?}; see cargo xtask bench --help");
         }
         Ok(())
     }
@@ -303,10 +282,8 @@ impl Bench {
 
     fn measure(&self, programs: &[(&'static str, PathBuf)], results: &mut Results) -> Result<()> {
         for set in [Set::V3, Set::V2, Set::Lease, Set::Three, Set::Raft] {
-            let cases: Vec<_> = CASES
-                .iter()
-                .filter(|case| case.set == set && self.wants(case.name))
-                .collect();
+            let cases: Vec<_> =
+                CASES.iter().filter(|case| case.set == set && self.wants(case.name)).collect();
             if !cases.is_empty() {
                 self.measure_set(set, &cases, programs, results)?;
             }
@@ -410,8 +387,7 @@ impl Bench {
 }
 
 fn chosen(name: &str, case: &str) -> bool {
-    case.strip_prefix(name)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    case.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
 /// Prints and stores the figures of each server.

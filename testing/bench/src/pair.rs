@@ -58,20 +58,11 @@ impl Side {
         let mut others = Vec::from(Member::named(program, ["m1", "m2", "m3"]));
         others.truncate(members);
         Member::connect(&mut others);
-        others
-            .iter_mut()
-            .for_each(|member| member.client_threads = None);
+        others.iter_mut().for_each(|member| member.client_threads = None);
         let mut others = start_all(others, &[FLAGS, flags].concat());
-        let leader = others
-            .iter()
-            .position(Member::is_leader)
-            .context("nobody leads")?;
+        let leader = others.iter().position(Member::is_leader).context("nobody leads")?;
         let member = others.remove(leader);
-        Ok(Self {
-            name,
-            member,
-            others,
-        })
+        Ok(Self { name, member, others })
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
@@ -92,10 +83,8 @@ impl Side {
         self.member.call("cluster/member/remove", json!({"ID": id}));
         old.kill();
         std::fs::remove_dir_all(old.data_dir())?;
-        self.member
-            .call("cluster/member/add", json!({"peerURLs": [old.peer.url()]}));
-        old.flags
-            .push("--initial-cluster-state=existing".to_owned());
+        self.member.call("cluster/member/add", json!({"peerURLs": [old.peer.url()]}));
+        old.flags.push("--initial-cluster-state=existing".to_owned());
         old.restart();
         Ok(())
     }
@@ -197,22 +186,14 @@ impl Drop for Side {
 /// `quorate migrate` from one server to another.
 pub(super) fn migration(from: &Side, to: &Side) -> Command {
     let mut command = Command::new(&to.member.server);
-    command.args([
-        "migrate",
-        "--from",
-        &from.member.url(),
-        "--to",
-        &to.member.url(),
-    ]);
+    command.args(["migrate", "--from", &from.member.url(), "--to", &to.member.url()]);
     command
 }
 
 /// The length of all files in a directory.
 pub(super) fn megabytes(dir: &Path) -> Result<f64> {
     // Files come and go meanwhile.
-    let files = workspace::walk(dir)?
-        .into_iter()
-        .filter_map(|path| path.metadata().ok());
+    let files = workspace::walk(dir)?.into_iter().filter_map(|path| path.metadata().ok());
     Ok(files.map(|file| file.len()).sum::<u64>() as f64 / 1e6)
 }
 
@@ -278,13 +259,8 @@ mod tests {
                 bytes[end - 1] = 1;
             }
             std::fs::write(&path, &bytes).expect("a file");
-            assert_eq!(
-                written(&path, bytes.len() as u64).expect("it is there"),
-                end as u64
-            );
+            assert_eq!(written(&path, bytes.len() as u64).expect("it is there"), end as u64);
         };
-        [0, 1, 1 << 20, (2 << 20) + 7, 3 << 20]
-            .into_iter()
-            .for_each(&mut check);
+        [0, 1, 1 << 20, (2 << 20) + 7, 3 << 20].into_iter().for_each(&mut check);
     }
 }

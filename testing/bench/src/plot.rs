@@ -14,10 +14,7 @@ const TOP_PX: f64 = 40.0;
 /// Two bars per case: our CPU time and p99 relative to etcd's.
 pub(super) fn svg(results: &Results) -> String {
     let watch = ("watch", "watch, a delivered event");
-    let cases = CASES
-        .iter()
-        .map(|case| (case.name, case.about))
-        .chain([watch]);
+    let cases = CASES.iter().map(|case| (case.name, case.about)).chain([watch]);
     let mut rows = String::new();
     let mut bottom = TOP_PX;
     for (name, about) in cases {
@@ -109,9 +106,6 @@ mod tests {
     fn a_bar_is_scaled_and_labelled_by_its_ratio() {
         assert!(bar(0.25, 0.0, "#000").contains("width=\"100.0\""));
         let long = bar(3.0, 0.0, "#000");
-        assert!(
-            long.contains("width=\"500.0\"") && long.contains(">3.00<"),
-            "{long}"
-        );
+        assert!(long.contains("width=\"500.0\"") && long.contains(">3.00<"), "{long}");
     }
 }

@@ -68,11 +68,7 @@ const FILL: &[(&str, &str, usize)] = &[
     ("cpu_us", "server CPU µs per put", 1),
     ("anonymous_mb", "anonymous memory, MB", 0),
     ("resident_mb", "RSS, mapped files included, MB", 0),
-    (
-        "anonymous_restarted_mb",
-        "anonymous memory after a restart, MB",
-        0,
-    ),
+    ("anonymous_restarted_mb", "anonymous memory after a restart, MB", 0),
     ("live_mb", "live data by the server's own count, MB", 0),
     ("written_mb", "files without trailing zeros, MB", 0),
     ("length_mb", "files, MB", 0),
@@ -94,11 +90,7 @@ with an earlier build of Quorate instead.\n";
 impl<'a> Page<'a> {
     pub(super) fn new(results: &'a Results, subject: String, etcd: &Path) -> Result<Self> {
         let beside = format!("{}; {}", version(etcd)?, machine()?);
-        Ok(Self {
-            results,
-            subject,
-            beside,
-        })
+        Ok(Self { results, subject, beside })
     }
 
     pub(super) fn text(&self) -> String {
@@ -177,9 +169,7 @@ impl<'a> Page<'a> {
         let mut lines = String::new();
         for &(figure, about, digits) in rows {
             if let Some([etcd, ours]) = self.results.both(case, figure) {
-                lines.push_str(&format!(
-                    "| {about} | {etcd:.digits$} | {ours:.digits$} |\n"
-                ));
+                lines.push_str(&format!("| {about} | {etcd:.digits$} | {ours:.digits$} |\n"));
             }
         }
         if lines.is_empty() {
@@ -206,14 +196,9 @@ impl<'a> Page<'a> {
         );
         // Sections have figures of other runs, and are written by hand.
         let previous = fs::read_to_string(docs.join("performance.md")).unwrap_or_default();
-        let sections = previous
-            .find("\n## ")
-            .map_or("", |start| &previous[start..]);
+        let sections = previous.find("\n## ").map_or("", |start| &previous[start..]);
         fs::write(docs.join("performance.md"), wrap(&text) + sections)?;
-        Ok(fs::write(
-            docs.join("performance.svg"),
-            plot::svg(self.results),
-        )?)
+        Ok(fs::write(docs.join("performance.svg"), plot::svg(self.results))?)
     }
 }
 
@@ -241,14 +226,11 @@ fn wrap(text: &str) -> String {
 /// CPU, kernel and disk.
 fn machine() -> Result<String> {
     let cpus = fs::read_to_string("/proc/cpuinfo")?;
-    let model = cpus
-        .lines()
-        .find_map(|line| line.strip_prefix("model name\t: "));
+    let model = cpus.lines().find_map(|line| line.strip_prefix("model name\t: "));
     let count = std::thread::available_parallelism()?;
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let mut disk = Command::new("df");
-    disk.arg("--output=source,fstype")
-        .arg(tempfile::env::temp_dir());
+    disk.arg("--output=source,fstype").arg(tempfile::env::temp_dir());
     let disk = output(&mut disk)?;
     let disk = disk.lines().last().context("df printed nothing")?;
     Ok(format!(

@@ -20,10 +20,7 @@ impl Results {
 
     /// etcd's figure and ours.
     pub(super) fn both(&self, case: &str, figure: &str) -> Option<[f64; 2]> {
-        Some([
-            self.get(case, "etcd", figure)?,
-            self.get(case, "quorate", figure)?,
-        ])
+        Some([self.get(case, "etcd", figure)?, self.get(case, "quorate", figure)?])
     }
 
     /// Our figure divided by etcd's.
@@ -40,11 +37,7 @@ pub(super) type Rows = Vec<(&'static str, f64)>;
 pub(super) fn print_rows(case: &str, first: (&str, Rows), second: (&str, Rows)) {
     println!("{case:52} {:>10} {:>10}", first.0, second.0);
     let cell = |value: f64| {
-        if value.is_finite() {
-            format!("{value:.3}")
-        } else {
-            "-".to_owned()
-        }
+        if value.is_finite() { format!("{value:.3}") } else { "-".to_owned() }
     };
     for (index, (about, value)) in second.1.into_iter().enumerate() {
         let base = first.1.get(index).map_or(f64::NAN, |row| row.1);

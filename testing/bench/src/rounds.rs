@@ -55,10 +55,7 @@ impl Sums {
             ("max_ms", millis(self.latencies.max())),
             ("cpu_us", micros(self.server_cpu) / done),
             ("main_cpu_us", micros(self.main_cpu) / done),
-            (
-                "cpu_us_least",
-                self.cpus.iter().copied().fold(f64::MAX, f64::min),
-            ),
+            ("cpu_us_least", self.cpus.iter().copied().fold(f64::MAX, f64::min)),
             ("cpu_us_most", self.cpus.iter().copied().fold(0.0, f64::max)),
             ("load_us", micros(self.generator_cpu) / done),
         ];

@@ -66,10 +66,7 @@ pub(super) fn measure(
 }
 
 fn all_keys() -> RangeRequest {
-    RangeRequest {
-        range_end: "/bench0".into(),
-        ..grpc::range("/bench/")
-    }
+    RangeRequest { range_end: "/bench0".into(), ..grpc::range("/bench/") }
 }
 
 /// The server's CPU time for `work`, in seconds.
@@ -107,10 +104,7 @@ fn many_keys(side: &mut Side, keys: u32) -> Result<Rows> {
 pub(super) async fn count_cpu_ms(side: &Side, keys: u32) -> Result<f64> {
     const COUNTS: u32 = 100;
     let mut kv = grpc::kv(side.port())?;
-    let request = RangeRequest {
-        count_only: true,
-        ..all_keys()
-    };
+    let request = RangeRequest { count_only: true, ..all_keys() };
     let counts = async {
         for _ in 0..COUNTS {
             ensure!(kv.range(request.clone()).await?.into_inner().count == i64::from(keys));
@@ -134,23 +128,13 @@ pub(super) async fn list_cpu_s(side: &Side, revision: i64, keys: u32, lists: u32
 
 /// Lists all keys in pages, and checks the count of each.
 async fn list(kv: &mut KvClient<Channel>, revision: i64, keys: u32) -> Result<()> {
-    let mut request = RangeRequest {
-        limit: PAGE_KEYS,
-        revision,
-        ..all_keys()
-    };
+    let mut request = RangeRequest { limit: PAGE_KEYS, revision, ..all_keys() };
     let mut left = i64::from(keys);
     while left > 0 {
         let page = kv.range(request.clone()).await?.into_inner();
-        ensure!(
-            page.count == left,
-            "{} keys are counted, and {left} left",
-            page.count
-        );
+        ensure!(page.count == left, "{} keys are counted, and {left} left", page.count);
         left -= page.kvs.len() as i64;
-        request.key = [&page.kvs.last().context("an empty page")?.key[..], b"\0"]
-            .concat()
-            .into();
+        request.key = [&page.kvs.last().context("an empty page")?.key[..], b"\0"].concat().into();
     }
     Ok(())
 }
@@ -172,12 +156,7 @@ fn replay(side: &mut Side, events: u32) -> Result<Rows> {
             let watch = grpc::open_watch(side.port(), create.clone(), false);
             let (mut responses, mut left) = (watch.await?, events as usize);
             while left > 0 {
-                left -= responses
-                    .message()
-                    .await?
-                    .context("the watch has ended")?
-                    .events
-                    .len();
+                left -= responses.message().await?.context("the watch has ended")?.events.len();
             }
         }
         Ok(())
@@ -198,10 +177,7 @@ fn copy(side: &mut Side, keys: u32) -> Result<Rows> {
     let _new = add_member(side, "new", false);
     Ok(vec![
         ("snapshot of values of 10 kB, CPU s", snapshot),
-        (
-            "until a new member with them is ready, s",
-            began.elapsed().as_secs_f64(),
-        ),
+        ("until a new member with them is ready, s", began.elapsed().as_secs_f64()),
     ])
 }
 
@@ -233,14 +209,10 @@ fn replicas(side: &mut Side, puts: u32) -> Result<Rows> {
         anyhow::Ok((side.cpu()? - before).as_secs_f64() * 1e6 / f64::from(puts))
     };
     let alone = cpu_us(side)?;
-    let _replicas: Vec<_> = (0..REPLICAS)
-        .map(|at| add_member(side, &format!("r{at}"), true))
-        .collect();
+    let _replicas: Vec<_> =
+        (0..REPLICAS).map(|at| add_member(side, &format!("r{at}"), true)).collect();
     let more = (cpu_us(side)? - alone) / f64::from(REPLICAS);
-    Ok(vec![
-        ("a put at the leader, CPU µs", alone),
-        ("more for each replica, CPU µs", more),
-    ])
+    Ok(vec![("a put at the leader, CPU µs", alone), ("more for each replica, CPU µs", more)])
 }
 
 /// This many updates of 1,000 pods, at a fixed rate, with a backup to a directory.
@@ -276,28 +248,15 @@ fn expiry(side: &mut Side, leases: u32) -> Result<Rows> {
             let ids = (1 + client..=leases).step_by(CLIENTS as usize);
             clients.spawn(grant(channel.clone(), ids, end));
         }
-        clients
-            .join_all()
-            .await
-            .into_iter()
-            .collect::<Result<()>>()?;
+        clients.join_all().await.into_iter().collect::<Result<()>>()?;
         tokio::time::sleep_until(end.into()).await;
-        let (mut kv, first) = (
-            grpc::kv(port)?,
-            RangeRequest {
-                count_only: true,
-                ..all_keys()
-            },
-        );
+        let (mut kv, first) = (grpc::kv(port)?, RangeRequest { count_only: true, ..all_keys() });
         while kv.range(first.clone()).await?.into_inner().count > 0 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         anyhow::Ok(end.elapsed())
     })?;
-    Ok(vec![(
-        "until the key of the last lease is deleted, s",
-        late.as_secs_f64(),
-    )])
+    Ok(vec![("until the key of the last lease is deleted, s", late.as_secs_f64())])
 }
 
 /// Grants leases that expire in the second before `end`.

@@ -19,11 +19,7 @@ const COUNT: u64 = 1500;
 /// Latencies of synced 4 KiB writes.
 pub(super) fn measure() -> Result<Figures> {
     let path = tempfile::env::temp_dir().join("sync");
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(&path)?;
+    let file = File::options().create(true).truncate(false).write(true).open(&path)?;
     let block = [7; BLOCK_BYTES];
     let offset = |at: u64| at % BLOCKS * BLOCK_BYTES as u64;
     for at in 0..BLOCKS {

@@ -30,19 +30,10 @@ const ROUND: Duration = Duration::from_secs(4);
 const ROUNDS: u32 = 3;
 const NOISY: &str = "noisy";
 /// The limits of a tenant that has the load of many, or is being filled.
-const UNLIMITED: [(&str, u64); 3] = [
-    ("max-connections", 0),
-    ("max-watches", 0),
-    ("log-bytes-per-second", 0),
-];
-const NEIGHBOURS: [&str; 6] = [
-    "noisy-flood",
-    "noisy-list",
-    "noisy-quota",
-    "noisy-expiry",
-    "noisy-delete",
-    "noisy-drop",
-];
+const UNLIMITED: [(&str, u64); 3] =
+    [("max-connections", 0), ("max-watches", 0), ("log-bytes-per-second", 0)];
+const NEIGHBOURS: [&str; 6] =
+    ["noisy-flood", "noisy-list", "noisy-quota", "noisy-expiry", "noisy-delete", "noisy-drop"];
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     ["thousand", "etcd"].into_iter().chain(NEIGHBOURS)
@@ -265,9 +256,7 @@ fn host(name: &str) -> String {
 }
 
 fn change(side: &Side, action: &str, name: &str, limits: &[(&str, u64)]) {
-    let limits = limits
-        .iter()
-        .map(|limit| json!({"name": limit.0, "value": limit.1}));
+    let limits = limits.iter().map(|limit| json!({"name": limit.0, "value": limit.1}));
     let limits: Vec<_> = limits.collect();
     let request = json!({"action": action, "name": name, "openness": "OPEN", "limits": limits});
     side.member.call("inspect/tenant/change", request);
@@ -283,9 +272,7 @@ fn create(side: &Side, count: u32) -> Vec<String> {
 /// Spreads the clients over the members.
 fn targets(side: &Side, names: &[String]) -> Vec<(u16, String)> {
     let names = names.iter().enumerate();
-    names
-        .map(|(number, name)| (port(side, number), host(name)))
-        .collect()
+    names.map(|(number, name)| (port(side, number), host(name))).collect()
 }
 
 fn port(side: &Side, client: usize) -> u16 {

@@ -43,9 +43,7 @@ fn cluster(server: &Path) -> Result<()> {
     let mut side = Side::start(TRAINED, server, 3)?;
     let dir = scratch();
     let authority = Authority::new(dir.path(), "authority")?;
-    let ports = side
-        .members_mut()
-        .map(|member| add_tls_port(member, &authority));
+    let ports = side.members_mut().map(|member| add_tls_port(member, &authority));
     let ports = ports.collect::<Result<Vec<_>>>()?;
     let mut config = super::logins::config(&authority)?;
     config.alpn_protocols = vec![b"h2".to_vec()];

@@ -63,15 +63,9 @@ async fn waits_beside(port: u16, work: impl Future<Output = Result<i64>>) -> Res
     leases.lease_grant(LeaseGrantRequest { ttl, id }).await?;
     let (renewals, queue) = tokio::sync::mpsc::channel(1);
     renewals.send(LeaseKeepAliveRequest { id }).await?;
-    let mut renewed = leases
-        .lease_keep_alive(ReceiverStream::new(queue))
-        .await?
-        .into_inner();
+    let mut renewed = leases.lease_keep_alive(ReceiverStream::new(queue)).await?.into_inner();
     renewed.message().await?;
-    let read = RangeRequest {
-        serializable: true,
-        ..grpc::range("other")
-    };
+    let read = RangeRequest { serializable: true, ..grpc::range("other") };
     let (is_over, mut took) = (AtomicBool::new(false), Duration::ZERO);
     let work = async {
         let (began, revision) = (Instant::now(), work.await?);
@@ -86,14 +80,8 @@ async fn waits_beside(port: u16, work: impl Future<Output = Result<i64>>) -> Res
     };
     let (_, reads, statuses, keep_alives) = tokio::try_join!(
         timed(&is_over, work),
-        probe(&is_over, async || Ok(kv
-            .range(read.clone())
-            .await
-            .map(drop)?)),
-        probe(&is_over, async || Ok(maintenance
-            .status(StatusRequest {})
-            .await
-            .map(drop)?)),
+        probe(&is_over, async || Ok(kv.range(read.clone()).await.map(drop)?)),
+        probe(&is_over, async || Ok(maintenance.status(StatusRequest {}).await.map(drop)?)),
         probe(&is_over, async || {
             renewals.send(LeaseKeepAliveRequest { id }).await?;
             renewed.message().await?.map(drop).context("it has ended")
@@ -110,10 +98,7 @@ async fn waits_beside(port: u16, work: impl Future<Output = Result<i64>>) -> Res
 
 /// Deletes all keys of the benchmark.
 pub(super) fn delete(side: &Side) -> Result<Rows> {
-    let request = DeleteRangeRequest {
-        range_end: "/bench0".into(),
-        ..grpc::delete("/bench/")
-    };
+    let request = DeleteRangeRequest { range_end: "/bench0".into(), ..grpc::delete("/bench/") };
     grpc::runtime()?.block_on(waits_beside(side.port(), async {
         let response = grpc::kv(side.port())?.delete_range(request).await?;
         Ok(response.into_inner().header.context("no header")?.revision)
@@ -182,14 +167,9 @@ pub(super) fn delete_in_cluster(side: &mut Side, keys: u32) -> Result<Rows> {
 /// Puts a key while the event of another one goes to this many connections.
 pub(super) fn fan_out(side: &mut Side, connections: u32) -> Result<Rows> {
     const ROUNDS: usize = 21;
-    let create = WatchCreateRequest {
-        key: "watched".into(),
-        ..WatchCreateRequest::default()
-    };
+    let create = WatchCreateRequest { key: "watched".into(), ..WatchCreateRequest::default() };
     // This runtime runs only between the rounds, so the watchers take no core from the server.
-    let watchers = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let watchers = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut streams = Vec::new();
     for _ in 0..connections {
         streams.push(watchers.block_on(grpc::open_watch(side.port(), create.clone(), false))?);
@@ -233,12 +213,7 @@ pub(super) fn many_watches(side: &mut Side, watches: u32) -> Result<Rows> {
         let requests = tokio_stream::iter(requests).chain(tokio_stream::pending());
         let mut responses = client.watch(requests).await?.into_inner();
         for _ in 0..count {
-            ensure!(
-                responses
-                    .message()
-                    .await?
-                    .is_some_and(|response| response.created)
-            );
+            ensure!(responses.message().await?.is_some_and(|response| response.created));
         }
         Ok(responses)
     };
@@ -246,11 +221,7 @@ pub(super) fn many_watches(side: &mut Side, watches: u32) -> Result<Rows> {
     grpc::runtime()?.block_on(async {
         let (mut kv, mut streams) = (grpc::kv(port)?, Vec::new());
         let create = async {
-            let opened = (0..STREAMS)
-                .map(open)
-                .collect::<JoinSet<_>>()
-                .join_all()
-                .await;
+            let opened = (0..STREAMS).map(open).collect::<JoinSet<_>>().join_all().await;
             streams = opened.into_iter().collect::<Result<_>>()?;
             Ok(())
         };
@@ -294,11 +265,7 @@ pub(super) fn slow_disks(side: &mut Side, run_ms: u32) -> Result<Rows> {
         }
         sleep(Duration::from_millis(run_ms.into())).await;
         is_over.store(true, Ordering::Relaxed);
-        writers
-            .join_all()
-            .await
-            .into_iter()
-            .collect::<Result<()>>()?;
+        writers.join_all().await.into_iter().collect::<Result<()>>()?;
         let mut worst = Duration::ZERO;
         for times in readers.join_all().await {
             let times = times?;

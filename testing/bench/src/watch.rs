@@ -16,10 +16,7 @@ const WATCHERS: usize = 100;
 /// Constant rate, independent of response times.
 const PUTS_PER_SECOND: u32 = 500;
 /// One connection with concurrent puts.
-const ONE: Spread = Spread {
-    connections: 1,
-    clients: 10,
-};
+const ONE: Spread = Spread { connections: 1, clients: 10 };
 
 /// Measures both servers. A round ends when every watcher has received every put.
 pub(super) fn measure(sides: &[Side], length: Length) -> Result<Vec<Figures>> {

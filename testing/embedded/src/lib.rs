@@ -31,9 +31,7 @@ pub const SEGMENT_BYTES: u32 = 4 << 20;
 
 /// Runs a test on the same kind of runtime as the server.
 pub fn block_on<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(test)
 }
 
@@ -60,10 +58,7 @@ impl ReservedUrl {
 
     /// The URL as a setting.
     pub fn to_listen_url(&self) -> ListenUrl {
-        ListenUrl {
-            url: self.url.clone(),
-            address: self.address,
-        }
+        ListenUrl { url: self.url.clone(), address: self.address }
     }
 }
 

@@ -22,10 +22,7 @@ fn record_panics() {
         let thread = thread::current();
         // The test harness gives each thread the path of its test as a name.
         let is_test = thread.name().is_some_and(|name| name.contains("::"));
-        panics().push(Panic {
-            test: is_test.then(|| thread.id()),
-            message: info.to_string(),
-        });
+        panics().push(Panic { test: is_test.then(|| thread.id()), message: info.to_string() });
         print(info);
     }));
 }
@@ -39,9 +36,7 @@ impl PanicCheck {
     pub(crate) fn start() -> Self {
         static HOOK: Once = Once::new();
         HOOK.call_once(record_panics);
-        Self {
-            earlier_panics: panics().len(),
-        }
+        Self { earlier_panics: panics().len() }
     }
 }
 

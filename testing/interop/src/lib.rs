@@ -53,16 +53,9 @@ impl Installation {
         needs([CONTAINERS]);
         needs_root();
         let dir = scratch();
-        let process = Process::spawn(
-            Command::new("sh")
-                .args(["-ec", INSTALL, "sh"])
-                .arg(dir.path()),
-        );
-        Self {
-            process,
-            dir,
-            binds: Vec::new(),
-        }
+        let process =
+            Process::spawn(Command::new("sh").args(["-ec", INSTALL, "sh"]).arg(dir.path()));
+        Self { process, dir, binds: Vec::new() }
     }
 
     /// Waits until Debian is installed. `binds` are directories of this machine, with their paths
@@ -174,9 +167,7 @@ impl System {
                 ("HOME", "/root"),
                 ("PATH", "/usr/local/bin:/usr/sbin:/usr/bin"),
             ],
-            enter: &[
-                "nsenter", "--all", "--target", &self.init, "env", "--chdir", dir,
-            ],
+            enter: &["nsenter", "--all", "--target", &self.init, "env", "--chdir", dir],
         })
     }
 }
@@ -189,15 +180,7 @@ impl Drop for System {
         let _ = try_wait_for("its end", BOOT_LIMIT, || Ok(self.container.status()));
         let groups = format!("*/quorate-{}*", self.name);
         let mut remove = Command::new("find");
-        remove.args([
-            "/sys/fs/cgroup",
-            "-depth",
-            "-type",
-            "d",
-            "-path",
-            &groups,
-            "-delete",
-        ]);
+        remove.args(["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &groups, "-delete"]);
         let _ = remove.status();
     }
 }

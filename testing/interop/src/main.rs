@@ -5,10 +5,7 @@ use quorate_interop::{Installation, System, cluster, create_network};
 use quorate_tools::workspace;
 
 fn main() -> Result<()> {
-    let count = std::env::args()
-        .nth(1)
-        .context("how many systems?")?
-        .parse()?;
+    let count = std::env::args().nth(1).context("how many systems?")?.parse()?;
     let mut installation = Installation::start();
     installation.finish(&[(&workspace::target().join("packages"), "/packages")]);
     create_network()?;

@@ -36,12 +36,7 @@ impl Connection {
                 Protocol::Http2(Box::new(Http2::new(token, host, &mut out)))
             }
         };
-        Ok(Self {
-            socket,
-            protocol,
-            out,
-            due: vec![0; slots],
-        })
+        Ok(Self { socket, protocol, out, due: vec![0; slots] })
     }
 
     /// Adds a request to the output buffer.
@@ -61,12 +56,7 @@ impl Connection {
                 let mut body = Vec::with_capacity(512);
                 write(&mut body);
                 let (path, min_response_bytes) = (path.clone(), template.min_response_bytes);
-                let call = Call {
-                    slot,
-                    path,
-                    min_response_bytes,
-                    is_stream,
-                };
+                let call = Call { slot, path, min_response_bytes, is_stream };
                 http.request(call, &body, &mut self.out);
             }
             _ => panic!("a connection speaks one dialect"),

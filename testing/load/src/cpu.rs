@@ -22,9 +22,7 @@ pub fn of_process(pid: u32) -> io::Result<Duration> {
 pub fn of_main_thread(pid: u32) -> io::Result<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/schedstat"))?;
     let nanos = text.split(' ').next().and_then(|nanos| nanos.parse().ok());
-    Ok(Duration::from_nanos(
-        nanos.ok_or(io::ErrorKind::InvalidData)?,
-    ))
+    Ok(Duration::from_nanos(nanos.ok_or(io::ErrorKind::InvalidData)?))
 }
 
 pub(crate) fn of_this_thread() -> io::Result<Duration> {

@@ -3,10 +3,7 @@
 /// A part of a response.
 pub(crate) enum Event {
     /// A slot's request has completed or failed.
-    Done {
-        slot: usize,
-        result: Result<(), ResponseError>,
-    },
+    Done { slot: usize, result: Result<(), ResponseError> },
     /// A message on an open stream.
     Message(Vec<u8>),
 }

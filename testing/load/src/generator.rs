@@ -35,10 +35,7 @@ pub struct Spread {
 impl Spread {
     /// Clients with a connection each.
     pub const fn single_clients(connections: usize) -> Self {
-        Self {
-            connections,
-            clients: 1,
-        }
+        Self { connections, clients: 1 }
     }
 }
 
@@ -116,11 +113,7 @@ impl Report {
     /// The same report with watch events in place of requests.
     pub fn of_events(&self) -> Self {
         let (done, latencies) = (self.events, self.event_latencies.clone());
-        Self {
-            done,
-            latencies,
-            ..self.clone()
-        }
+        Self { done, latencies, ..self.clone() }
     }
 }
 
@@ -251,9 +244,7 @@ impl Generator {
         let key = work.keys.choose(schedule.issued() - 1, rng);
         let connection = &mut self.connections[at];
         connection.due[slot] = due;
-        connection.request(slot, template, false, |out| {
-            template.write(key, due, rng, out)
-        });
+        connection.request(slot, template, false, |out| template.write(key, due, rng, out));
     }
 
     fn turn(
@@ -301,11 +292,7 @@ impl Generator {
             };
             report.add_response(result, now - self.connections[at].due[slot]);
             let is_exhausted = self.connections[at].is_exhausted();
-            match if is_exhausted {
-                None
-            } else {
-                schedule.take(now)
-            } {
+            match if is_exhausted { None } else { schedule.take(now) } {
                 Some(due) => self.request(work, schedule, (at, slot), due),
                 None => self.idle.push((at, slot)),
             }
@@ -396,10 +383,7 @@ mod tests {
             }
         });
         let template = Template::grpc("/S/M", &[], 0);
-        let spread = Spread {
-            connections: 2,
-            clients: 3,
-        };
+        let spread = Spread { connections: 2, clients: 3 };
         let mut generator = Generator::connect(port, spread, &template).expect("it listens");
         let work = Work {
             templates: vec![(1, template)],

@@ -15,11 +15,7 @@ pub struct Histogram {
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self {
-            counts: vec![0; BUCKETS],
-            total: 0,
-            max: 0,
-        }
+        Self { counts: vec![0; BUCKETS], total: 0, max: 0 }
     }
 }
 
@@ -113,11 +109,7 @@ mod tests {
         assert_eq!((low.count(), low.max()), (100, 100));
         assert_eq!(low.quantile(0.5), 50);
         // 99 and 98 are in the same bucket.
-        assert!(
-            (98..=99).contains(&low.quantile(0.98)),
-            "{}",
-            low.quantile(0.98)
-        );
+        assert!((98..=99).contains(&low.quantile(0.98)), "{}", low.quantile(0.98));
         assert_eq!(low.quantile(1.0), 100);
         assert_eq!(Histogram::default().quantile(0.99), 0);
     }

@@ -137,10 +137,7 @@ mod tests {
         assert_eq!(first[..6], [0x83, 0x86, 0x44, 2, b'/', b'a']);
         table.write_request("/b", &mut other);
         // The authority was the second of six inserted fields.
-        assert_eq!(
-            other,
-            [0x83, 0x86, 0x44, 2, b'/', b'b', 0xc2, 0xc1, 0xc0, 0xbf]
-        );
+        assert_eq!(other, [0x83, 0x86, 0x44, 2, b'/', b'b', 0xc2, 0xc1, 0xc0, 0xbf]);
         table.write_request("/a", &mut again);
         assert_eq!(again, [0x83, 0x86, 0xc3, 0xc2, 0xc1, 0xc0, 0xbf]);
         table.token = "abc".into();

@@ -15,9 +15,7 @@ impl Http1 {
     /// Records that a request was sent.
     pub(crate) fn request(&mut self, min_response_bytes: usize) {
         assert!(
-            self.min_response_bytes
-                .replace(min_response_bytes)
-                .is_none(),
+            self.min_response_bytes.replace(min_response_bytes).is_none(),
             "one request at a time"
         );
     }
@@ -81,9 +79,8 @@ fn parse(bytes: &[u8]) -> Result<Option<(usize, HttpResponse)>, ResponseError> {
     }
     let length =
         value("content-length").ok_or(ResponseError::Invalid("an answer without a length"))?;
-    let body_bytes: usize = length
-        .parse()
-        .map_err(|_| ResponseError::Invalid("a length that is no number"))?;
+    let body_bytes: usize =
+        length.parse().map_err(|_| ResponseError::Invalid("a length that is no number"))?;
     let is_complete = bytes.len() - body >= body_bytes;
     Ok(is_complete.then_some((body + body_bytes, HttpResponse { status, body_bytes })))
 }
@@ -132,10 +129,7 @@ mod tests {
 
     #[test]
     fn content_length_and_chunked_bodies_are_read() {
-        assert_eq!(
-            parse_response("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", 3),
-            Ok(())
-        );
+        assert_eq!(parse_response("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", 3), Ok(()));
         let chunked = "HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\n\r\n\
                        a\r\n0123456789\r\n1\r\nx\r\n0\r\n\r\n";
         assert_eq!(parse_response(chunked, 11), Ok(()));

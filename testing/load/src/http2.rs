@@ -104,10 +104,7 @@ impl Http2 {
         if self.delayed.is_empty() && self.window >= body.len() as i64 {
             self.send(call, body, out);
         } else {
-            self.delayed.push_back(DelayedCall {
-                call,
-                body: body.to_vec(),
-            });
+            self.delayed.push_back(DelayedCall { call, body: body.to_vec() });
         }
     }
 
@@ -189,10 +186,8 @@ impl Http2 {
                 }
             }
             CONTINUATION => {
-                let (first, mut block) = self
-                    .block
-                    .take()
-                    .ok_or(ResponseError::Invalid("a CONTINUATION of nothing"))?;
+                let (first, mut block) =
+                    self.block.take().ok_or(ResponseError::Invalid("a CONTINUATION of nothing"))?;
                 block.extend(payload);
                 if head.has(END_HEADERS) {
                     self.headers(first, &block, events)?;
@@ -203,13 +198,9 @@ impl Http2 {
             RST_STREAM => {
                 if let Some(at) = self.position(head.stream) {
                     let stream = self.streams.swap_remove(at);
-                    let result = Err(ResponseError::Refused(format!(
-                        "the stream was reset: {payload:?}"
-                    )));
-                    events.push(Event::Done {
-                        slot: stream.call.slot,
-                        result,
-                    });
+                    let result =
+                        Err(ResponseError::Refused(format!("the stream was reset: {payload:?}")));
+                    events.push(Event::Done { slot: stream.call.slot, result });
                 }
             }
             SETTINGS if !head.has(ACK) => frame::put(out, SETTINGS, ACK, 0, &[]),
@@ -219,9 +210,8 @@ impl Http2 {
                 return Err(ResponseError::Refused(format!("GOAWAY: {text}")));
             }
             WINDOW_UPDATE if head.stream == 0 => {
-                let more = payload
-                    .try_into()
-                    .map_err(|_| ResponseError::Invalid("a short frame"))?;
+                let more =
+                    payload.try_into().map_err(|_| ResponseError::Invalid("a short frame"))?;
                 self.window += i64::from(u32::from_be_bytes(more));
                 self.release(out);
             }
@@ -317,10 +307,7 @@ impl Stream {
             }
             None => Ok(()),
         };
-        Event::Done {
-            slot: self.call.slot,
-            result,
-        }
+        Event::Done { slot: self.call.slot, result }
     }
 }
 

@@ -16,12 +16,7 @@ fn field(name: &str, value: &str) -> Vec<u8> {
 }
 
 fn call(slot: usize, is_stream: bool) -> Call {
-    Call {
-        slot,
-        path: "/S/M".into(),
-        min_response_bytes: 7,
-        is_stream,
-    }
+    Call { slot, path: "/S/M".into(), min_response_bytes: 7, is_stream }
 }
 
 /// A connection with a pending call in slot 3, on stream 1.
@@ -39,8 +34,7 @@ fn receive(http: &mut Http2, frames: &[(u8, u8, u32, &[u8])]) -> (Vec<Event>, Ve
         frame::put(&mut bytes, *kind, *flags, *id, payload);
     }
     for byte in bytes {
-        http.receive(&[byte], &mut out, &mut events)
-            .expect("a good connection");
+        http.receive(&[byte], &mut out, &mut events).expect("a good connection");
     }
     (events, out)
 }
@@ -87,11 +81,8 @@ fn load_2_each_kind_of_failure_is_reported() {
         Err(ResponseError::Refused("HTTP status 404".into()))
     );
     end(&[(HEADERS, last, 1, STATUS_200)]).expect_err("no status");
-    end(&[
-        (HEADERS, END_HEADERS, 1, STATUS_200),
-        (DATA, END_STREAM, 1, b"\0\0\0\0\x02ab"),
-    ])
-    .expect_err("no trailers");
+    end(&[(HEADERS, END_HEADERS, 1, STATUS_200), (DATA, END_STREAM, 1, b"\0\0\0\0\x02ab")])
+        .expect_err("no trailers");
     let zero = [STATUS_200, &field("grpc-status", "0")].concat();
     end(&[(HEADERS, last, 1, &zero)]).expect_err("no message");
     end(&[(RST_STREAM, 0, 1, &[0, 0, 0, 7])]).expect_err("reset");
@@ -118,10 +109,7 @@ fn pings_and_settings_are_answered() {
     let (first, _, rest) = read_frame(&out).expect("a frame");
     let (second, payload, rest) = read_frame(rest).expect("a frame");
     assert_eq!((first.kind, first.flags), (SETTINGS, ACK));
-    assert_eq!(
-        (second.kind, second.flags, payload),
-        (PING, ACK, &b"12345678"[..])
-    );
+    assert_eq!((second.kind, second.flags, payload), (PING, ACK, &b"12345678"[..]));
     assert!(rest.is_empty());
 }
 
@@ -136,10 +124,7 @@ fn a_call_waits_for_the_servers_window() {
     assert_eq!(out.len() / body.len(), 4);
     let (_, out) = receive(&mut http, &[(WINDOW_UPDATE, 0, 0, &100_u32.to_be_bytes())]);
     assert!(out.is_empty());
-    let (_, out) = receive(
-        &mut http,
-        &[(WINDOW_UPDATE, 0, 0, &16_000_u32.to_be_bytes())],
-    );
+    let (_, out) = receive(&mut http, &[(WINDOW_UPDATE, 0, 0, &16_000_u32.to_be_bytes())]);
     assert_eq!(out.len() / body.len(), 1);
 }
 

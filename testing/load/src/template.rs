@@ -28,11 +28,7 @@ pub struct Template {
 pub(crate) enum Dialect {
     /// gRPC over HTTP/2, with the method's path, the client's token (empty without
     /// authentication), and the host (empty for the address).
-    Grpc {
-        path: String,
-        token: String,
-        host: String,
-    },
+    Grpc { path: String, token: String, host: String },
     /// HTTP/1.1; the template contains the complete request.
     Http,
 }
@@ -54,19 +50,13 @@ enum Kind {
 impl Template {
     /// A gRPC call. It fails if the response's message has fewer than `min_response_bytes`.
     pub fn grpc(path: &str, message: &[u8], min_response_bytes: usize) -> Self {
-        assert!(
-            message.len() <= MAX_BYTES - FRAME_BYTES,
-            "a message larger than a frame"
-        );
+        assert!(message.len() <= MAX_BYTES - FRAME_BYTES, "a message larger than a frame");
         let length = u32::try_from(message.len()).expect("below 16 KiB");
         let mut bytes = vec![0];
         bytes.extend(length.to_be_bytes());
         bytes.extend(message);
-        let dialect = Dialect::Grpc {
-            path: path.to_owned(),
-            token: String::new(),
-            host: String::new(),
-        };
+        let dialect =
+            Dialect::Grpc { path: path.to_owned(), token: String::new(), host: String::new() };
         Self::new(dialect, bytes, min_response_bytes + FRAME_BYTES)
     }
 
@@ -102,29 +92,17 @@ impl Template {
         let mut placeholders = Vec::new();
         let mut at = 0;
         while let Some(&first) = bytes.get(at) {
-            let length = bytes[at..]
-                .iter()
-                .take_while(|byte| **byte == first)
-                .count();
+            let length = bytes[at..].iter().take_while(|byte| **byte == first).count();
             let kind = match first {
                 b'#' if length == DIGITS.len() => Some(Kind::Key),
                 b'@' if length == TIME.len() => Some(Kind::Time),
                 FILLER if length >= 8 => Some(Kind::Random),
                 _ => None,
             };
-            placeholders.extend(kind.map(|kind| Placeholder {
-                start: at,
-                length,
-                kind,
-            }));
+            placeholders.extend(kind.map(|kind| Placeholder { start: at, length, kind }));
             at += length;
         }
-        Self {
-            dialect,
-            bytes,
-            placeholders,
-            min_response_bytes,
-        }
+        Self { dialect, bytes, placeholders, min_response_bytes }
     }
 
     /// Writes a request: the gRPC message with its prefix, or the complete HTTP/1.1 request.
@@ -174,26 +152,10 @@ mod tests {
         let template = Template::grpc("/S/M", message.as_bytes(), 0);
         let (mut out, mut rng) = (vec![b'x'], Rng::with_seed(1));
         template.write(4_294_967_295, 0xabc, &mut rng, &mut out);
-        assert_eq!(
-            out[..6],
-            [
-                b'x',
-                0,
-                0,
-                0,
-                0,
-                u8::try_from(message.len()).expect("short")
-            ]
-        );
+        assert_eq!(out[..6], [b'x', 0, 0, 0, 0, u8::try_from(message.len()).expect("short")]);
         let text = String::from_utf8_lossy(&out[6..]);
-        assert!(
-            text.starts_with("key 00000004294967295; 0000000000000abc; "),
-            "{text}"
-        );
-        assert!(
-            text.ends_with("; # @@ ~~~") && !text.contains("~~~~"),
-            "{text}"
-        );
+        assert!(text.starts_with("key 00000004294967295; 0000000000000abc; "), "{text}");
+        assert!(text.ends_with("; # @@ ~~~") && !text.contains("~~~~"), "{text}");
         assert_eq!(read_time(b"0000000000000abcrest"), Some(0xabc));
     }
 

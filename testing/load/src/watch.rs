@@ -50,10 +50,7 @@ mod tests {
         assert_eq!((summary.events, summary.due), (2, Some(255)));
         assert_eq!(
             read(&[0x18, 1]),
-            Some(WatchSummary {
-                is_created: true,
-                ..WatchSummary::default()
-            })
+            Some(WatchSummary { is_created: true, ..WatchSummary::default() })
         );
         assert_eq!(read(&[0x5a, 9, 1]), None);
         assert_eq!(read(&[0xff]), None);

@@ -50,12 +50,7 @@ pub enum Until {
 impl Work {
     /// Sends one kind of request, as fast as the clients can.
     pub fn closed(template: Template, keys: Keys, until: Until) -> Self {
-        Self {
-            templates: vec![(1, template)],
-            keys,
-            pace: Pace::Closed,
-            until,
-        }
+        Self { templates: vec![(1, template)], keys, pace: Pace::Closed, until }
     }
 
     pub(crate) fn choose(&self, rng: &mut Rng) -> &Template {
@@ -95,12 +90,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     pub(crate) fn new(work: &Work, start: u64) -> Self {
         let (pace, until) = (work.pace, work.until);
-        Self {
-            pace,
-            until,
-            start,
-            issued: 0,
-        }
+        Self { pace, until, start, issued: 0 }
     }
 
     pub(crate) fn issued(&self) -> u64 {
@@ -146,12 +136,7 @@ mod tests {
 
     fn work(pace: Pace, until: Until) -> Work {
         let template = |share| (share, Template::http("GET", &format!("/{share}"), "", 0));
-        Work {
-            templates: vec![template(1), template(3)],
-            keys: Keys::Any(1),
-            pace,
-            until,
-        }
+        Work { templates: vec![template(1), template(3)], keys: Keys::Any(1), pace, until }
     }
 
     #[test]

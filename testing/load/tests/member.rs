@@ -8,14 +8,8 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
 use quorate_testkit::cluster;
 
-const TEN: Spread = Spread {
-    connections: 5,
-    clients: 2,
-};
-const TEN_CONNECTIONS: Spread = Spread {
-    connections: 10,
-    clients: 1,
-};
+const TEN: Spread = Spread { connections: 5, clients: 2 };
+const TEN_CONNECTIONS: Spread = Spread { connections: 10, clients: 1 };
 
 /// Starts a member, and calls `test` with its client port and its revision.
 fn with_member(test: impl FnOnce(u16, &dyn Fn() -> i64)) {
@@ -34,15 +28,8 @@ fn put(value: &str) -> Template {
 }
 
 fn range(min_response_bytes: usize) -> Template {
-    let message = RangeRequest {
-        key: format!("/load/{DIGITS}").into(),
-        ..RangeRequest::default()
-    };
-    Template::grpc(
-        "/etcdserverpb.KV/Range",
-        &message.encode_to_vec(),
-        min_response_bytes,
-    )
+    let message = RangeRequest { key: format!("/load/{DIGITS}").into(), ..RangeRequest::default() };
+    Template::grpc("/etcdserverpb.KV/Range", &message.encode_to_vec(), min_response_bytes)
 }
 
 #[test]
@@ -55,10 +42,7 @@ fn each_counted_put_creates_one_revision() {
         let report = generator.run(&work).expect("a good connection");
         assert_eq!((report.failed, report.failure), (0, None));
         assert!(report.done > 0 && report.latencies.count() == report.done);
-        assert_eq!(
-            revision() - before,
-            i64::try_from(report.done).expect("few")
-        );
+        assert_eq!(revision() - before, i64::try_from(report.done).expect("few"));
     });
 }
 
@@ -72,18 +56,10 @@ fn each_key_is_written_once_and_then_found() {
             until: Until::Count(count),
         };
         let mut generator = Generator::connect(port, TEN, &put("v")).expect("it listens");
-        assert_eq!(
-            generator.run(&work(put("v"), 299)).expect("answers").done,
-            299
-        );
+        assert_eq!(generator.run(&work(put("v"), 299)).expect("answers").done, 299);
         // A key with its value and revisions. An empty response is only a header.
         let report = generator.run(&work(range(45), 300)).expect("answers");
-        assert_eq!(
-            (report.done, report.failed),
-            (299, 1),
-            "{:?}",
-            report.failure
-        );
+        assert_eq!((report.done, report.failed), (299, 1), "{:?}", report.failure);
     });
 }
 
@@ -98,23 +74,14 @@ fn refused_requests_are_counted() {
         };
         let before = revision();
         for (template, text) in [
-            (
-                Template::grpc("/etcdserverpb.KV/Nothing", &[], 0),
-                "status 12",
-            ),
+            (Template::grpc("/etcdserverpb.KV/Nothing", &[], 0), "status 12"),
             (Template::grpc("/etcdserverpb.KV/Put", &[], 0), "status 3"),
             (Template::http("GET", "/v2/keys/nothing", "", 0), "404"),
         ] {
             let connected = Generator::connect(port, TEN_CONNECTIONS, &template);
-            let report = connected
-                .expect("it listens")
-                .run(&work(template))
-                .expect("answers");
+            let report = connected.expect("it listens").run(&work(template)).expect("answers");
             assert_eq!((report.done, report.failed), (0, 50));
-            assert!(
-                report.failure.is_some_and(|failure| failure.contains(text)),
-                "{text}"
-            );
+            assert!(report.failure.is_some_and(|failure| failure.contains(text)), "{text}");
         }
         assert_eq!(revision(), before);
     });
@@ -128,9 +95,7 @@ fn every_watcher_receives_every_put() {
             range_end: "/load0".into(),
             ..WatchCreateRequest::default()
         };
-        let create = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let watch = Template::grpc("/etcdserverpb.Watch/Watch", &create.encode_to_vec(), 0);
         let put = put(TIME);
         let mut generator = Generator::connect(port, TEN, &put).expect("it listens");
@@ -156,16 +121,9 @@ fn forms_are_written_over_http_1() {
         let put = Template::http("PUT", &path, "value=v", 0);
         let mut generator = Generator::connect(port, TEN_CONNECTIONS, &put).expect("it listens");
         let before = revision();
-        let work = Work::closed(
-            put,
-            Keys::Any(100),
-            Until::Elapsed(Duration::from_millis(300)),
-        );
+        let work = Work::closed(put, Keys::Any(100), Until::Elapsed(Duration::from_millis(300)));
         let report = generator.run(&work).expect("answers");
         assert_eq!(report.failed, 0);
-        assert_eq!(
-            revision() - before,
-            i64::try_from(report.done).expect("few")
-        );
+        assert_eq!(revision() - before, i64::try_from(report.done).expect("few"));
     });
 }

@@ -68,13 +68,8 @@ pub fn check(history: &History) -> (Vec<Violation>, Counts) {
     for watch in &history.watches {
         watches::compare(watch, &log, history.end_revision, &mut violations);
     }
-    let count = |is: fn(&Outcome) -> bool| {
-        history
-            .calls
-            .iter()
-            .filter(|call| is(&call.outcome))
-            .count()
-    };
+    let count =
+        |is: fn(&Outcome) -> bool| history.calls.iter().filter(|call| is(&call.outcome)).count();
     let counts = Counts {
         acknowledged: count(|outcome| matches!(outcome, Outcome::Ok(_))),
         unknown: count(|outcome| matches!(outcome, Outcome::Unknown(_))),

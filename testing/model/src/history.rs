@@ -176,16 +176,8 @@ impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |at: Nanos| at as f64 / 1e6;
         let (from, to) = (ms(self.invoked), ms(self.returned));
-        write!(
-            f,
-            "{} at member {}, {from:.3} to {to:.3} ms",
-            self.client, self.member
-        )?;
-        write!(
-            f,
-            "\n        {:?}\n        {:?}",
-            self.request, self.outcome
-        )
+        write!(f, "{} at member {}, {from:.3} to {to:.3} ms", self.client, self.member)?;
+        write!(f, "\n        {:?}\n        {:?}", self.request, self.outcome)
     }
 }
 

@@ -100,11 +100,7 @@ impl Model {
 
     /// A store at `revision` with these keys and without history.
     pub fn with_files(revision: u64, files: BTreeMap<Name, File>) -> Self {
-        Self {
-            revision,
-            files,
-            ..Self::default()
-        }
+        Self { revision, files, ..Self::default() }
     }
 
     /// Clears the history, so that the logs contain only later changes.
@@ -146,28 +142,16 @@ impl Model {
 
     /// The nodes with a TTL, in order of expiration: by time, then path, directories before files.
     pub fn dues(&self) -> BTreeMap<(u64, &[u8], bool), Due> {
-        let dirs = self
-            .dirs
-            .iter()
-            .filter_map(|(path, dir)| Some((path, false, dir.due?)));
-        let files = self
-            .files
-            .iter()
-            .filter_map(|(path, file)| Some((path, true, file.due?)));
-        dirs.chain(files)
-            .map(|(path, is_file, due)| ((due.at, &path[..], is_file), due))
-            .collect()
+        let dirs = self.dirs.iter().filter_map(|(path, dir)| Some((path, false, dir.due?)));
+        let files = self.files.iter().filter_map(|(path, file)| Some((path, true, file.due?)));
+        dirs.chain(files).map(|(path, is_file, due)| ((due.at, &path[..], is_file), due)).collect()
     }
 
     /// A directory as v2 shows it. Without an entry, it exists if there are keys below it.
     pub fn dir(&self, path: &[u8]) -> Option<Dir> {
         self.dirs.get(path).cloned().or_else(|| {
             let (_, first) = self.files.iter().find(|(key, _)| is_below(key, path))?;
-            Some(Dir {
-                created: first.create,
-                modified: first.create,
-                due: None,
-            })
+            Some(Dir { created: first.create, modified: first.create, due: None })
         })
     }
 }

@@ -86,10 +86,7 @@ impl Write {
 
 impl Member {
     fn lane(&self, tenant: usize) -> LaneId {
-        LaneId {
-            account: self.ids[tenant],
-            is_upkeep: false,
-        }
+        LaneId { account: self.ids[tenant], is_upkeep: false }
     }
 
     /// The number of connections and their bytes, for each tenant.
@@ -143,11 +140,7 @@ impl World {
         for member in &mut self.members {
             let (accounts, quiet) = (&mut member.accounts, member.ids[QUIET]);
             accounts.advance(Duration::from_millis(self.now_ms));
-            assert_eq!(
-                accounts.pace(quiet, Step::Connection),
-                Pace::Free,
-                "ACCOUNTS-4"
-            );
+            assert_eq!(accounts.pace(quiet, Step::Connection), Pace::Free, "ACCOUNTS-4");
             accounts.charge_step(quiet, Step::Connection, SHORT_STEP, true);
             while let Some((lane, weight, write, result)) = member.lanes.next(accounts, false) {
                 match result {
@@ -163,16 +156,10 @@ impl World {
         if tenant == QUIET && member.holdings()[QUIET].0 == 4 {
             return;
         }
-        let result = member
-            .accounts
-            .connect(member.ids[tenant], connection, [10, 0, 0, 1].into());
-        self.trace.note(format_args!(
-            "tenant {tenant} opens connection {connection}: {result:?}"
-        ));
+        let result = member.accounts.connect(member.ids[tenant], connection, [10, 0, 0, 1].into());
+        self.trace.note(format_args!("tenant {tenant} opens connection {connection}: {result:?}"));
         assert!(result.is_ok() || tenant != QUIET, "ACCOUNTS-2: {result:?}");
-        member
-            .connections
-            .extend(result.ok().map(|()| (connection, (tenant, 0))));
+        member.connections.extend(result.ok().map(|()| (connection, (tenant, 0))));
     }
 
     /// Closes a connection, or changes its buffers. A response is charged without a check.
@@ -187,16 +174,11 @@ impl World {
             member.connections.remove(&connection);
             return;
         }
-        let after = self
-            .rng
-            .below(if tenant == QUIET { 512 << 10 } else { 8 << 20 });
-        let has_room = member
-            .accounts
-            .has_room(connection, after.saturating_sub(before));
+        let after = self.rng.below(if tenant == QUIET { 512 << 10 } else { 8 << 20 });
+        let has_room = member.accounts.has_room(connection, after.saturating_sub(before));
         assert!(has_room || tenant != QUIET, "ACCOUNTS-2: no room");
         if has_room || self.rng.one_in(2) {
-            self.trace
-                .note(format_args!("connection {connection} holds {after} bytes"));
+            self.trace.note(format_args!("connection {connection} holds {after} bytes"));
             member.accounts.resize(connection, before, after);
             member.connections.insert(connection, (tenant, after));
         }
@@ -204,11 +186,7 @@ impl World {
 
     fn write(&mut self, member: usize, tenant: usize) {
         let is_hostile = tenant != QUIET;
-        let max_bytes = if is_hostile && self.rng.one_in(2) {
-            MAX_WRITE_BYTES
-        } else {
-            100
-        };
+        let max_bytes = if is_hostile && self.rng.one_in(2) { MAX_WRITE_BYTES } else { 100 };
         let write = Write {
             member,
             tenant,
@@ -218,9 +196,7 @@ impl World {
         let member = &mut self.members[member];
         let lane = member.lane(tenant);
         for _ in 0..if is_hostile { 8 } else { 1 } {
-            let decision = member
-                .lanes
-                .submit(&mut member.accounts, lane, write.weight(), false);
+            let decision = member.lanes.submit(&mut member.accounts, lane, write.weight(), false);
             self.trace.note(format_args!("{write:?}: {decision:?}"));
             assert!(is_hostile || decision == Ok(Decision::Propose), "LANES-1");
             match decision {
@@ -237,9 +213,7 @@ impl World {
         if tenant != QUIET
             && !matches!(member.accounts.pace(id, Step::Connection), Pace::Resting(_))
         {
-            member
-                .accounts
-                .charge_step(id, Step::Connection, LONG_STEP, true);
+            member.accounts.charge_step(id, Step::Connection, LONG_STEP, true);
             member.long_steps[tenant][0] += 1;
         }
     }
@@ -250,9 +224,7 @@ impl World {
             for member in &mut self.members {
                 let lane = member.lane(write.tenant);
                 let time = if write.is_long { LONG_STEP } else { SHORT_STEP };
-                member
-                    .lanes
-                    .applied(&mut member.accounts, lane.account, write.bytes, time);
+                member.lanes.applied(&mut member.accounts, lane.account, write.bytes, time);
             }
             let member = &mut self.members[write.member];
             member.lanes.end(member.lane(write.tenant), write.weight());
@@ -281,32 +253,18 @@ impl World {
             "ACCOUNTS-1"
         );
         for (tenant, (connections, bytes)) in holdings.into_iter().enumerate() {
-            let (usage, logged_bytes) = (
-                member.accounts.usage(member.ids[tenant]),
-                self.logged_bytes[tenant],
-            );
+            let (usage, logged_bytes) =
+                (member.accounts.usage(member.ids[tenant]), self.logged_bytes[tenant]);
             assert_eq!(
-                (
-                    usage.connections,
-                    usage.buffer_bytes,
-                    usage.total.logged_bytes
-                ),
+                (usage.connections, usage.buffer_bytes, usage.total.logged_bytes),
                 (connections, bytes, logged_bytes),
                 "ACCOUNTS-5"
             );
-            assert!(
-                connections <= self.limits.connections && bytes <= max_bytes,
-                "ACCOUNTS-1"
-            );
-            assert!(
-                logged_bytes <= max_logged_bytes,
-                "ACCOUNTS-3: {logged_bytes} bytes"
-            );
+            assert!(connections <= self.limits.connections && bytes <= max_bytes, "ACCOUNTS-1");
+            assert!(logged_bytes <= max_logged_bytes, "ACCOUNTS-3: {logged_bytes} bytes");
             // The rests of one second are skipped.
-            let (steps, max_steps) = (
-                member.long_steps[tenant],
-                1 + (1_000 + self.now_ms) / REST_MS,
-            );
+            let (steps, max_steps) =
+                (member.long_steps[tenant], 1 + (1_000 + self.now_ms) / REST_MS);
             assert!(
                 steps.iter().all(|steps| *steps <= max_steps),
                 "ACCOUNTS-4: {steps:?} long steps in {} ms",
@@ -324,29 +282,18 @@ impl World {
             self.advance();
         }
         for member in &mut self.members {
-            member
-                .accounts
-                .advance(Duration::from_millis(self.now_ms + 86_400_000));
+            member.accounts.advance(Duration::from_millis(self.now_ms + 86_400_000));
             for connection in member.connections.keys() {
                 member.accounts.disconnect(*connection);
             }
             for tenant in 0..member.ids.len() {
                 let lane = member.lane(tenant);
-                assert_eq!(
-                    member.accounts.usage(lane.account).buffer_bytes,
-                    0,
-                    "ACCOUNTS-5"
-                );
+                assert_eq!(member.accounts.usage(lane.account).buffer_bytes, 0, "ACCOUNTS-5");
                 assert_eq!(member.lanes.growth_bytes(lane), 0, "LANES-2");
                 let decision =
-                    member
-                        .lanes
-                        .submit(&mut member.accounts, lane, Weight::new(0, 0, 0, 0), true);
+                    member.lanes.submit(&mut member.accounts, lane, Weight::new(0, 0, 0, 0), true);
                 assert_eq!(
-                    (
-                        decision,
-                        member.accounts.pace(lane.account, Step::Connection)
-                    ),
+                    (decision, member.accounts.pace(lane.account, Step::Connection)),
                     (Ok(Decision::Propose), Pace::Free)
                 );
             }

@@ -345,11 +345,7 @@ impl Cluster {
                 self.stats.quarantined += u64::from(member.is_quarantined());
                 // They were committed, but waited behind a paused command on all members.
                 let unseen = self.ledger.last_index() + 1..=found.applied;
-                for entry in found
-                    .entries
-                    .iter()
-                    .filter(|entry| unseen.contains(&entry.index))
-                {
+                for entry in found.entries.iter().filter(|entry| unseen.contains(&entry.index)) {
                     self.check_applied(id, entry, None);
                 }
                 self.check_divergence(id);
@@ -386,10 +382,7 @@ impl Cluster {
         };
         for peer in member.consensus().progress() {
             let is_old = self.nodes.get(&peer.member).is_some_and(|node| node.is_old);
-            assert!(
-                peer.next > peer.matched || is_old,
-                "the leader has fallen back: {peer:?}"
-            );
+            assert!(peer.next > peer.matched || is_old, "the leader has fallen back: {peer:?}");
         }
     }
 
@@ -451,11 +444,7 @@ impl Cluster {
         let member = self.member(id).expect("a running member");
         let start = (id, member.incarnation());
         match happened {
-            MemberEvent::Applied {
-                entries,
-                outcomes,
-                has_diverged,
-            } => {
+            MemberEvent::Applied { entries, outcomes, has_diverged } => {
                 let mut outcomes = outcomes.into_iter();
                 for entry in &entries {
                     let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
@@ -613,10 +602,7 @@ impl Cluster {
         let now_ms = self.now_ms;
         let node = self.nodes.get_mut(&id)?;
         let wall = node.now(now_ms).wall;
-        let member = node
-            .member
-            .as_mut()
-            .filter(|member| !member.is_quarantined())?;
+        let member = node.member.as_mut().filter(|member| !member.is_quarantined())?;
         node.counter += 1;
         let request = member.request_id(node.counter);
         let proposal = || Proposal::for_store(store, requester, request, wall, operation);

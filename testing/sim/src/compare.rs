@@ -94,11 +94,7 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
     let (files, dirs) = (model.files_at(revision), model.dirs_at(revision));
     assert_eq!(reply.kvs.len(), files.len(), "keys at revision {revision}");
     let count = store.count_keys(&everything(), Revision::new(revision), usize::MAX);
-    assert_eq!(
-        count,
-        (files.len() as u64, None),
-        "MAP-4: at revision {revision}"
-    );
+    assert_eq!(count, (files.len() as u64, None), "MAP-4: at revision {revision}");
     for (found, (key, file)) in reply.kvs.iter().zip(&files) {
         assert_eq!(*found, key_value(key, file), "P3: at revision {revision}");
         let version = store.version_at(key, Revision::new(revision));

@@ -46,10 +46,7 @@ impl Crash {
         match rng.below(4) {
             0 => Self::Clean,
             1 => Self::Lost,
-            _ => Self::Torn {
-                seed: rng.next(),
-                sector_bytes,
-            },
+            _ => Self::Torn { seed: rng.next(), sector_bytes },
         }
     }
 }
@@ -423,12 +420,7 @@ impl NameChange {
 
 impl File {
     fn new(content: Vec<u8>) -> Self {
-        Self {
-            durable: content.clone(),
-            content,
-            unsynced: Vec::new(),
-            bad_blocks: Vec::new(),
-        }
+        Self { durable: content.clone(), content, unsynced: Vec::new(), bad_blocks: Vec::new() }
     }
 
     /// DISK-1: each sector contains a prefix of the writes to it.
@@ -468,12 +460,7 @@ fn overwrite(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 fn error(kind: DiskErrorKind, operation: &'static str, name: &str, reason: &str) -> DiskError {
-    DiskError {
-        kind,
-        operation,
-        file: name.to_owned(),
-        reason: reason.to_owned(),
-    }
+    DiskError { kind, operation, file: name.to_owned(), reason: reason.to_owned() }
 }
 
 fn not_found(operation: &'static str, name: &str) -> DiskError {
@@ -509,10 +496,7 @@ mod tests {
         disk.write_at("a", 0, &[1; 8]).unwrap();
         disk.write_at("a", 0, &[2; 4]).unwrap();
         let sector_bytes = 4;
-        let torn = |seed| {
-            disk.survivors(Crash::Torn { seed, sector_bytes })
-                .content("a")
-        };
+        let torn = |seed| disk.survivors(Crash::Torn { seed, sector_bytes }).content("a");
         let found: BTreeSet<_> = (0..64).filter_map(torn).collect();
         let all = [(0, 0), (0, 1), (1, 0), (1, 1), (2, 0), (2, 1)];
         let all = all.map(|(first, second)| [[first; 4], [second; 4]].concat());

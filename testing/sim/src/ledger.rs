@@ -82,8 +82,7 @@ impl Ledger {
     }
 
     fn entry(&self, index: u64) -> Option<&Arc<Entry>> {
-        self.entries
-            .get(usize::try_from(index.checked_sub(FIRST)?).ok()?)
+        self.entries.get(usize::try_from(index.checked_sub(FIRST)?).ok()?)
     }
 
     /// The digest of the state at an index; `None` if no member has applied it.
@@ -120,15 +119,9 @@ impl Ledger {
         };
         let of = |entry: &Committed| (entry.index, entry.term, entry.data.clone());
         let (found, expected) = (of(entry), of(&known.entry));
-        assert_eq!(
-            found, expected,
-            "P1, LEDGER-1: entry {index} on member {member_id}"
-        );
+        assert_eq!(found, expected, "P1, LEDGER-1: entry {index} on member {member_id}");
         if let (Some(outcome), Some((_, expected))) = (outcome, &known.outcome) {
-            assert_eq!(
-                outcome, expected,
-                "P3: the result of entry {index} on member {member_id}"
-            );
+            assert_eq!(outcome, expected, "P3: the result of entry {index} on member {member_id}");
         }
         new
     }
@@ -142,10 +135,7 @@ impl Ledger {
         let index = entry.index;
         assert_eq!(index, self.last_index() + 1, "P1: a gap in the log");
         let (segment, offset) = (u32::try_from(index).expect("small"), 0);
-        let entry = Committed {
-            location: Some(EntryAt { segment, offset }),
-            ..entry.clone()
-        };
+        let entry = Committed { location: Some(EntryAt { segment, offset }), ..entry.clone() };
         // An empty entry has no command.
         let command = (!entry.data.is_empty()).then(|| Command::decode(&entry.data));
         let command = command.map(|command| command.expect("a committed entry is a command"));
@@ -182,21 +172,16 @@ impl Ledger {
         );
         let is_for_tenants = match operation {
             Operation::Tenant(_) => true,
-            Operation::Alarm {
-                by: AlarmBy::Quota, ..
-            } => self.model.last_store != StoreId::DEFAULT,
+            Operation::Alarm { by: AlarmBy::Quota, .. } => {
+                self.model.last_store != StoreId::DEFAULT
+            }
             _ => store != StoreId::DEFAULT,
         };
         assert!(
             entry.data[0] < TENANT_FORMAT || is_for_tenants,
             "TENANT-4: the format of entry {index}"
         );
-        let new = NewCommand {
-            index,
-            store,
-            operation,
-            is_ok: outcome.result.is_ok(),
-        };
+        let new = NewCommand { index, store, operation, is_ok: outcome.result.is_ok() };
         (known, Some(new))
     }
 
@@ -209,10 +194,7 @@ impl Ledger {
             let of = (known.entry.term, &known.entry.data);
             let found = (entry.term, &entry.data);
             let index = entry.index;
-            assert_eq!(
-                found, of,
-                "P1: entry {index} has changed on member {member_id}"
-            );
+            assert_eq!(found, of, "P1: entry {index} has changed on member {member_id}");
         }
     }
 
@@ -222,10 +204,7 @@ impl Ledger {
         let (state, (applied, _)) = (member.state_machine.state(), member.state_machine.applied());
         if is_paused(state) && !member.has_diverged {
             let digest = self.digest_at(applied);
-            assert!(
-                digest.is_none_or(|digest| digest == state.digest()),
-                "SLICE-1: the digest"
-            );
+            assert!(digest.is_none_or(|digest| digest == state.digest()), "SLICE-1: the digest");
         }
         let is_current = applied == self.last_index() && !is_paused(state);
         if is_current {
@@ -304,11 +283,7 @@ impl Ledger {
                 .map(|(id, store)| (id, store.live_bytes(), store.key_count()))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(
-            sizes(found),
-            sizes(expected),
-            "P10: the size of member {member_id}"
-        );
+        assert_eq!(sizes(found), sizes(expected), "P10: the size of member {member_id}");
         let (found, expected) = (placeless(found), placeless(expected));
         assert_eq!(found, expected, "LEDGER-3: the state of member {member_id}");
     }
@@ -369,17 +344,8 @@ pub(crate) fn describe(entry: &Committed) -> String {
     let Ok(command) = Command::decode(&entry.data) else {
         return of;
     };
-    let Command {
-        id,
-        time,
-        store,
-        operation,
-        ..
-    } = command;
+    let Command { id, time, store, operation, .. } = command;
     let operation: String = format!("{operation:?}").chars().take(160).collect();
     let id = (id.member, id.incarnation, id.counter);
-    format!(
-        "{of} at {}, request {id:?} for store {}: {operation}",
-        time.0, store.0
-    )
+    format!("{of} at {}, request {id:?} for store {}: {operation}", time.0, store.0)
 }

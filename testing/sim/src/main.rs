@@ -111,9 +111,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let start = Instant::now();
-    let time = arguments
-        .minutes
-        .map(|count| Duration::from_secs(60 * count));
+    let time = arguments.minutes.map(|count| Duration::from_secs(60 * count));
     if time.is_some() {
         seeds.end = u64::MAX;
     }
@@ -230,9 +228,7 @@ fn line(tally: &Tally, took: Duration) -> String {
 
 fn print_faults(tally: &Tally) {
     let faults = tally.faults().filter(|(_, count)| *count > 0);
-    let faults: Vec<_> = faults
-        .map(|(kind, count)| format!("{kind} {count}"))
-        .collect();
+    let faults: Vec<_> = faults.map(|(kind, count)| format!("{kind} {count}")).collect();
     println!("faults: {}", faults.join(", "));
 }
 
@@ -248,13 +244,7 @@ fn shrink(failure: &Failure, without: &[Fault], bug: Option<Bug>) -> Vec<Fault> 
             continue;
         }
         needless.push(*fault);
-        let again = run(
-            failure.scenario,
-            failure.seed,
-            &needless,
-            bug,
-            Trace::Silent,
-        );
+        let again = run(failure.scenario, failure.seed, &needless, bug, Trace::Silent);
         if !again.is_err_and(|again| again.promise() == failure.promise()) {
             needless.pop();
         }

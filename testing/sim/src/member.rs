@@ -148,11 +148,7 @@ pub(crate) struct SimMember {
 impl SimMember {
     /// The id of request number `counter` since this start.
     pub(crate) fn request_id(&self, counter: u64) -> RequestId {
-        RequestId {
-            member: self.id,
-            incarnation: self.incarnation,
-            counter,
-        }
+        RequestId { member: self.id, incarnation: self.incarnation, counter }
     }
 
     pub(crate) fn incarnation(&self) -> u64 {
@@ -208,10 +204,7 @@ impl SimMember {
 
     /// P10: what keeps its background work from being at rest; `None` if nothing does.
     pub(crate) fn unfinished(&self) -> Option<String> {
-        let (hold, work) = (
-            self.state_machine.holds().next(),
-            self.driver().running().next(),
-        );
+        let (hold, work) = (self.state_machine.holds().next(), self.driver().running().next());
         let has_job = !self.jobs.is_empty() || self.repairing.is_some();
         (hold.map(|hold| format!("the hold of {}", hold.name())))
             .or_else(|| work.map(|work| format!("the work {work}")))
@@ -230,9 +223,7 @@ impl SimMember {
 
     pub(crate) fn accept(&mut self, socket: Socket, purpose: Purpose, peer: Peer) {
         let id = self.sockets.add(socket, peer.member, purpose, true);
-        self.turn
-            .network
-            .push(NetworkInput::Accepted(id, purpose, peer));
+        self.turn.network.push(NetworkInput::Accepted(id, purpose, peer));
     }
 
     pub(crate) fn propose(&mut self, proposal: Proposal) {

@@ -153,10 +153,7 @@ impl Operator {
             if network.world.now >= stop_at {
                 network.stop_process();
             }
-            assert!(
-                network.world.now < stop_at + EXIT_TIMEOUT_MS,
-                "{action:?} does not end"
-            );
+            assert!(network.world.now < stop_at + EXIT_TIMEOUT_MS, "{action:?} does not end");
         };
         drop(process);
         self.after_exit(action, result.as_ref());

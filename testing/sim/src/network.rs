@@ -170,10 +170,7 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(max_delay_ms: u64) -> Self {
-        Self {
-            max_delay_ms,
-            ..Self::default()
-        }
+        Self { max_delay_ms, ..Self::default() }
     }
 
     /// Connects the socket of a dial to a new one, and returns that.

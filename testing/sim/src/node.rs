@@ -83,13 +83,7 @@ struct Clock {
 
 impl SimNode {
     pub(crate) fn new(bootstrap: Bootstrap, plan: Plan, starts_ms: u64) -> Self {
-        Self {
-            bootstrap,
-            plan,
-            starts_ms,
-            disk_pace: 1,
-            ..Self::default()
-        }
+        Self { bootstrap, plan, starts_ms, disk_pace: 1, ..Self::default() }
     }
 
     pub(crate) fn now(&self, now_ms: u64) -> Now {
@@ -125,10 +119,7 @@ impl SimNode {
         self.publishes_ms = Some(now_ms);
         (self.next_tick_ms, self.last_turn_ms, self.last_disk_ms) = (now_ms, now_ms, now_ms);
         // Gives each start different election timeouts.
-        let plan = Plan {
-            seed: rng.next(),
-            ..self.plan.clone()
-        };
+        let plan = Plan { seed: rng.next(), ..self.plan.clone() };
         let (now, force) = (self.now(now_ms), self.force.as_ref());
         let (mut member, found) = SimMember::open(&self.disk, &plan, now, &self.bootstrap, force)?;
         member.is_corrupt = self.is_corrupt;

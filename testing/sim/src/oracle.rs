@@ -33,9 +33,7 @@ impl Default for Oracle {
         let one = KeyRange::point(Bytes::from_static(PAIR[0].as_bytes()));
         Self {
             watchers: vec![Watcher::new(everything(), 1), Watcher::new(one, 1)],
-            tree_watchers: ["/t", "/t/d", "/t/d/in"]
-                .map(|path| TreeWatcher::new(path, 1))
-                .into(),
+            tree_watchers: ["/t", "/t/d", "/t/d/in"].map(|path| TreeWatcher::new(path, 1)).into(),
             ledger,
             positions: BTreeMap::new(),
             requests: Requests::default(),
@@ -62,10 +60,7 @@ impl Oracle {
     /// Checks what a member recovered from its disk, and records entries that were committed
     /// unseen.
     pub(crate) fn reopened(&mut self, found: &RecoveredState, now_ms: u64) {
-        let last = found
-            .entries
-            .last()
-            .map_or(found.start, |entry| entry.index);
+        let last = found.entries.last().map_or(found.start, |entry| entry.index);
         let applied = self.ledger.last_index();
         assert!(
             last >= applied,
@@ -110,11 +105,8 @@ impl Oracle {
 
     /// Delivers the events of up to `max` changes to each watcher.
     pub(crate) fn poll_watchers(&mut self, member: &SimMember, max: usize) -> usize {
-        let (store, values, model) = (
-            member.state_machine.default_store(),
-            &member.values,
-            &self.ledger.model,
-        );
+        let (store, values, model) =
+            (member.state_machine.default_store(), &member.values, &self.ledger.model);
         let keys = self.watchers.iter_mut();
         let keys = keys.map(|watcher| watcher.poll(store, values, model, max));
         let trees = self.tree_watchers.iter_mut();

@@ -89,10 +89,7 @@ impl Requests {
         let request = self.sent.get_mut(&id);
         let request = request.unwrap_or_else(|| panic!("REQUEST-1: nobody asked for {id:?}"));
         let before = request.index.replace(index);
-        assert_eq!(
-            before, None,
-            "REQUEST-1: {id:?} is applied twice, again at {index}"
-        );
+        assert_eq!(before, None, "REQUEST-1: {id:?} is applied twice, again at {index}");
         // FORWARD-1.
         assert!(
             request.response != Response::NotDone,
@@ -101,10 +98,7 @@ impl Requests {
         let (requester, operation) = (&command.requester, &command.operation);
         let entry = Proposal::for_store(command.store, requester, id, command.wall, operation);
         let entry = entry.stamp(ClusterTime(0));
-        assert_eq!(
-            entry, request.entry,
-            "REQUEST-1: {id:?} is not as it was asked"
-        );
+        assert_eq!(entry, request.entry, "REQUEST-1: {id:?} is not as it was asked");
         request.at_ms
     }
 
@@ -194,10 +188,6 @@ impl Requests {
 
 /// The ids of requests to one incarnation of a member.
 fn ids((member, incarnation): (u64, u64), first: u64, last: u64) -> RangeInclusive<RequestId> {
-    let id = |counter| RequestId {
-        member,
-        incarnation,
-        counter,
-    };
+    let id = |counter| RequestId { member, incarnation, counter };
     id(first)..=id(last)
 }

@@ -98,10 +98,7 @@ fn alone(seed: u64, trace: Trace) -> Tally {
     match seed / KINDS % 10 {
         0 => swarm(Plan::large(seed), trace).1.tally,
         1 => {
-            let budget = Budget {
-                every: 3,
-                every_of_recovery: 10,
-            };
+            let budget = Budget { every: 3, every_of_recovery: 10 };
             crash_points(&Plan::short(seed, 60), budget).stats.tally
         }
         2 => full_disk(Plan::draw(seed)).tally,
@@ -157,10 +154,7 @@ pub fn full_disk(plan: Plan) -> MemberStats {
         world.kill(crash);
         let has_reserve = world.has_reserve();
         let started = world.start();
-        assert!(
-            started || !has_reserve,
-            "a full disk keeps it from starting"
-        );
+        assert!(started || !has_reserve, "a full disk keeps it from starting");
         if !started {
             break;
         }
@@ -193,26 +187,17 @@ pub fn reserve_used_up(plan: Plan) -> MemberStats {
 
 /// Runs for a while, then leaves little free space on the disk.
 fn fill(world: &mut World, rng: &mut Rng) {
-    let (steps, segment_bytes) = (
-        world.node.plan.steps,
-        u64::from(world.node.plan.segment_bytes),
-    );
+    let (steps, segment_bytes) = (world.node.plan.steps, u64::from(world.node.plan.segment_bytes));
     assert!(world.start() && world.run(steps / 4) && world.settle());
     let left = rng.below(4 * segment_bytes);
-    world
-        .node
-        .disk
-        .set_capacity(world.node.disk.used_bytes() + left);
+    world.node.disk.set_capacity(world.node.disk.used_bytes() + left);
 }
 
 fn go_on_with_room(world: &mut World) {
     world.node.disk.set_capacity(u64::MAX);
     world.kill(Crash::Clean);
     assert!(world.start() && world.settle() && world.put_something());
-    assert!(
-        !world.is_low_on_space(),
-        "there is room again, but the alarm is still active"
-    );
+    assert!(!world.is_low_on_space(), "there is room again, but the alarm is still active");
 }
 
 /// Share of the crash points of a short script that is tried.
@@ -263,10 +248,7 @@ pub fn crash_points(plan: &Plan, budget: Budget) -> CrashPointStats {
         let mut world = World::new(plan.clone(), Trace::Silent);
         world.node.disk.crash_at(effect);
         let up = world.start() && world.run(plan.steps) && world.settle() && world.stop();
-        assert!(
-            !up && world.node.disk.is_without_power(),
-            "effect {effect} did not come"
-        );
+        assert!(!up && world.node.disk.is_without_power(), "effect {effect} did not come");
         for crash in crashes(plan, &mut rng) {
             tried.add(&world, crash, budget, &mut rng);
         }
@@ -305,9 +287,6 @@ impl CrashPointStats {
 }
 
 fn crashes(plan: &Plan, rng: &mut Rng) -> [Crash; 3] {
-    let torn = Crash::Torn {
-        seed: rng.next(),
-        sector_bytes: plan.sector_bytes,
-    };
+    let torn = Crash::Torn { seed: rng.next(), sector_bytes: plan.sector_bytes };
     [Crash::Clean, Crash::Lost, torn]
 }

@@ -35,11 +35,8 @@ use tree::TreeClient;
 pub fn watch_streams(seed: u64, trace: Trace) -> WatchStats {
     let mut rng = Rng::new(seed);
     let plan = WatchPlan::draw(seed, &mut rng);
-    let mut world = World {
-        state: State::new(plan, rng, trace),
-        keys: Vec::new(),
-        trees: Vec::new(),
-    };
+    let mut world =
+        World { state: State::new(plan, rng, trace), keys: Vec::new(), trees: Vec::new() };
     let batch = source::first_batch(&mut world.state);
     world.apply(batch);
     for _ in 0..plan.steps {
@@ -94,12 +91,8 @@ impl World {
         self.run_tasks(plan.task_steps);
         if !self.state.is_quarantined {
             let state = &self.state;
-            self.keys
-                .iter_mut()
-                .for_each(|checker| checker.check_if_idle(state));
-            self.trees
-                .iter_mut()
-                .for_each(|checker| checker.check_if_idle(state));
+            self.keys.iter_mut().for_each(|checker| checker.check_if_idle(state));
+            self.trees.iter_mut().for_each(|checker| checker.check_if_idle(state));
         }
     }
 
@@ -147,12 +140,8 @@ impl World {
     /// Lets all streams catch up, and checks that they report progress.
     fn settle(&mut self) {
         let state = &mut self.state;
-        self.keys
-            .iter_mut()
-            .for_each(|checker| checker.settle(state));
-        self.trees
-            .iter_mut()
-            .for_each(|checker| checker.settle(state));
+        self.keys.iter_mut().for_each(|checker| checker.settle(state));
+        self.trees.iter_mut().for_each(|checker| checker.settle(state));
         self.trees.retain(TreeClient::is_open);
     }
 
@@ -212,11 +201,7 @@ impl Applier for Applying<'_> {
             Command::decode(&entry.data)
                 .is_ok_and(|command| matches!(command.operation, Operation::Auth(_)))
         });
-        let max_keys = if changes_rights {
-            usize::MAX
-        } else {
-            self.world.state.plan.slice_keys
-        };
+        let max_keys = if changes_rights { usize::MAX } else { self.world.state.plan.slice_keys };
         let applied = self.world.state.apply(batch, max_keys);
         self.world.run_tasks(1);
         applied
@@ -227,11 +212,7 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let has_gap = applied
-            .notice
-            .stores
-            .values()
-            .any(|notice| notice.has_history_gap);
+        let has_gap = applied.notice.stores.values().any(|notice| notice.has_history_gap);
         let state = &self.world.state;
         state.hubs.publish(state.store(), self.before, has_gap);
         self.world.run_tasks(1);

@@ -68,10 +68,7 @@ impl Watcher {
             .map(|index| model_event(model, index, false))
             .collect();
         let first = std::mem::replace(&mut self.next, last + 1);
-        assert_eq!(
-            received.events, expected,
-            "P4: a watch from {first} to {last}"
-        );
+        assert_eq!(received.events, expected, "P4: a watch from {first} to {last}");
         expected.len()
     }
 }
@@ -123,11 +120,7 @@ struct TreeEvents(Vec<tree::Event>);
 impl TreeWatcher {
     pub(crate) fn new(path: &'static str, next: u64) -> Self {
         let path = Path::parse(path.as_bytes().into()).expect("scripts use clean paths");
-        Self {
-            path,
-            next,
-            skip: 0,
-        }
+        Self { path, next, skip: 0 }
     }
 
     /// Receives the events of about `max` changes, and returns their number.
@@ -159,22 +152,12 @@ impl TreeWatcher {
         // The events of an incomplete index are received again next time.
         let last = watch.sent_up_to();
         received.0.retain(|event| event.revision <= last);
-        let rules = Watch {
-            path: self.path.clone(),
-            recursive: true,
-            accepted: store.revision(),
-        };
+        let rules = Watch { path: self.path.clone(), recursive: true, accepted: store.revision() };
         let log = &model.tree_log;
         let log = log[log.partition_point(|event| event.revision.get() < first)..].iter();
         let log = log.take_while(|event| event.revision <= last);
-        let expected: Vec<_> = log
-            .filter(|event| is_reported(&rules, event, model))
-            .collect();
-        assert_eq!(
-            received.0.iter().collect::<Vec<_>>(),
-            expected,
-            "P4: a v2 watch"
-        );
+        let expected: Vec<_> = log.filter(|event| is_reported(&rules, event, model)).collect();
+        assert_eq!(received.0.iter().collect::<Vec<_>>(), expected, "P4: a v2 watch");
         self.next = last.get() + 1;
         expected.len()
     }
@@ -195,10 +178,7 @@ impl TreeOutput for TreeEvents {
 }
 
 fn limits(changes: usize) -> Limits {
-    Limits {
-        changes,
-        ..Limits::new(usize::MAX)
-    }
+    Limits { changes, ..Limits::new(usize::MAX) }
 }
 
 /// Whether a v2 watch reports an event: of its path, of a path below it, or the deletion of a
@@ -225,9 +205,7 @@ pub(crate) fn store_event(source: EventSource<'_>) -> Result<Event, ValueError> 
     let previous = previous.flatten().map(|version| version.read(key, values));
     let (value, previous) = (value.transpose()?, previous.transpose()?);
     let values = [value.as_deref(), previous.as_deref()];
-    Ok(Event {
-        bytes: encode(change.revision.get(), key, values),
-    })
+    Ok(Event { bytes: encode(change.revision.get(), key, values) })
 }
 
 /// Encodes the event of the change at `index` in the model's log.

@@ -38,11 +38,7 @@ pub(crate) fn request(rng: &mut Rng, model: &Model, plan: &Plan) -> Operation {
 }
 
 fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Operation {
-    let mut draw = Generator {
-        rng,
-        model,
-        longest_value,
-    };
+    let mut draw = Generator { rng, model, longest_value };
     if (!model.alarms.is_empty() && draw.rng.one_in(3)) || draw.rng.one_in(64) {
         return draw.alarm();
     }
@@ -51,10 +47,7 @@ fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Operati
         8..=9 => draw.delete(),
         10..=12 => draw.pair(),
         13..=14 => draw.txn(),
-        15..=16 => Operation::LeaseGrant {
-            id: draw.lease(),
-            ttl_s: 1 + draw.rng.below(6) as i64,
-        },
+        15..=16 => Operation::LeaseGrant { id: draw.lease(), ttl_s: 1 + draw.rng.below(6) as i64 },
         17 => Operation::LeaseRevoke { id: draw.lease() },
         18..=19 => draw.compact(),
         _ => draw.tree(),
@@ -63,10 +56,7 @@ fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Operati
 
 /// A put that is refused only if an alarm is active.
 pub(crate) fn simple_put() -> Put {
-    put(
-        "k0",
-        Blob::new("a value of more than thirty-two bytes".into()),
-    )
+    put("k0", Blob::new("a value of more than thirty-two bytes".into()))
 }
 
 fn put(key: &'static str, value: Blob) -> Put {
@@ -96,11 +86,7 @@ impl Generator<'_> {
     }
 
     fn key(&mut self) -> Bytes {
-        if self.rng.one_in(4) {
-            self.name(&FILES)
-        } else {
-            self.name(&KEYS)
-        }
+        if self.rng.one_in(4) { self.name(&FILES) } else { self.name(&KEYS) }
     }
 
     /// Short values are stored in the index, long ones in the log.
@@ -161,10 +147,7 @@ impl Generator<'_> {
     fn pair(&mut self) -> Operation {
         let value = self.value();
         let success = PAIR.map(|key| Op::Put(put(key, value.clone())));
-        Operation::Txn(Box::new(Txn {
-            success: success.into(),
-            ..Txn::default()
-        }))
+        Operation::Txn(Box::new(Txn { success: success.into(), ..Txn::default() }))
     }
 
     fn txn(&mut self) -> Operation {
@@ -187,10 +170,7 @@ impl Generator<'_> {
         let value = self.value();
         let put = self.put_of(key.clone(), value);
         let other = self.value();
-        let also = Put {
-            key: Bytes::from_static(b"n/also"),
-            ..self.put_of(key.clone(), other)
-        };
+        let also = Put { key: Bytes::from_static(b"n/also"), ..self.put_of(key.clone(), other) };
         let delete = DeleteRange {
             range: KeyRange::from_parts(Bytes::from_static(b"m"), Bytes::from_static(b"m1")),
             prev_kv: true,
@@ -206,11 +186,7 @@ impl Generator<'_> {
         }
         let range = KeyRange::point(key);
         Operation::Txn(Box::new(Txn {
-            compare: vec![Compare {
-                range,
-                relation,
-                operand,
-            }],
+            compare: vec![Compare { range, relation, operand }],
             success,
             failure: vec![Op::Put(also)],
         }))
@@ -224,10 +200,7 @@ impl Generator<'_> {
             return Operation::Alarm { alarm, raise, by };
         }
         let kind = *self.rng.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
-        let alarm = Alarm {
-            member: self.rng.below(3),
-            kind,
-        };
+        let alarm = Alarm { member: self.rng.below(3), kind };
         let raise = !self.rng.one_in(4);
         Operation::Alarm { alarm, raise, by }
     }
@@ -237,9 +210,7 @@ impl Generator<'_> {
         let is_long_retention = self.rng.one_in(3);
         let max_retained = if is_long_retention { latest + 2 } else { 12 };
         let retained = self.rng.below(max_retained).min(latest);
-        Operation::Compact {
-            revision: latest as i64 + 1 - retained as i64,
-        }
+        Operation::Compact { revision: latest as i64 + 1 - retained as i64 }
     }
 
     fn write(&mut self) -> tree::Write {
@@ -252,10 +223,7 @@ impl Generator<'_> {
     }
 
     fn write_dir(&mut self) -> tree::Write {
-        tree::Write {
-            value: Blob::new(Bytes::new()),
-            ..self.write()
-        }
+        tree::Write { value: Blob::new(Bytes::new()), ..self.write() }
     }
 
     fn tree(&mut self) -> Operation {
@@ -309,10 +277,7 @@ impl Generator<'_> {
             _ => {
                 let (dir, recursive) = (true, self.rng.one_in(2));
                 let first = usize::from(!self.rng.one_in(6));
-                (
-                    self.name(&DIRS[first..]),
-                    tree::Op::Delete { dir, recursive },
-                )
+                (self.name(&DIRS[first..]), tree::Op::Delete { dir, recursive })
             }
         };
         let path = tree::Path::parse(path).expect("scripts use clean paths");
@@ -325,22 +290,12 @@ impl Generator<'_> {
         let index = file.map_or(3, |file| file.modified);
         match self.rng.below(4) {
             0 => tree::Condition { value: None, index },
-            1 => tree::Condition {
-                value: Some(Bytes::from_static(b"wrong")),
-                index: 0,
-            },
-            _ => tree::Condition {
-                value: Some(value).filter(|value| !value.is_empty()),
-                index: 0,
-            },
+            1 => tree::Condition { value: Some(Bytes::from_static(b"wrong")), index: 0 },
+            _ => tree::Condition { value: Some(value).filter(|value| !value.is_empty()), index: 0 },
         }
     }
 }
 
 fn create(dir: bool, in_order: bool, write: tree::Write) -> tree::Op {
-    tree::Op::Create {
-        dir,
-        in_order,
-        write,
-    }
+    tree::Op::Create { dir, in_order, write }
 }

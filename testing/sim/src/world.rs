@@ -29,10 +29,7 @@ use crate::workload;
 const LATE_MS: u64 = 1000;
 
 /// The alarm that the member itself raises.
-const LOCAL_ALARM: Alarm = Alarm {
-    member: 7,
-    kind: AlarmKind::NoSpace,
-};
+const LOCAL_ALARM: Alarm = Alarm { member: 7, kind: AlarmKind::NoSpace };
 
 /// A member in its simulated environment.
 pub struct World {
@@ -150,10 +147,7 @@ impl World {
         let before = self.oracle.ledger.model.revision;
         self.propose(&Operation::Put(workload::simple_put()));
         let settled = self.settle();
-        assert!(
-            !settled || self.oracle.ledger.model.revision > before,
-            "nothing was answered"
-        );
+        assert!(!settled || self.oracle.ledger.model.revision > before, "nothing was answered");
         settled
     }
 
@@ -178,17 +172,14 @@ impl World {
         self.reads.clear();
         self.newest_checkpoint = 0;
         self.now_ms += away;
-        self.trace
-            .note(format_args!("gone by {crash:?} for {away} ms"));
+        self.trace.note(format_args!("gone by {crash:?} for {away} ms"));
     }
 
     /// Returns whether the member still runs. It may stop only because its disk failed.
     fn survived(&mut self, result: Result<(), StopReason>) -> bool {
         if let Err(reason) = &result {
-            let of_disk = matches!(
-                reason,
-                StopReason::Log(_) | StopReason::Open(OpenError::Log(_))
-            );
+            let of_disk =
+                matches!(reason, StopReason::Log(_) | StopReason::Open(OpenError::Log(_)));
             let refused = self.node.disk.has_refused() || self.node.disk.was_full();
             let is_excused = self.node.disk.is_without_power() || (of_disk && refused);
             assert!(is_excused, "the member stopped by itself: {reason}");
@@ -199,10 +190,7 @@ impl World {
                     | StopReason::Open(OpenError::Log(LogError::Full(_)))
             );
             let spares = self.spares();
-            assert!(
-                !is_full || spares == 0,
-                "it stopped with {spares} spare segments: {reason}"
-            );
+            assert!(!is_full || spares == 0, "it stopped with {spares} spare segments: {reason}");
             self.stats.used_up += u64::from(is_full && reports_it);
             self.trace.note(format_args!("stopped: {reason}"));
         }
@@ -306,13 +294,10 @@ impl World {
 
     fn see(&mut self, happened: MemberEvent) {
         match happened {
-            MemberEvent::Applied {
-                entries, outcomes, ..
-            } => {
+            MemberEvent::Applied { entries, outcomes, .. } => {
                 let mut outcomes = outcomes.into_iter();
                 for entry in &entries {
-                    self.trace
-                        .note(format_args!("{}: applies {}", self.now_ms, describe(entry)));
+                    self.trace.note(format_args!("{}: applies {}", self.now_ms, describe(entry)));
                     let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
                     let outcome = outcome.map(|outcome| outcome.expect("one for each command").1);
                     let new = self.oracle.committed(entry, outcome.as_ref(), self.now_ms);
@@ -322,10 +307,7 @@ impl World {
             MemberEvent::Read(id, index) => {
                 let at = self.reads.iter().position(|(read, _)| *read == id);
                 let (_, needed) = self.reads.remove(at.expect("a read is answered once"));
-                assert!(
-                    index >= needed,
-                    "P2: a read at {index} misses entry {needed}"
-                );
+                assert!(index >= needed, "P2: a read at {index} misses entry {needed}");
             }
             MemberEvent::Proposes(_, operation) => {
                 self.stats.full_disks +=
@@ -349,8 +331,7 @@ impl World {
                 assert!(newer, "two checkpoints of index {index} count as two");
                 self.newest_checkpoint = index;
                 self.stats.checkpoints += 1;
-                self.trace
-                    .note(format_args!("checkpoint of index {index} taken"));
+                self.trace.note(format_args!("checkpoint of index {index} taken"));
             }
         }
     }
@@ -375,11 +356,7 @@ impl World {
     /// Whether the disk is full or the member's own alarm is active.
     pub(crate) fn is_low_on_space(&self) -> bool {
         let alarms = &self.oracle.ledger.model.alarms;
-        let is_low_on_space = self
-            .node
-            .member
-            .as_ref()
-            .is_some_and(SimMember::is_low_on_space);
+        let is_low_on_space = self.node.member.as_ref().is_some_and(SimMember::is_low_on_space);
         is_low_on_space || alarms.get(&LOCAL_ALARM) == Some(&AlarmBy::Member)
     }
 
@@ -399,11 +376,7 @@ impl World {
     }
 
     fn propose(&mut self, operation: &Operation) {
-        let is_low_on_space = self
-            .node
-            .member
-            .as_ref()
-            .is_some_and(SimMember::is_low_on_space);
+        let is_low_on_space = self.node.member.as_ref().is_some_and(SimMember::is_low_on_space);
         if is_low_on_space && operation.growth_bytes().is_some() {
             // The server rejects it before it reaches the log.
             return;
@@ -420,8 +393,7 @@ impl World {
 
     fn start_read(&mut self) {
         self.node.counter += 1;
-        self.reads
-            .push((self.node.counter, self.oracle.ledger.last_index()));
+        self.reads.push((self.node.counter, self.oracle.ledger.last_index()));
         let member = self.node.member.as_mut().expect("a member that is asked");
         member.read(self.node.counter);
     }
@@ -448,15 +420,9 @@ impl World {
     }
 
     fn check_reads(&mut self) {
-        let member = self
-            .node
-            .member
-            .as_ref()
-            .expect("a member that is read from");
+        let member = self.node.member.as_ref().expect("a member that is read from");
         if self.oracle.is_caught_up(member) {
-            self.oracle
-                .ledger
-                .check_reads(member, StoreId::DEFAULT, &mut self.rng);
+            self.oracle.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
             self.stats.tally.operations += READS;
         }
     }
@@ -483,21 +449,13 @@ impl World {
             }
             rounds += 1;
             let state = (member.leads(), member.is_quiet(), member.unfinished());
-            assert!(
-                rounds < 10_000,
-                "P10: the member does not come to rest: {state:?}"
-            );
+            assert!(rounds < 10_000, "P10: the member does not come to rest: {state:?}");
         }
         assert!(self.reads.is_empty(), "every read is answered");
         let member = self.node.member.as_ref().expect("a member that settles");
-        assert!(
-            self.oracle.is_caught_up(member),
-            "P1: a leader has applied everything"
-        );
+        assert!(self.oracle.is_caught_up(member), "P1: a leader has applied everything");
         self.stats.watched += self.oracle.poll_watchers(member, usize::MAX) as u64;
-        self.oracle
-            .ledger
-            .check_reads(member, StoreId::DEFAULT, &mut self.rng);
+        self.oracle.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
         self.oracle.check_all(member);
         self.trace.note(format_args!(
             "settled at {}: index {}, revision {}, {} effects",

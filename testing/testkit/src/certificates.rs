@@ -41,12 +41,7 @@ impl Authority {
         let pem = params.self_signed(&key)?.pem();
         let file = dir.join(format!("{name}.pem"));
         fs::write(&file, &pem)?;
-        Ok(Self {
-            issuer: Issuer::new(params, key),
-            dir: dir.to_owned(),
-            pem,
-            file,
-        })
+        Ok(Self { issuer: Issuer::new(params, key), dir: dir.to_owned(), pem, file })
     }
 
     /// The certificate of a server on this machine.

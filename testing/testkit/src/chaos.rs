@@ -45,10 +45,7 @@ pub fn with_cluster(
         let mut cluster = Cluster::start(setup).await?;
         test(&mut cluster, &mut rng).await?;
         let running = cluster.running();
-        if running
-            .iter()
-            .all(|member| crate::http::is_healthy(cluster.port(*member)))
-        {
+        if running.iter().all(|member| crate::http::is_healthy(cluster.port(*member))) {
             crate::wait_for_rest(running.iter().map(|member| &cluster.servers[*member]))?;
         }
         Ok(())

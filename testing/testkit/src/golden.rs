@@ -85,11 +85,7 @@ impl Script {
         for line in text.lines() {
             if let Some(command) = line.strip_prefix("$ ") {
                 let remarks = std::mem::take(&mut remarks);
-                steps.push(Step {
-                    remarks,
-                    command: command.into(),
-                    expected: String::new(),
-                });
+                steps.push(Step { remarks, command: command.into(), expected: String::new() });
             } else if line.starts_with("# ") {
                 remarks.push(line.to_owned());
             } else if let Some(step) = steps.last_mut() {
@@ -177,10 +173,7 @@ mod tests {
         assert_eq!(script.steps.len(), 3);
         assert_eq!(script.steps[0].command, "cat <<.\na\n\n.");
         assert_eq!(script.steps[0].expected, "a");
-        assert_eq!(
-            Script::parse(&script.render()).unwrap().render(),
-            script.render()
-        );
+        assert_eq!(Script::parse(&script.render()).unwrap().render(), script.render());
     }
 
     #[test]

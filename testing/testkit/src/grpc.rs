@@ -28,18 +28,13 @@ const WINDOW_BYTES: u32 = 16 << 20;
 
 /// Creates a runtime with two threads.
 pub fn runtime() -> Result<Runtime> {
-    Ok(Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?)
+    Ok(Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
 
 /// A channel that connects on first use, and reconnects by itself.
 pub fn channel(port: u16) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?;
-    Ok(endpoint
-        .connect_timeout(Duration::from_secs(2))
-        .connect_lazy())
+    Ok(endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy())
 }
 
 /// A client for keys, on its own connection.
@@ -49,36 +44,23 @@ pub fn kv(port: u16) -> Result<KvClient<Channel>> {
 
 /// A put without options.
 pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
 }
 
 /// A read of one key.
 pub fn range(key: impl Into<Bytes>) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.into(), ..RangeRequest::default() }
 }
 
 /// A delete of one key.
 pub fn delete(key: impl Into<Bytes>) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.into(),
-        ..DeleteRangeRequest::default()
-    }
+    DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() }
 }
 
 /// A transaction without conditions.
 pub fn txn(ops: impl IntoIterator<Item = Op>) -> TxnRequest {
     let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
-    TxnRequest {
-        success: ops.collect(),
-        ..TxnRequest::default()
-    }
+    TxnRequest { success: ops.collect(), ..TxnRequest::default() }
 }
 
 /// Opens a watch, with the metadata `hasleader` if `needs_leader`.
@@ -100,26 +82,19 @@ pub async fn open_watch(
 
 /// Creates a watch.
 pub fn watch(create: WatchCreateRequest) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 /// A compaction that is answered once the space is free.
 pub fn compaction(revision: i64) -> CompactionRequest {
-    CompactionRequest {
-        revision,
-        physical: true,
-    }
+    CompactionRequest { revision, physical: true }
 }
 
 /// Opens an HTTP/2 connection.
 pub async fn connect(port: u16) -> Result<SendRequest<Bytes>> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
     let mut builder = h2::client::Builder::new();
-    builder
-        .initial_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES);
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
     let (sender, connection) = builder.handshake(stream).await?;
     tokio::spawn(connection);
     Ok(sender.ready().await?)

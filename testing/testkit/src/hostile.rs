@@ -58,11 +58,7 @@ impl<'a> Tenant<'a> {
         let request = json!({"name": name, "openness": "OPEN", "limits": limits});
         member.call("inspect/tenant/change", request);
         let token = String::new();
-        Self {
-            member,
-            name,
-            token,
-        }
+        Self { member, name, token }
     }
 
     /// Enables authentication through v2, which also admits guests, and logs in.
@@ -75,10 +71,8 @@ impl<'a> Tenant<'a> {
 
     /// Gets a new token for root.
     pub fn log_in(&mut self) {
-        let response = self.call(
-            "auth/authenticate",
-            &json!({"name": "root", "password": "secret"}),
-        );
+        let response =
+            self.call("auth/authenticate", &json!({"name": "root", "password": "secret"}));
         self.token = response["token"].as_str().expect("a token").to_owned();
     }
 

@@ -82,9 +82,8 @@ pub fn request(port: u16, head: &str, body: &[u8]) -> Result<HttpResponse> {
 /// Parses a complete response.
 pub fn parse(bytes: &[u8]) -> Result<HttpResponse> {
     let text = String::from_utf8_lossy(bytes);
-    let (head, body) = text
-        .split_once("\r\n\r\n")
-        .with_context(|| format!("no HTTP response: {text:?}"))?;
+    let (head, body) =
+        text.split_once("\r\n\r\n").with_context(|| format!("no HTTP response: {text:?}"))?;
     let header = |field: &str| {
         let mut headers = head.lines().filter_map(|line| line.split_once(": "));
         headers.find_map(|(name, value)| name.eq_ignore_ascii_case(field).then_some(value))
@@ -132,9 +131,7 @@ pub fn metric(port: u16, name: &str) -> Result<f64> {
     let text = read(port, "/metrics")?;
     let mut values = text.lines().filter_map(|line| line.strip_prefix(name));
     let value = values.find_map(|rest| rest.strip_prefix(' '));
-    Ok(value
-        .with_context(|| format!("no metric {name}"))?
-        .parse()?)
+    Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
 }
 
 /// Sends a form body.

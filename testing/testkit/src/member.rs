@@ -51,9 +51,7 @@ pub fn cluster<const N: usize>(flags: &[&str]) -> [Member; N] {
 /// Like [`cluster`], with the `etcd` in `PATH`.
 pub fn etcd_cluster<const N: usize>(flags: &[&str]) -> [Member; N] {
     let mut members = Member::group();
-    members
-        .iter_mut()
-        .for_each(|member| member.server = "etcd".into());
+    members.iter_mut().for_each(|member| member.server = "etcd".into());
     start_all(members, flags)
 }
 
@@ -70,10 +68,7 @@ pub fn three(server: &Path, flags: &[&str]) -> [Member; 3] {
 
 /// Starts members with additional flags, and waits until all serve.
 pub fn start_all<T: AsMut<[Member]>>(mut members: T, flags: &[&str]) -> T {
-    members
-        .as_mut()
-        .iter_mut()
-        .for_each(|member| member.start(flags));
+    members.as_mut().iter_mut().for_each(|member| member.start(flags));
     members.as_mut().iter_mut().for_each(Member::wait_ready);
     members
 }
@@ -183,11 +178,7 @@ impl Member {
 
         let mut words = self.wrapper.iter().map(Path::new).chain([&*self.server]);
         let mut command = Command::new(words.next().expect("at least the server"));
-        command
-            .args(words)
-            .args(defaults)
-            .args(flags)
-            .envs(&self.variables);
+        command.args(words).args(defaults).args(flags).envs(&self.variables);
         command
     }
 
@@ -257,9 +248,7 @@ impl Member {
 
     /// Sends a signal to the server, if it runs.
     pub fn signal(&self, signal: Signal) {
-        self.process
-            .iter()
-            .for_each(|process| process.signal(signal));
+        self.process.iter().for_each(|process| process.signal(signal));
     }
 
     /// Sends SIGTERM, and waits for the end.
@@ -354,9 +343,7 @@ impl Member {
     /// Runs `quoratectl` with this member as its endpoint.
     #[track_caller]
     pub fn ctl(&self, args: &[&str]) -> Output {
-        run(program("quoratectl")
-            .args(["--endpoints", &self.url()])
-            .args(args))
+        run(program("quoratectl").args(["--endpoints", &self.url()]).args(args))
     }
 }
 

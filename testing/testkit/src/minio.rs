@@ -30,11 +30,7 @@ impl Minio {
         let (data, port) = (scratch(), Port::reserve());
         std::fs::create_dir_all(data.path().join("objects/backups")).expect("a bucket");
         let mut command = Command::new(programs.join("minio"));
-        command.args([
-            "server",
-            "--quiet",
-            &format!("--address={address}:{}", port.number),
-        ]);
+        command.args(["server", "--quiet", &format!("--address={address}:{}", port.number)]);
         command.arg(data.path().join("objects"));
         command.env("HOME", data.path()).envs([
             ("MINIO_ROOT_USER", USER),
@@ -44,15 +40,8 @@ impl Minio {
         ]);
         let process = Process::spawn(&mut command);
         let health = || http::get(port.number, "/minio/health/cluster");
-        wait_until("MinIO", || {
-            health().is_ok_and(|response| response.status == 200)
-        });
-        Self {
-            process,
-            command,
-            port,
-            _data: data,
-        }
+        wait_until("MinIO", || health().is_ok_and(|response| response.status == 200));
+        Self { process, command, port, _data: data }
     }
 
     /// Kills it if it runs, and starts it again. Does not wait for it.

@@ -106,9 +106,7 @@ pub mod portable {
     pub fn open_files(pid: u32) -> Result<usize> {
         let text = lsof(pid, "-Ff")?;
         let descriptors = text.lines().filter_map(|line| line.strip_prefix('f'));
-        Ok(descriptors
-            .filter(|name| name.parse::<u32>().is_ok())
-            .count())
+        Ok(descriptors.filter(|name| name.parse::<u32>().is_ok()).count())
     }
 
     /// Whether a process has a TCP connection on loopback from one port to another.
@@ -166,10 +164,7 @@ pub(crate) fn socket_in(namespace: &Path) -> Result<TcpSocket> {
 
 #[cfg(target_os = "linux")]
 fn enter_network(namespace: fs::File) -> Result<()> {
-    Ok(nix::sched::setns(
-        namespace,
-        nix::sched::CloneFlags::CLONE_NEWNET,
-    )?)
+    Ok(nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -209,10 +204,7 @@ impl Mount {
     /// Mounts an empty tmpfs on a directory, which is created. Call [`use_own_mounts`] first.
     pub fn tmpfs(dir: &Path, mib: u32) -> Result<Self> {
         fs::create_dir_all(dir)?;
-        Self::new(
-            dir,
-            &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"],
-        )
+        Self::new(dir, &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"])
     }
 
     /// Mounts an empty ext4 on a directory, which is created. Unlike a tmpfs, it does not count as

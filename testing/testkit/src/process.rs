@@ -48,9 +48,7 @@ fn build() -> PathBuf {
 /// Returns a directory that is deleted when this program ends, even by a signal.
 pub(crate) fn temporary_root() -> &'static Path {
     static ROOT: LazyLock<(PathBuf, Child)> = LazyLock::new(|| {
-        let root = TempDir::with_prefix("quorate-")
-            .expect("a directory")
-            .keep();
+        let root = TempDir::with_prefix("quorate-").expect("a directory").keep();
         // The second attempt is for files that a server created while it was being killed.
         let mut shell = at_end_of_input(r#"rm -rf "$0" || { sleep 1; rm -rf "$0"; }"#);
         let shell = shell.arg(&root).spawn().expect("a shell");
@@ -63,13 +61,8 @@ pub(crate) fn temporary_root() -> &'static Path {
 /// It leads a process group, so Ctrl-C does not reach it.
 fn at_end_of_input(script: &str) -> Command {
     let mut shell = Command::new("sh");
-    shell
-        .args(["-c", &format!("read line; {script}")])
-        .process_group(0);
-    shell
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+    shell.args(["-c", &format!("read line; {script}")]).process_group(0);
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     shell
 }
 
@@ -201,13 +194,7 @@ impl Process {
         command.stdin(Stdio::piped()).stdout(file()).stderr(file());
         let name = Path::new(command.get_program()).display().to_string();
         match group.add(redirect(command)).spawn() {
-            Ok(child) => Self {
-                child,
-                status: None,
-                log,
-                name,
-                group: None,
-            },
+            Ok(child) => Self { child, status: None, log, name, group: None },
             Err(error) => panic!("cannot start {name}: {error}"),
         }
     }

@@ -52,11 +52,7 @@ impl Report {
         let mut violations = self.differences.clone();
         violations.retain(|line| !listed.iter().any(|prefix| line.starts_with(prefix)));
         listed.retain(|prefix| !self.differences.iter().any(|line| line.starts_with(prefix)));
-        violations.extend(
-            listed
-                .iter()
-                .map(|line| format!("{line} (listed, but gone)")),
-        );
+        violations.extend(listed.iter().map(|line| format!("{line} (listed, but gone)")));
         violations
     }
 

@@ -22,10 +22,8 @@ const ZERO_AT_REST: [&str; 5] = [
     "etcd_server_proposals_pending",
 ];
 /// Members of one cluster that agree on these metrics have the same state.
-const POSITION: [&str; 2] = [
-    "etcd_server_proposals_applied_total",
-    "etcd_debugging_mvcc_current_revision",
-];
+const POSITION: [&str; 2] =
+    ["etcd_server_proposals_applied_total", "etcd_debugging_mvcc_current_revision"];
 /// The total size would not do: it includes tenants, which are read before the position.
 const SIZE: &str = "quorate_default_store_bytes";
 /// The same number on members of 0.1.0.
@@ -86,10 +84,7 @@ fn check(name: &str, metrics: &str, sizes: &mut Sizes) -> Result<()> {
     }
     for line in metrics.lines() {
         let is_checked = ZERO_AT_REST.iter().any(|metric| line.starts_with(metric));
-        ensure!(
-            !is_checked || line.ends_with(" 0"),
-            "P10: {name} has {line}"
-        );
+        ensure!(!is_checked || line.ends_with(" 0"), "P10: {name} has {line}");
     }
     let line = |metric| {
         let found = metrics.lines().find(|line| line.starts_with(metric));
@@ -97,18 +92,11 @@ fn check(name: &str, metrics: &str, sizes: &mut Sizes) -> Result<()> {
     };
     let value = |metric: &str| {
         let mut lines = metrics.lines();
-        lines.find_map(|line| {
-            line.strip_prefix(metric)?
-                .strip_prefix(' ')
-                .map(str::to_owned)
-        })
+        lines.find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ').map(str::to_owned))
     };
     let size = value(SIZE).or_else(|| value(OLD_SIZE)).unwrap_or_default();
     let first = sizes.entry(POSITION.map(line)).or_insert(size.clone());
-    ensure!(
-        *first == size,
-        "P10: {name} has {size} bytes, but another member has {first}"
-    );
+    ensure!(*first == size, "P10: {name} has {size} bytes, but another member has {first}");
     Ok(())
 }
 

@@ -23,27 +23,14 @@ pub struct State {
 impl State {
     /// Reads the state of a member, to which nobody may write meanwhile.
     pub async fn read(port: u16) -> Result<Self> {
-        let all = RangeRequest {
-            range_end: "0".into(),
-            ..grpc::range("/")
-        };
+        let all = RangeRequest { range_end: "0".into(), ..grpc::range("/") };
         let range = grpc::kv(port)?.range(all).await?.into_inner();
         let revision = range.header.unwrap_or_default().revision;
         let tree = http::get(port, "/v2/keys/?recursive=true&sorted=true")?;
-        ensure!(
-            (tree.status, tree.index) == (200, revision),
-            "v2 is not at revision {revision}"
-        );
-        let fields = tree
-            .body
-            .split(',')
-            .filter(|field| !field.starts_with("\"ttl\""));
+        ensure!((tree.status, tree.index) == (200, revision), "v2 is not at revision {revision}");
+        let fields = tree.body.split(',').filter(|field| !field.starts_with("\"ttl\""));
         let tree = fields.map(str::to_owned).collect();
-        Ok(Self {
-            revision,
-            keys: range.kvs,
-            tree,
-        })
+        Ok(Self { revision, keys: range.kvs, tree })
     }
 }
 
@@ -60,10 +47,7 @@ async fn write(port: u16, rng: &mut Rng) -> Result<()> {
     let (key, lease) = (format!("/keys/{}", rng.u8(..20)), rng.i64(1..4));
     let value = rng.u32(..).to_string().repeat(rng.usize(..30));
     let directory = format!("/v2/keys/tree/{}", rng.u8(..5));
-    let put = PutRequest {
-        prev_kv: rng.bool(),
-        ..grpc::put(key.clone(), value.clone())
-    };
+    let put = PutRequest { prev_kv: rng.bool(), ..grpc::put(key.clone(), value.clone()) };
     let post = |path, json: String| http::post(port, path, json.as_bytes()).map(drop);
     let form = |method, path: &str, form: &str| http::form(port, method, path, form).map(drop);
     let ops = match rng.u8(..12) {
@@ -76,10 +60,7 @@ async fn write(port: u16, rng: &mut Rng) -> Result<()> {
             return post("/v3/kv/compaction", format!(r#"{{"revision":{revision}}}"#));
         }
         6 | 7 => {
-            post(
-                "/v3/lease/grant",
-                format!(r#"{{"ID":{lease},"TTL":100000}}"#),
-            )?;
+            post("/v3/lease/grant", format!(r#"{{"ID":{lease},"TTL":100000}}"#))?;
             vec![Op::RequestPut(PutRequest { lease, ..put })]
         }
         8 => vec![

@@ -57,10 +57,7 @@ pub fn output(command: &mut Command) -> Result<String> {
     let output = output.with_context(|| format!("cannot start {}", name(command)))?;
     let [text, errors] = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
     let (name, status) = (name(command), output.status);
-    ensure!(
-        status.success(),
-        "{name} ended with {status}:\n{text}{errors}"
-    );
+    ensure!(status.success(), "{name} ended with {status}:\n{text}{errors}");
     Ok(text.into_owned())
 }
 
@@ -68,18 +65,13 @@ pub fn output(command: &mut Command) -> Result<String> {
 fn name(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name();
     let words = program.into_iter().chain(command.get_args().take(3));
-    words
-        .map(|word| word.to_string_lossy())
-        .collect::<Vec<_>>()
-        .join(" ")
+    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the value of `PATH` with these directories in front.
 pub fn search_path(dirs: &[&Path]) -> String {
     let dirs = dirs.iter().map(|dir| dir.display().to_string());
-    dirs.chain(std::env::var("PATH"))
-        .collect::<Vec<_>>()
-        .join(":")
+    dirs.chain(std::env::var("PATH")).collect::<Vec<_>>().join(":")
 }
 
 /// Returns the compiler's host triple.

@@ -268,10 +268,7 @@ fn apt_get(dir: &Path, args: &[&str]) -> Result<()> {
 fn unpack_debian(dir: &Path, packages: &[&str]) -> Result<()> {
     apt_get(dir, &[&["download"], packages].concat())?;
     for package in workspace::files(dir, "deb")? {
-        run(Command::new("dpkg-deb")
-            .arg("--extract")
-            .arg(&package)
-            .arg(dir))?;
+        run(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(dir))?;
         fs::remove_file(package)?;
     }
     Ok(())
@@ -285,13 +282,7 @@ fn install_conda(dir: &Path, packages: &[&str]) -> Result<()> {
 }
 
 fn install_python(dir: &Path, requirements: &str, source: Option<&str>) -> Result<()> {
-    let create = || {
-        output(
-            Command::new("python3")
-                .args(["-m", "venv", "--clear"])
-                .arg(dir),
-        )
-    };
+    let create = || output(Command::new("python3").args(["-m", "venv", "--clear"]).arg(dir));
     if create().is_err() {
         // Debian's Python cannot create virtual environments without this package.
         apt_get(dir, &["install", "--yes", "python3-venv"])?;
@@ -304,9 +295,7 @@ fn install_python(dir: &Path, requirements: &str, source: Option<&str>) -> Resul
         command
     };
     let requirements = workspace::root().join(requirements);
-    run(pip("install")
-        .arg("-r")
-        .arg(requirements.join("requirements.txt")))?;
+    run(pip("install").arg("-r").arg(requirements.join("requirements.txt")))?;
     let Some(package) = source else {
         return Ok(());
     };
@@ -333,20 +322,14 @@ fn install_npm(dir: &Path, package: &str) -> Result<()> {
 fn build_etcd_client(dir: &Path) -> Result<()> {
     install_debian(&[
         ("protoc", "protobuf-compiler"),
-        (
-            "/usr/include/google/protobuf/descriptor.proto",
-            "libprotobuf-dev",
-        ),
+        ("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev"),
     ])?;
     copy_files(ETCD_CLIENT_PACKAGE, dir)?;
     let metadata = output(cargo(&["metadata", "--format-version=1", "--locked"]).current_dir(dir))?;
     // Of all texts in the output, only the crate's manifest has such a path.
     let mut texts = metadata.split('"').map(Path::new);
     let is_of_crate = |manifest: &&Path| {
-        let name = manifest
-            .parent()
-            .and_then(Path::file_name)
-            .unwrap_or_default();
+        let name = manifest.parent().and_then(Path::file_name).unwrap_or_default();
         manifest.ends_with("Cargo.toml") && name.to_string_lossy().starts_with("etcd-client-0")
     };
     let manifest = texts.find(is_of_crate).context("no crate etcd-client")?;
@@ -355,12 +338,6 @@ fn build_etcd_client(dir: &Path) -> Result<()> {
     for file in ["tests/client.rs", "tests/namespace.rs", "tests/testing.rs"] {
         fs::copy(manifest.with_file_name(file), dir.join(file))?;
     }
-    let build = [
-        "test",
-        "--locked",
-        "--tests",
-        "--no-run",
-        "--target-dir=target",
-    ];
+    let build = ["test", "--locked", "--tests", "--no-run", "--target-dir=target"];
     run(cargo(&build).current_dir(dir))
 }

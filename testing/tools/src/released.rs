@@ -22,15 +22,9 @@ pub(crate) fn build(dir: &Path) -> Result<()> {
     let archive = source.join("source.tar");
     run(git(&["archive", newest().1, "--output"]).arg(&archive))
         .context("the release's source is not in this clone: run `git fetch --unshallow`")?;
-    run(Command::new("tar")
-        .arg("-xf")
-        .arg(&archive)
-        .current_dir(&source))?;
+    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
     let mut build = cargo(&["build", "--package=quorate", "--target-dir=target"]);
-    build.envs([
-        ("CARGO_PROFILE_DEV_DEBUG", "false"),
-        ("CARGO_INCREMENTAL", "0"),
-    ]);
+    build.envs([("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")]);
     run(build.current_dir(&source))?;
     fs::rename(source.join("target/debug/quorate"), dir.join("quorate"))?;
     Ok(fs::remove_dir_all(source)?)

@@ -29,17 +29,11 @@ pub(super) struct Lane {
 
 impl Lane {
     pub(super) const fn foreground(steps: &'static [&'static str]) -> Self {
-        Self {
-            steps,
-            is_background: false,
-        }
+        Self { steps, is_background: false }
     }
 
     pub(super) const fn background(steps: &'static [&'static str]) -> Self {
-        Self {
-            steps,
-            is_background: true,
-        }
+        Self { steps, is_background: true }
     }
 }
 
@@ -87,17 +81,8 @@ impl Runner<'_> {
         let (log, started) = (self.logs.join(format!("{step}.log")), Instant::now());
         let result = run_logged(&mut command, step, &log);
         let time = started.elapsed();
-        println!(
-            "=== {step}: {} after {} s",
-            verdict(&result),
-            time.as_secs()
-        );
-        Report {
-            step,
-            result,
-            time,
-            log,
-        }
+        println!("=== {step}: {} after {} s", verdict(&result), time.as_secs());
+        Report { step, result, time, log }
     }
 }
 
@@ -148,10 +133,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.read_log();
-        let cpu = text
-            .lines()
-            .rev()
-            .find_map(|line| Some(line.split_once(CPU_TIME)?.1));
+        let cpu = text.lines().rev().find_map(|line| Some(line.split_once(CPU_TIME)?.1));
         let (step, seconds, cpu) = (self.step, self.time.as_secs(), cpu.unwrap_or("?"));
         let verdict = verdict(&self.result);
         writeln!(f, "{step:11} {seconds:5} s, CPU {cpu:>6}  {verdict}")?;
@@ -181,14 +163,7 @@ fn test_result(line: &str) -> Option<(&str, &str)> {
 
 /// Whether a line only reports progress, or is a frame of a backtrace.
 fn is_noise(line: &str) -> bool {
-    const WORDS: [&str; 6] = [
-        "",
-        "at",
-        "Checking",
-        "Compiling",
-        "Documenting",
-        "Downloaded",
-    ];
+    const WORDS: [&str; 6] = ["", "at", "Checking", "Compiling", "Documenting", "Downloaded"];
     let first = line.split_whitespace().next().unwrap_or_default();
     let is_numbered = first.trim_end_matches(':').parse::<u8>().is_ok();
     WORDS.contains(&first) || line.ends_with(" ... ok") || (is_numbered && line.contains("::"))

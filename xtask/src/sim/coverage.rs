@@ -37,9 +37,7 @@ pub(super) fn run(mut build: Command) -> Result<()> {
     let pages = dir.join("html");
     let mut show = Command::new(cov);
     show.args(["show", "--format=html", "--output-dir"]);
-    show.arg(&pages)
-        .arg("--instr-profile")
-        .args([&merged, &sim]);
+    show.arg(&pages).arg("--instr-profile").args([&merged, &sim]);
     tools::run(show.args(sources))?;
     println!("the lines: {}", pages.join("index.html").display());
     Ok(())

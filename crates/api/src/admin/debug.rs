@@ -90,9 +90,7 @@ fn level_name(body: &[u8]) -> Option<String> {
     let Ok(Value::Object(fields)) = values.next()? else {
         return None;
     };
-    let mut named = fields
-        .into_iter()
-        .filter(|(name, _)| name.eq_ignore_ascii_case("level"));
+    let mut named = fields.into_iter().filter(|(name, _)| name.eq_ignore_ascii_case("level"));
     match named.next().map(|(_, value)| value) {
         None | Some(Value::Null) => Some(String::new()),
         Some(Value::String(level)) => Some(level),

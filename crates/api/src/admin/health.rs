@@ -106,9 +106,8 @@ pub(super) async fn probe(
     query: Option<&str>,
 ) -> Response<Body> {
     let path = path.trim_start_matches('/');
-    let (probe, only) = path
-        .split_once('/')
-        .map_or((path, None), |(probe, check)| (probe, Some(check)));
+    let (probe, only) =
+        path.split_once('/').map_or((path, None), |(probe, check)| (probe, Some(check)));
     let is_known =
         |(kind, check): &(&str, &str)| *kind == probe && only.is_none_or(|one| one == *check);
     if !CHECKS.iter().any(is_known) {
@@ -129,11 +128,7 @@ pub(super) async fn probe(
         }
         // An incomplete copy is not ready, but a restart would not help it.
         let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await;
-        let found = if is_alive {
-            Ok(())
-        } else {
-            run(node, check).await
-        };
+        let found = if is_alive { Ok(()) } else { run(node, check).await };
         node.metrics().probed(at, found.is_ok());
         is_well &= found.is_ok();
         report += &match found {

@@ -32,8 +32,7 @@ pub(super) async fn respond(node: &Node, config: &Config, port: Role) -> Respons
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
     let (reader, node) = (node.reader(), node.clone());
     let tenants = Tenants::collect(&node).await;
-    node.view_cluster(|replicated| state(&mut out, &node, replicated, &tenants))
-        .await;
+    node.view_cluster(|replicated| state(&mut out, &node, replicated, &tenants)).await;
     out.gauge("quorate_data_format", reader.format().await);
     out.gauge("quorate_state_holds", node.state().hold_count().await);
     if port == Role::Metrics {
@@ -107,11 +106,7 @@ fn background(out: &mut Text, node: &Node) {
     let problems = |work| (background.problems.iter()).filter(move |problem| problem.work == work);
     out.family("quorate_work_running", "gauge");
     for work in Work::ALL {
-        let jobs = background
-            .running
-            .iter()
-            .filter(|job| **job == work)
-            .count();
+        let jobs = background.running.iter().filter(|job| **job == work).count();
         // Purging is not among the running jobs, so it is derived from the state.
         let is_purging = work == Work::Purge && !node.state().is_purged();
         out.sample(&[("work", work.name())], jobs + usize::from(is_purging));
@@ -152,9 +147,7 @@ fn peers(out: &mut Text, node: &Node) {
     let peers = node.metrics().peers.all().into_iter();
     let peers: Vec<_> = peers.map(|(id, peer)| (format!("{id:x}"), peer)).collect();
     let links = node.peers().links().states().into_iter();
-    let links: Vec<_> = links
-        .map(|link| (format!("{:x}", link.member), link))
-        .collect();
+    let links: Vec<_> = links.map(|link| (format!("{:x}", link.member), link)).collect();
     let id = format!("{:x}", node.member_id());
     let local_label = ("Local", &id[..]);
     out.family("etcd_network_known_peers", "gauge");
@@ -287,15 +280,10 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
 
     out.gauge("quorate_history_max_bytes", config.history_memory_bytes);
     // etcd's alerts divide the size by the quota, so both must cover the same stores.
-    let all_quotas = config
-        .quota_bytes
-        .map(|quota| quota.saturating_add(tenants.quota_bytes));
+    let all_quotas = config.quota_bytes.map(|quota| quota.saturating_add(tenants.quota_bytes));
     out.gauge("etcd_server_quota_backend_bytes", all_quotas.unwrap_or(0));
     out.gauge("quorate_default_store_bytes", live);
-    out.gauge(
-        "quorate_default_store_quota_bytes",
-        config.quota_bytes.unwrap_or(0),
-    );
+    out.gauge("quorate_default_store_quota_bytes", config.quota_bytes.unwrap_or(0));
     let applied = &metrics.applied;
     out.counter("etcd_mvcc_put_total", applied.puts.get());
     out.counter("etcd_mvcc_delete_total", applied.deletes.get());
@@ -346,10 +334,7 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_arriving_bytes", network.arriving_bytes.get());
     out.gauge("quorate_arriving_bytes_bound", network.max_arriving_bytes());
     out.gauge("quorate_buffered_answer_bytes", unread);
-    out.gauge(
-        "quorate_buffered_answer_bytes_limit",
-        network.max_unread_bytes(),
-    );
+    out.gauge("quorate_buffered_answer_bytes_limit", network.max_unread_bytes());
     out.counter("quorate_request_panics_total", network.panics.get());
 }
 
@@ -386,10 +371,7 @@ fn probes(out: &mut Text, metrics: &Metrics) {
     out.family("etcd_server_healthchecks_total", "counter");
     for ((kind, check), probe) in CHECKS.iter().zip(&metrics.probes) {
         let results = &probe.outcomes;
-        for (status, count) in [
-            ("success", &results.successes),
-            ("error", &results.failures),
-        ] {
+        for (status, count) in [("success", &results.successes), ("error", &results.failures)] {
             let labels = [("name", *check), ("status", status), ("type", *kind)];
             out.sample(&labels, count.get());
         }

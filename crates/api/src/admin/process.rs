@@ -23,9 +23,8 @@ pub(super) fn render(out: &mut Text) {
         out.gauge("process_virtual_memory_bytes", bytes);
     }
     // -1 means no limit.
-    let max_bytes = getrlimit(Resource::As)
-        .current
-        .map_or("-1".to_owned(), |bytes| bytes.to_string());
+    let max_bytes =
+        getrlimit(Resource::As).current.map_or("-1".to_owned(), |bytes| bytes.to_string());
     out.gauge("process_virtual_memory_max_bytes", max_bytes);
     if let Some(seconds) = usage.cpu_seconds {
         out.counter("process_cpu_seconds_total", seconds);

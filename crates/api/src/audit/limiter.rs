@@ -66,16 +66,9 @@ impl Limiter {
         now: Instant,
     ) -> Decision {
         self.advance(now);
-        let lines = self
-            .tenant_lines
-            .entry((name.clone(), is_refused))
-            .or_default();
+        let lines = self.tenant_lines.entry((name.clone(), is_refused)).or_default();
         *lines += 1;
-        if *lines <= MAX_TENANT_LINES {
-            Decision::Log
-        } else {
-            self.omit()
-        }
+        if *lines <= MAX_TENANT_LINES { Decision::Log } else { self.omit() }
     }
 
     pub(super) fn admit(&mut self, key: Key, now: Instant) -> Decision {
@@ -117,16 +110,11 @@ mod tests {
             let name = Arc::from(name);
             let decisions = (0..10_000).map(|_| limiter.admit_of_tenant(&name, is_refused, now));
             assert_eq!(
-                decisions
-                    .filter(|decision| *decision == Decision::Log)
-                    .count(),
+                decisions.filter(|decision| *decision == Decision::Log).count(),
                 MAX_TENANT_LINES
             );
         }
-        assert_eq!(
-            limiter.admit((None, Source::Grpc, "UserAdd"), now),
-            Decision::Log
-        );
+        assert_eq!(limiter.admit((None, Source::Grpc, "UserAdd"), now), Decision::Log);
     }
 
     #[test]

@@ -36,11 +36,7 @@ pub(super) fn message(
     // Validate the syntax up front, so that the tokenizer can assume well-formed JSON.
     let syntax = serde_json::from_str::<IgnoredAny>(text);
     syntax.map_err(|error| invalid(&format!("syntax error: {error}")))?;
-    let mut decoder = Decoder {
-        text,
-        at: 0,
-        values_left: max_values,
-    };
+    let mut decoder = Decoder { text, at: 0, values_left: max_values };
     let mut message = DynamicMessage::new(of);
     decoder.fields(&mut message, MAX_DEPTH)?;
     Ok(message)
@@ -69,9 +65,7 @@ impl<'a> Decoder<'a> {
             None => 0,
             Some(b'{' | b'}' | b'[' | b']') => 1,
             Some(b'"') => text_len(rest),
-            Some(_) => rest
-                .find(|c| parts(c) || matches!(c, '}' | ']'))
-                .unwrap_or(rest.len()),
+            Some(_) => rest.find(|c| parts(c) || matches!(c, '}' | ']')).unwrap_or(rest.len()),
         };
         self.at = at + len;
         let raw = &rest[..len];
@@ -310,14 +304,8 @@ mod tests {
     fn default_oneof_and_null_list_are_accepted() {
         let text = r#"{"compare":[{"version":0},{"version":null,"value":""}],"success":null}"#;
         let request: TxnRequest = read("TxnRequest", text).expect("a request");
-        let compare = |target| Compare {
-            target_union: Some(target),
-            ..Compare::default()
-        };
-        let expected = [
-            compare(TargetUnion::Version(0)),
-            compare(TargetUnion::Value("".into())),
-        ];
+        let compare = |target| Compare { target_union: Some(target), ..Compare::default() };
+        let expected = [compare(TargetUnion::Version(0)), compare(TargetUnion::Value("".into()))];
         assert_eq!(request.compare, expected);
     }
 
@@ -332,18 +320,12 @@ mod tests {
     fn a_write_with_an_unknown_part_is_refused() {
         for (text, wrong) in [
             (r#"{"compares":[]}"#, r#"unknown field "compares""#),
-            (
-                r#"{"compare":[{"modRevison":1}]}"#,
-                r#"unknown field "modRevison""#,
-            ),
+            (r#"{"compare":[{"modRevison":1}]}"#, r#"unknown field "modRevison""#),
             (
                 r#"{"compare":[{"target":"VERSOIN"}]}"#,
                 r#"invalid value for enum field target: "VERSOIN""#,
             ),
-            (
-                r#"{"success":[{"requestPut":{"valeu":"YQ"}}]}"#,
-                r#"unknown field "valeu""#,
-            ),
+            (r#"{"success":[{"requestPut":{"valeu":"YQ"}}]}"#, r#"unknown field "valeu""#),
         ] {
             let refused = read::<TxnRequest>("TxnRequest", text).expect_err("it is refused");
             assert!(refused.message().ends_with(wrong), "{refused}");
@@ -352,21 +334,12 @@ mod tests {
 
     #[test]
     fn errors_have_line_and_column() {
-        let nested = format!(
-            "{}{{}}{}",
-            "{\"success\":[{\"request_txn\":".repeat(60),
-            "}]}".repeat(60)
-        );
+        let nested =
+            format!("{}{{}}{}", "{\"success\":[{\"request_txn\":".repeat(60), "}]}".repeat(60));
         let cases = [
             ("[]", "syntax error (line 1:1): unexpected token ["),
-            (
-                "{\n \"compare\":{}}",
-                "syntax error (line 2:12): unexpected token {",
-            ),
-            (
-                "{\"compare\":[null]}",
-                "syntax error (line 1:13): unexpected token null",
-            ),
+            ("{\n \"compare\":{}}", "syntax error (line 2:12): unexpected token {"),
+            ("{\"compare\":[null]}", "syntax error (line 1:13): unexpected token null"),
             (
                 "{\"success\":[{\"request_range\":{\"é\":1}}],\"success\":[]}",
                 "(line 1:40): duplicate field \"success\"",

@@ -100,25 +100,14 @@ mod tests {
             (&[], "{}"),
             (&[r#"{"header":{"a":"]"}}"#], r#"{"header":{"a":"]"}}"#),
             (
-                &[
-                    r#"{"header":{},"kvs":[1]}"#,
-                    r#"{"kvs":[2,3]}"#,
-                    r#"{"kvs":[4]}"#,
-                ],
+                &[r#"{"header":{},"kvs":[1]}"#, r#"{"kvs":[2,3]}"#, r#"{"kvs":[4]}"#],
                 r#"{"header":{},"kvs":[1,2,3,4]}"#,
             ),
             (
-                &[
-                    r#"{"kvs":[1]}"#,
-                    r#"{"kvs":[2],"more":true}"#,
-                    r#"{"count":"3"}"#,
-                ],
+                &[r#"{"kvs":[1]}"#, r#"{"kvs":[2],"more":true}"#, r#"{"count":"3"}"#],
                 r#"{"kvs":[1,2],"more":true,"count":"3"}"#,
             ),
-            (
-                &[r#"{"kvs":[1]}"#, r#"{"count":"3"}"#],
-                r#"{"kvs":[1],"count":"3"}"#,
-            ),
+            (&[r#"{"kvs":[1]}"#, r#"{"count":"3"}"#], r#"{"kvs":[1],"count":"3"}"#),
         ];
         for (objects, expected) in cases {
             let mut joiner = ObjectJoiner::default();

@@ -64,8 +64,7 @@ impl Requests {
     pub(super) async fn single(&mut self) -> Result<Bytes, Status> {
         // With a Content-Length, an unauthorized sender is rejected before any of the body is read.
         let announced = self.body.size_hint().lower();
-        self.admit(usize::try_from(announced).unwrap_or(usize::MAX))
-            .await?;
+        self.admit(usize::try_from(announced).unwrap_or(usize::MAX)).await?;
         let message = loop {
             // An empty body is the empty message.
             match self.next().await? {
@@ -124,10 +123,8 @@ impl Requests {
             other => return Ok(other),
         };
         let (allowance, input) = (&self.api.allowance, self.input.clone());
-        let (is_long, max_values) = (
-            text.len() > allowance.max_inline_json_bytes,
-            allowance.max_json_values,
-        );
+        let (is_long, max_values) =
+            (text.len() > allowance.max_inline_json_bytes, allowance.max_json_values);
         let decode =
             move || decode::message(&text, input, max_values).map(|message| framed(&message));
         if !is_long {

@@ -115,13 +115,8 @@ mod tests {
         let text = " {\"a\":[1,-2.5e+3, {} ,[]],\"\\u00e9\\\"}\":null}\n{}true \"x\"7";
         for size in 1..=text.len() {
             let (values, error) = read(text, size);
-            let expected = [
-                "{\"a\":[1,-2.5e+3, {} ,[]],\"\\u00e9\\\"}\":null}",
-                "{}",
-                "true",
-                "\"x\"",
-                "7",
-            ];
+            let expected =
+                ["{\"a\":[1,-2.5e+3, {} ,[]],\"\\u00e9\\\"}\":null}", "{}", "true", "\"x\"", "7"];
             assert_eq!(values, expected, "pieces of {size}");
             assert_eq!(error, None);
         }

@@ -115,9 +115,7 @@ impl Api {
 
     /// Logs a call that was refused before its message was read.
     pub(super) async fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
-        let (policy, entry) = (Policy::of(method), || {
-            AuditEntry::new(self.source, method.name())
-        });
+        let (policy, entry) = (Policy::of(method), || AuditEntry::new(self.source, method.name()));
         let is_change = policy.effect != Effect::Read;
         let mut entry = if self.is_audited(method) {
             entry().with_audit_log(&self.node)
@@ -252,9 +250,7 @@ mod tests {
     use crate::grpc::DESCRIPTOR_POOL;
 
     fn logged(name: &str, message: &impl Message) -> String {
-        let descriptor = DESCRIPTOR_POOL
-            .get_message_by_name(name)
-            .expect("a message");
+        let descriptor = DESCRIPTOR_POOL.get_message_by_name(name).expect("a message");
         let message = DynamicMessage::decode(descriptor, &*message.encode_to_vec());
         let mut entry = AuditEntry::new(Source::ConsoleChange, "Test");
         describe(&mut entry, "", &message.expect("the same message"));
@@ -272,13 +268,8 @@ mod tests {
         let escaped = "key=/a b\\n\\xe2\\x80\\xae lease=7";
         assert_eq!(logged("etcdserverpb.PutRequest", &put), escaped);
         let txn = TxnRequest {
-            compare: vec![Compare {
-                key: "/other".into(),
-                ..Compare::default()
-            }],
-            success: vec![RequestOp {
-                request: Some(Request::RequestPut(put)),
-            }],
+            compare: vec![Compare { key: "/other".into(), ..Compare::default() }],
+            success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
             ..TxnRequest::default()
         };
         let expected = "success.request_put.key=/a b\\n\\xe2\\x80\\xae success.request_put.lease=7";
@@ -289,10 +280,7 @@ mod tests {
             hashed_password: "secret".into(),
             ..AuthUserAddRequest::default()
         };
-        assert_eq!(
-            logged("etcdserverpb.AuthUserAddRequest", &user),
-            "name=\"alice\""
-        );
+        assert_eq!(logged("etcdserverpb.AuthUserAddRequest", &user), "name=\"alice\"");
     }
 
     #[test]

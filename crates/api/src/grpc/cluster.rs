@@ -115,11 +115,7 @@ impl ClusterApi<'_> {
             added.is_learner = request.is_learner;
             added.clone()
         });
-        Ok(framed(&MemberAddResponse {
-            header,
-            member,
-            members,
-        }))
+        Ok(framed(&MemberAddResponse { header, member, members }))
     }
 
     pub(super) async fn change_members(

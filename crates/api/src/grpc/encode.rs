@@ -10,17 +10,11 @@ use quorate_store::{KeyValue, RangeReply, Reply, Revision, TxnReply};
 
 /// Returns `header` with `revision`.
 pub(crate) fn at(header: pb::ResponseHeader, revision: Revision) -> pb::ResponseHeader {
-    pb::ResponseHeader {
-        revision: revision.to_wire(),
-        ..header
-    }
+    pb::ResponseHeader { revision: revision.to_wire(), ..header }
 }
 
 pub(super) fn put(header: pb::ResponseHeader, prev: Option<KeyValue>) -> pb::PutResponse {
-    pb::PutResponse {
-        header: Some(header),
-        prev_kv: prev.map(key_value),
-    }
+    pb::PutResponse { header: Some(header), prev_kv: prev.map(key_value) }
 }
 
 pub(super) fn deleted(

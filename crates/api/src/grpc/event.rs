@@ -58,11 +58,7 @@ impl EventCache {
     pub(super) fn event(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
         let (change, store, has_prev) = (source.change, source.store, source.with_previous);
         let before = change.revision.previous();
-        let event_key = EventKey {
-            revision: change.revision,
-            sub: change.sub,
-            has_prev,
-        };
+        let event_key = EventKey { revision: change.revision, sub: change.sub, has_prev };
         // Neighbouring changes get different slots, also within one revision.
         let slot = (change.revision.get() as usize)
             .wrapping_mul(31)
@@ -113,11 +109,7 @@ fn encode(
     values: &dyn Values,
 ) -> Result<Event, ValueError> {
     let is_delete = version.count == 0;
-    let kind = if is_delete {
-        EventType::Delete
-    } else {
-        EventType::Put
-    };
+    let kind = if is_delete { EventType::Delete } else { EventType::Put };
     let row = Row { key, version };
     let revision = version.revision.get();
     // As in etcd, a delete event has only the key and the revision of the deletion.

@@ -49,9 +49,7 @@ pub(super) async fn keys(
 ) -> Result<KeysHash, Status> {
     let recent = || recent.0.lock().unwrap_or_else(PoisonError::into_inner);
     if reader.view(|store| store.compacted()).await == revision
-        && let Some(known) = recent()
-            .iter()
-            .find(|hash| hash.revision.to_wire() == revision)
+        && let Some(known) = recent().iter().find(|hash| hash.revision.to_wire() == revision)
     {
         return Ok(*known);
     }
@@ -90,11 +88,7 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(Digest, KeysHash
             digest.update(&value);
             Ok(version.value.len())
         })?;
-        let found = KeysHash {
-            crc: sum(&digest),
-            compacted,
-            revision,
-        };
+        let found = KeysHash { crc: sum(&digest), compacted, revision };
         Ok((digest, found))
     });
     scanned.await.map_err(status::read)

@@ -103,11 +103,7 @@ impl Api {
 impl ClusterApi<'_> {
     fn clients(&self, request: &ClientsRequest) -> ClientsResponse {
         let (clients, count) = self.node.clients().connections(limit(request.limit, LIMIT));
-        ClientsResponse {
-            header: self.api.latest_header(),
-            clients,
-            count,
-        }
+        ClientsResponse { header: self.api.latest_header(), clients, count }
     }
 
     async fn close_client(&self, request: CloseClientRequest) -> Result<Bytes, Status> {
@@ -137,18 +133,11 @@ impl ClusterApi<'_> {
 
     fn watches(&self, request: &WatchesRequest) -> WatchesResponse {
         let (watches, count) = self.node.clients().watches(limit(request.limit, LIMIT));
-        WatchesResponse {
-            header: self.api.latest_header(),
-            watches,
-            count,
-        }
+        WatchesResponse { header: self.api.latest_header(), watches, count }
     }
 
     async fn activity(&self, request: ActivityRequest) -> ActivityResponse {
         let response = self.node.activity().of_cluster(request).await;
-        ActivityResponse {
-            header: self.api.latest_header(),
-            ..response
-        }
+        ActivityResponse { header: self.api.latest_header(), ..response }
     }
 }

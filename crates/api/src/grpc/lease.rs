@@ -27,10 +27,7 @@ use super::{StoreApi, encode, limits, status};
 use quorate_node::auth::Caller;
 use quorate_node::{MAX_RENEWALS, Unavailable};
 
-const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits {
-    leases: MAX_RENEWALS,
-    batches: 4,
-};
+const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits { leases: MAX_RENEWALS, batches: 4 };
 
 impl StoreApi {
     /// Executes a unary call of the Lease service.
@@ -67,12 +64,9 @@ impl StoreApi {
         let checked = operation.check(limits::commands(self.node.config()));
         checked.map_err(status::refused)?;
         match self.propose(requester, bytes, operation).await? {
-            (header, Reply::LeaseGranted { id, ttl_s: ttl }) => Ok(LeaseGrantResponse {
-                header: Some(header),
-                id,
-                ttl,
-                error: String::new(),
-            }),
+            (header, Reply::LeaseGranted { id, ttl_s: ttl }) => {
+                Ok(LeaseGrantResponse { header: Some(header), id, ttl, error: String::new() })
+            }
             (_, other) => Err(status::mismatch(&other)),
         }
     }
@@ -283,9 +277,7 @@ impl Ids {
     pub(super) fn new(member: u64) -> Self {
         let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let ticks = (elapsed.as_micros() * 256 / 1_000) as u64;
-        Self(AtomicU64::new(
-            (member & 0xffff << 48) | (ticks & 0x0000_ffff_ffff_ffff),
-        ))
+        Self(AtomicU64::new((member & 0xffff << 48) | (ticks & 0x0000_ffff_ffff_ffff)))
     }
 
     /// Returns the next id, which is positive.

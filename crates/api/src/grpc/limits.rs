@@ -22,9 +22,7 @@ pub(super) fn receive_bytes(config: &Config) -> usize {
 
 /// Limits for the store's checks.
 pub(super) fn commands(config: &Config) -> command::Limits {
-    command::Limits {
-        max_txn_ops: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
-    }
+    command::Limits { max_txn_ops: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX) }
 }
 
 /// Checks that a write of `bytes` bytes may be appended to the log.
@@ -91,18 +89,13 @@ mod tests {
     #[test]
     fn a_txn_nested_too_deep_has_too_many_operations() {
         let nested = |inner| TxnRequest {
-            success: vec![RequestOp {
-                request: Some(Request::RequestTxn(inner)),
-            }],
+            success: vec![RequestOp { request: Some(Request::RequestTxn(inner)) }],
             ..TxnRequest::default()
         };
         let txn = (0..60).fold(TxnRequest::default(), |inner, _| nested(inner));
         let error = TxnRequest::decode(&txn.encode_to_vec()[..]).expect_err("too deep");
         let refused = undecodable(&error);
         assert_eq!(refused.code(), Code::InvalidArgument);
-        assert_eq!(
-            refused.message(),
-            "etcdserver: too many operations in txn request"
-        );
+        assert_eq!(refused.message(), "etcdserver: too many operations in txn request");
     }
 }

@@ -73,10 +73,7 @@ impl Listing {
         let frames = stream::unfold(Some((self, call)), |state| async {
             let (mut listing, call) = state?;
             Some(match listing.piece().await {
-                Ok(Some(piece)) => (
-                    Ok::<_, Infallible>(Frame::data(piece)),
-                    Some((listing, call)),
-                ),
+                Ok(Some(piece)) => (Ok::<_, Infallible>(Frame::data(piece)), Some((listing, call))),
                 Ok(None) => {
                     call.metrics.sent_bytes.add(listing.len as u64);
                     call.end(Code::Ok);

@@ -83,9 +83,7 @@ impl MaintenanceApi<'_> {
     async fn status(&self) -> StatusResponse {
         let node = &self.api.node;
         let (alarms, is_learner) = (node.alarms().await, !node.is_voter().await);
-        self.api
-            .view(|store| self.status_in(store, &alarms, is_learner))
-            .await
+        self.api.view(|store| self.status_in(store, &alarms, is_learner)).await
     }
 
     fn status_in(
@@ -138,10 +136,7 @@ impl MaintenanceApi<'_> {
             }
             (Ok(action), Some(kind)) => {
                 let operation = Operation::Alarm {
-                    alarm: Alarm {
-                        member: request.member_id,
-                        kind,
-                    },
+                    alarm: Alarm { member: request.member_id, kind },
                     raise: action == AlarmAction::Activate,
                     by: AlarmBy::Client,
                 };

@@ -173,9 +173,7 @@ impl<Q: Message + Default> Messages<Q> {
         if self.received.is_empty() {
             return Poll::Pending;
         }
-        let pause = self
-            .pause
-            .get_or_insert_with(|| Box::pin(sleep(PAUSE_TIMEOUT)));
+        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(PAUSE_TIMEOUT)));
         ready!(pause.as_mut().poll(context));
         self.received = BytesMut::new();
         self.arriving.shrink(0);
@@ -231,10 +229,8 @@ mod tests {
 
     /// Reads all messages up to the first error.
     fn read(pieces: &[&[u8]]) -> (Vec<WatchRequest>, Option<Status>) {
-        let pieces: Vec<Result<Bytes, std::io::Error>> = pieces
-            .iter()
-            .map(|piece| Ok(Bytes::copy_from_slice(piece)))
-            .collect();
+        let pieces: Vec<Result<Bytes, std::io::Error>> =
+            pieces.iter().map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let mut messages = messages(Body::from_stream(stream::iter(pieces)));
         let mut context = Context::from_waker(std::task::Waker::noop());
         let mut all = Vec::new();

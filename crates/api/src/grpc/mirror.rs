@@ -69,9 +69,7 @@ impl MirrorApi<'_> {
             self.await_turn(batch).await;
         }
         // A size of 0 bypasses `--max-request-bytes`: the policy sets this service's limit.
-        self.api
-            .propose(&requester, 0, Operation::Mirror(change))
-            .await?;
+        self.api.propose(&requester, 0, Operation::Mirror(change)).await?;
         Ok(self.mirror_status(false).await)
     }
 
@@ -82,17 +80,12 @@ impl MirrorApi<'_> {
         // The previous batch only has to be proposed, not applied, so batches are pipelined.
         let is_next = |last: &Revision| *last == batch.after || self.api.revision() >= batch.after;
         let _ = timeout(ORDER_TIMEOUT, proposed.wait_for(is_next)).await;
-        self.api
-            .resources
-            .mirror_proposed
-            .send_replace(batch.revision);
+        self.api.resources.mirror_proposed.send_replace(batch.revision);
     }
 
     async fn mirror_status(&self, with_leases: bool) -> Bytes {
         let header = self.api.header(Revision::ZERO);
-        let status = self
-            .api
-            .view(|store| convert::status(store, header, with_leases));
+        let status = self.api.view(|store| convert::status(store, header, with_leases));
         framed(&status.await)
     }
 }

@@ -154,11 +154,7 @@ impl ClusterApi<'_> {
         let resources = self.cluster.tenants.get(&node, &self.api.allowance);
         // The clients of a tenant must not use up the permits that the operator needs in it.
         let is_operator = matches!(selection, Selection::Operator);
-        let allowance = if is_operator {
-            &self.api.allowance
-        } else {
-            &resources.allowance
-        };
+        let allowance = if is_operator { &self.api.allowance } else { &resources.allowance };
         let store = StoreApi {
             allowance: allowance.clone(),
             resources,

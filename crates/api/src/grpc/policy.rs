@@ -253,9 +253,7 @@ const fn maintenance(method: MaintenanceMethod) -> Policy {
     match method {
         // Only root may raise or clear an alarm.
         M::Alarm => other(User, &["maintenance/alarm"]),
-        M::Status => read(User, &["maintenance/status"])
-            .requires(Nothing)
-            .on_learner(),
+        M::Status => read(User, &["maintenance/status"]).requires(Nothing).on_learner(),
         M::Defragment => privileged(&["maintenance/defragment"]),
         M::Hash => other(Root, &["maintenance/hash"]).requires(AllKeys),
         M::HashKV => other(Root, &["maintenance/hashkv"]).requires(AllKeys),
@@ -308,29 +306,24 @@ const fn inspect(method: InspectMethod) -> Policy {
     match method {
         InspectMethod::Members => read(Root, &["inspect/members"]).requires(Nothing),
         InspectMethod::Resize => privileged(&["inspect/resize"]),
-        InspectMethod::Activity => read(Root, &["inspect/activity"])
-            .requires(Nothing)
-            .may_wait(),
+        InspectMethod::Activity => read(Root, &["inspect/activity"]).requires(Nothing).may_wait(),
         InspectMethod::BackupPeriods => read(Root, &["inspect/backup/periods"]),
         InspectMethod::Clients => read(Root, &["inspect/clients"]).requires(Nothing),
-        InspectMethod::CloseClient => privileged(&["inspect/client/close"])
-            .requires(Nothing)
-            .needs_apply(false),
+        InspectMethod::CloseClient => {
+            privileged(&["inspect/client/close"]).requires(Nothing).needs_apply(false)
+        }
         InspectMethod::Watches => read(Root, &["inspect/watches"]).requires(Nothing),
         // A request has two values of up to 4 MiB.
-        InspectMethod::Decode => Policy {
-            max_bytes: Some(9 << 20),
-            ..read(User, &["inspect/decode"])
-        },
+        InspectMethod::Decode => {
+            Policy { max_bytes: Some(9 << 20), ..read(User, &["inspect/decode"]) }
+        }
         // The request says whether it accepts an incomplete copy.
         InspectMethod::Names => read(Keys, &["inspect/names"]),
         InspectMethod::Usage => read(Keys, &["inspect/usage"]).requires(AllKeys),
         InspectMethod::Writes => read(Keys, &["inspect/writes"]).requires(AllKeys),
         InspectMethod::History => read(Keys, &["inspect/history"]).requires(AllKeys),
         InspectMethod::Changes => read(Keys, &["inspect/changes"]).requires(AllKeys),
-        InspectMethod::Deletions => read(Keys, &["inspect/deletions"])
-            .requires(AllKeys)
-            .may_wait(),
+        InspectMethod::Deletions => read(Keys, &["inspect/deletions"]).requires(AllKeys).may_wait(),
         InspectMethod::Recover => read(Keys, &["inspect/recover"]).requires(AllKeys),
         // A preview is not logged.
         InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),

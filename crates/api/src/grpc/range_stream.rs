@@ -81,14 +81,10 @@ fn message(rows: &[u8], frame: Option<&Frame>) -> Bytes {
 fn check(range: &Range, is_unordered: bool) -> Result<(), Status> {
     let is_by_key = range.sort.target == SortTarget::Key && !range.sort.descending;
     if !is_unordered && !is_by_key {
-        return Err(Status::unimplemented(
-            "RangeStream does not support custom sort orders",
-        ));
+        return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
     if (range.min_mod, range.max_mod) != (0, 0) || (range.min_create, range.max_create) != (0, 0) {
-        return Err(Status::unimplemented(
-            "RangeStream does not support revision filters",
-        ));
+        return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
     Ok(())
 }

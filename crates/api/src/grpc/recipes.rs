@@ -105,16 +105,8 @@ impl RecipeApi {
                 let contender = |lease| Contender::campaign(&name, lease, value);
                 let (lease, grant) = self.hold(caller, lease, contender).await?;
                 let (header, grant) = grant.ok_or_else(not_leader)?;
-                let leader = LeaderKey {
-                    name,
-                    key: grant.key,
-                    rev: grant.revision,
-                    lease,
-                };
-                framed(&CampaignResponse {
-                    header: Some(header),
-                    leader: Some(leader),
-                })
+                let leader = LeaderKey { name, key: grant.key, rev: grant.revision, lease };
+                framed(&CampaignResponse { header: Some(header), leader: Some(leader) })
             }
             ElectionMethod::Proclaim => {
                 let ProclaimRequest { leader, value } = decode(message)?;
@@ -185,9 +177,7 @@ impl RecipeApi {
         let done = async {
             let requester = self.api.requester(caller).await?;
             let command = txn.command().map_err(status::refused)?;
-            self.api
-                .transact(&requester, written.sum(), false, command)
-                .await
+            self.api.transact(&requester, written.sum(), false, command).await
         };
         let (header, reply) = done.await.map_err(without_code)?;
         Ok((header, TxnResponse::new(header.revision, reply)))
@@ -199,10 +189,7 @@ impl RecipeApi {
         }
         let (ttl, id) = (LEASE_S, 0);
         let requester = self.api.requester(caller).await.map_err(without_code)?;
-        let granted = self
-            .api
-            .grant(&requester, LeaseGrantRequest { ttl, id })
-            .await;
+        let granted = self.api.grant(&requester, LeaseGrantRequest { ttl, id }).await;
         Ok(granted.map_err(without_code)?.id)
     }
 
@@ -372,10 +359,7 @@ impl RecipeApi {
     /// Returns a key at a revision; `None` also if that revision was compacted.
     async fn row(&self, caller: &Caller, key: &Bytes, at: Revision) -> Result<Option<Row>, Status> {
         let requester = self.api.requester(caller).await.map_err(without_code)?;
-        let range = Range {
-            revision: at.to_wire(),
-            ..Range::all(point(key))
-        };
+        let range = Range { revision: at.to_wire(), ..Range::all(point(key)) };
         let read = self.api.node.reader().read(|store, values| {
             store.permit_read(&requester, &range.range)?;
             store.range_reply(&range, values)
@@ -426,11 +410,7 @@ impl RecipeApi {
             }
             poll_fn(|context| {
                 inbox.take(context.waker(), &mut notifications);
-                if notifications.is_empty() {
-                    Poll::Pending
-                } else {
-                    Poll::Ready(())
-                }
+                if notifications.is_empty() { Poll::Pending } else { Poll::Ready(()) }
             })
             .await;
             notifications.clear();
@@ -445,9 +425,7 @@ fn point(key: &Bytes) -> KeyRange {
 /// Returns the leadership that a client claims, and its lease.
 fn leads(leader: Option<LeaderKey>) -> Result<(LockGrant, i64), Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
-    let LeaderKey {
-        key, rev, lease, ..
-    } = leader;
+    let LeaderKey { key, rev, lease, .. } = leader;
     let grant = LockGrant { key, revision: rev };
     Ok((grant, lease))
 }

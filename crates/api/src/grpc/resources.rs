@@ -77,11 +77,7 @@ impl Allowance {
 
 impl Resources {
     pub(super) fn of_default_store(node: &StoreHandle) -> Arc<Self> {
-        Self::new(
-            node,
-            EventCache::new(1 << 10, 4 << 20),
-            Allowance::of_operator(),
-        )
+        Self::new(node, EventCache::new(1 << 10, 4 << 20), Allowance::of_operator())
     }
 
     fn new(node: &StoreHandle, recent_events: EventCache, allowance: Allowance) -> Arc<Self> {
@@ -115,10 +111,7 @@ impl Tenants {
     /// Returns the resources of `node`'s tenant.
     pub(super) fn get(&self, node: &StoreHandle, operator: &Allowance) -> Arc<Resources> {
         let key = (node.scope().store(), node.cluster_id());
-        let mut tenants = self
-            .resources
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.resources.lock().unwrap_or_else(PoisonError::into_inner);
         // All connections of a tenant share these, so opening more does not yield more permits.
         if let Some(resources) = tenants.get(&key).and_then(Weak::upgrade) {
             return resources;

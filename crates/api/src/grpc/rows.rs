@@ -96,11 +96,8 @@ impl RangeEncoder for Encoder {
         max_bytes: usize,
         values: &dyn Values,
     ) -> Result<Option<Bytes>, ValueError> {
-        let frame = Frame {
-            header: encode::at(self.header, latest),
-            more: found.more,
-            count: found.count,
-        };
+        let frame =
+            Frame { header: encode::at(self.header, latest), more: found.more, count: found.count };
         let data_len = |row: &Row<'_>| row.key.len() + value_len(row, self.keys_only);
         let data: usize = found.rows.iter().map(data_len).sum();
         // Give up before reading any value: the index has their lengths.
@@ -163,11 +160,7 @@ pub(super) fn row_len(row: &Row<'_>, keys_only: bool) -> usize {
 }
 
 fn value_len(row: &Row<'_>, keys_only: bool) -> usize {
-    if keys_only {
-        0
-    } else {
-        row.version.value.len()
-    }
+    if keys_only { 0 } else { row.version.value.len() }
 }
 
 pub(super) fn put_row(
@@ -221,10 +214,7 @@ impl Fields {
     const ROOM: usize = 44;
 
     fn new() -> Self {
-        Self {
-            bytes: [0; Self::ROOM],
-            len: 0,
-        }
+        Self { bytes: [0; Self::ROOM], len: 0 }
     }
 
     fn len(&mut self, field: u32, len: usize) {
@@ -291,11 +281,7 @@ pub(super) fn put_bytes(to: &mut BytesMut, field: u32, bytes: &[u8]) {
 
 /// Length of a number. Zero is omitted.
 pub(super) fn number_len(field: u32, number: u64) -> usize {
-    if number == 0 {
-        0
-    } else {
-        key_len(field) + encoded_len_varint(number)
-    }
+    if number == 0 { 0 } else { key_len(field) + encoded_len_varint(number) }
 }
 
 pub(super) fn put_number(to: &mut BytesMut, field: u32, number: u64) {
@@ -339,17 +325,9 @@ mod tests {
     #[test]
     fn the_generated_code_reads_what_is_written() {
         let log = Log(vec![7; 200]);
-        let at = ValueAt {
-            segment: 0,
-            offset: 0,
-            len: 200,
-            crc: crc_of(&log.0),
-        };
-        let keys: [Key; 3] = [
-            b"a".as_slice().into(),
-            vec![b'k'; 130].into(),
-            b"c".as_slice().into(),
-        ];
+        let at = ValueAt { segment: 0, offset: 0, len: 200, crc: crc_of(&log.0) };
+        let keys: [Key; 3] =
+            [b"a".as_slice().into(), vec![b'k'; 130].into(), b"c".as_slice().into()];
         let versions = [
             version(Value::empty(), 1, Expiry::NONE),
             version(
@@ -357,28 +335,13 @@ mod tests {
                 128,
                 Expiry::from_lease(-4),
             ),
-            version(
-                Value::Logged(at),
-                u64::from(u32::MAX),
-                Expiry::from_lease(9),
-            ),
+            version(Value::Logged(at), u64::from(u32::MAX), Expiry::from_lease(9)),
         ];
-        let header = ResponseHeader {
-            cluster_id: 5,
-            member_id: u64::MAX,
-            revision: 9,
-            raft_term: 2,
-        };
+        let header =
+            ResponseHeader { cluster_id: 5, member_id: u64::MAX, revision: 9, raft_term: 2 };
         for (more, count, keys_only) in [(false, 0, false), (true, 1_000, true)] {
-            let rows = keys
-                .iter()
-                .zip(&versions)
-                .map(|(key, version)| Row { key, version });
-            let found = RangeRows {
-                rows: rows.collect(),
-                more,
-                count,
-            };
+            let rows = keys.iter().zip(&versions).map(|(key, version)| Row { key, version });
+            let found = RangeRows { rows: rows.collect(), more, count };
             let encoder = Encoder { header, keys_only };
             let bounded = |bytes| encoder.response(Revision::new(9), &found, bytes, &log);
             let written = bounded(usize::MAX);
@@ -388,11 +351,7 @@ mod tests {
             assert_eq!(bounded(message - 1), Ok(None));
             let expected = RangeResponse {
                 header: Some(header),
-                kvs: found
-                    .rows
-                    .iter()
-                    .map(|row| generated(row, keys_only, &log))
-                    .collect(),
+                kvs: found.rows.iter().map(|row| generated(row, keys_only, &log)).collect(),
                 more,
                 count: count as i64,
             };
@@ -407,11 +366,7 @@ mod tests {
             create_revision: 300,
             mod_revision: 1 << 40,
             version: row.version.count as i64,
-            value: if keys_only {
-                Bytes::new()
-            } else {
-                Bytes::copy_from_slice(&value)
-            },
+            value: if keys_only { Bytes::new() } else { Bytes::copy_from_slice(&value) },
             lease: row.version.expiry.lease(),
         }
     }
@@ -423,21 +378,11 @@ mod tests {
     #[test]
     fn empty_response_has_only_a_header() {
         let header = ResponseHeader::default();
-        let found = RangeRows {
-            rows: Vec::new(),
-            more: false,
-            count: 0,
-        };
-        let encoder = Encoder {
-            header,
-            keys_only: false,
-        };
+        let found = RangeRows { rows: Vec::new(), more: false, count: 0 };
+        let encoder = Encoder { header, keys_only: false };
         let written = encoder.response(Revision::ZERO, &found, 100, &Log(Vec::new()));
         let written = written.expect("readable");
-        let expected = RangeResponse {
-            header: Some(header),
-            ..RangeResponse::default()
-        };
+        let expected = RangeResponse { header: Some(header), ..RangeResponse::default() };
         assert_eq!(written, Some(unary::framed(&expected)));
     }
 

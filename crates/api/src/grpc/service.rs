@@ -196,9 +196,7 @@ impl Api {
         let method = call.method;
         let duration = call.end(code);
         if !Policy::of(method).may_wait {
-            self.node
-                .slow_requests()
-                .report_if_slow(method.name(), duration);
+            self.node.slow_requests().report_if_slow(method.name(), duration);
         }
     }
 
@@ -246,9 +244,9 @@ impl Api {
                 MirrorApi { api }.mirror(method, caller, message).boxed()
             }
             UnaryMethod::Lock(method) => RecipeApi::new(api).lock(method, caller, message).boxed(),
-            UnaryMethod::Election(method) => RecipeApi::new(api)
-                .election(method, caller, message)
-                .boxed(),
+            UnaryMethod::Election(method) => {
+                RecipeApi::new(api).election(method, caller, message).boxed()
+            }
             UnaryMethod::Health(method) => {
                 return api.health(method, message).map(UnaryResponse::Buffered);
             }
@@ -263,10 +261,7 @@ impl Api {
         admitted: Admitted,
         request: Request<Body>,
     ) -> Response<Body> {
-        let store = request
-            .headers()
-            .get(SnapshotRequest::STORE_HEADER)
-            .cloned();
+        let store = request.headers().get(SnapshotRequest::STORE_HEADER).cloned();
         let body = request.into_body();
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
@@ -286,16 +281,12 @@ impl Api {
             }
             StreamMethod::KvRangeStream => {
                 let request = self.request(&caller, body, &call);
-                request
-                    .and_then(|request| self.range_stream(&caller, request))
-                    .await
+                request.and_then(|request| self.range_stream(&caller, request)).await
             }
             StreamMethod::MaintenanceSnapshot => {
                 let request = self.request(&caller, body, &call);
                 let maintenance = MaintenanceApi { api: self };
-                request
-                    .and_then(|()| maintenance.snapshot(&caller, store))
-                    .await
+                request.and_then(|()| maintenance.snapshot(&caller, store)).await
             }
             StreamMethod::ElectionObserve => {
                 let request = self.request(&caller, body, &call);

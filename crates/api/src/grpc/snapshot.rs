@@ -67,9 +67,9 @@ pub(super) async fn check_store(api: &StoreApi, header: Option<HeaderValue>) -> 
             ))
         }
         Ok(SnapshotRequest::DEFAULT_STORE | SnapshotRequest::CURRENT_STORE) => Ok(()),
-        _ => Err(Status::invalid_argument(
-            "the quorate-store header must be `default` or `current`",
-        )),
+        _ => {
+            Err(Status::invalid_argument("the quorate-store header must be `default` or `current`"))
+        }
     }
 }
 
@@ -82,11 +82,7 @@ pub(super) fn stream(
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
     // Fail instead of queueing. If one permit is missing, those already taken are dropped.
-    let permits = api
-        .allowance
-        .snapshots
-        .iter()
-        .map(|permits| permits.clone().try_acquire_owned());
+    let permits = api.allowance.snapshots.iter().map(|permits| permits.clone().try_acquire_owned());
     let Ok(permit) = permits.collect::<Result<Vec<_>, _>>() else {
         api.node.scope().meter.refuse(Unavailable::TooManyRequests);
         let status = status::unavailable(Unavailable::TooManyRequests);
@@ -161,11 +157,7 @@ fn make(
     let allowed = MIN_TIME_LIMIT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
     let mut spool = Spool::new(node.reader(), sender);
     spool.limit_time(STALL_LIMIT, Some(began + allowed));
-    let written = writer.write(Blobs {
-        spool,
-        hash: Sha256::new(),
-        gathered: BytesMut::new(),
-    });
+    let written = writer.write(Blobs { spool, hash: Sha256::new(), gathered: BytesMut::new() });
     // Purging resumes.
     drop(writer);
     // The file may be a mix of two states.
@@ -183,9 +175,9 @@ fn make(
             Ok(())
         }
         Err(WriteError::Value(error)) => Err(status::value(error)),
-        Err(WriteError::Io(error)) => Err(Status::aborted(format!(
-            "the snapshot was aborted: {error}"
-        ))),
+        Err(WriteError::Io(error)) => {
+            Err(Status::aborted(format!("the snapshot was aborted: {error}")))
+        }
     }
 }
 
@@ -199,8 +191,7 @@ struct Blobs {
 impl Blobs {
     /// Sends the last blob: the SHA-256 of the file.
     fn finish(self) -> io::Result<()> {
-        self.spool
-            .finish(Bytes::copy_from_slice(&self.hash.finalize()))
+        self.spool.finish(Bytes::copy_from_slice(&self.hash.finalize()))
     }
 
     fn send_file(&mut self, blob: Bytes) -> io::Result<()> {

@@ -99,10 +99,7 @@ pub(crate) fn auth(refusal: auth::Refusal) -> Status {
         R::NoUser => return Reason::NoUser.attach(of_etcd(InvalidArgument, "user name is empty")),
         R::NoRole => (InvalidArgument, "role name is empty"),
         R::Old => (InvalidArgument, "revision of auth store is old"),
-        R::LoginFailed => (
-            InvalidArgument,
-            "authentication failed, invalid user ID or password",
-        ),
+        R::LoginFailed => (InvalidArgument, "authentication failed, invalid user ID or password"),
         R::Invalid => (InvalidArgument, "invalid auth management"),
         R::Denied => (Code::PermissionDenied, "permission denied"),
         R::NotEnabled => (FailedPrecondition, "authentication is not enabled"),
@@ -145,10 +142,7 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
         R::OtherRevision(_) | R::LeaseMissing(_) => Code::Aborted,
         R::Invalid(_) => Code::InvalidArgument,
     };
-    with_reason(
-        Status::new(code, refusal.to_string()),
-        Reason::of_mirror(refusal),
-    )
+    with_reason(Status::new(code, refusal.to_string()), Reason::of_mirror(refusal))
 }
 
 /// Status of a request that was refused because of a tenant. Its text is our own.
@@ -167,10 +161,7 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
             Code::ResourceExhausted
         }
     };
-    with_reason(
-        Status::new(code, refusal.to_string()),
-        Reason::of_tenant(refusal),
-    )
+    with_reason(Status::new(code, refusal.to_string()), Reason::of_tenant(refusal))
 }
 
 /// Status of a request that was refused because of a job.
@@ -190,10 +181,7 @@ fn job(refusal: &job::Refusal) -> Status {
         | R::Exceeds(..)
         | R::TooMany => Code::FailedPrecondition,
     };
-    with_reason(
-        Status::new(code, refusal.to_string()),
-        Reason::of_job(refusal),
-    )
+    with_reason(Status::new(code, refusal.to_string()), Reason::of_job(refusal))
 }
 
 /// Status of a request that this member could not execute, or whose result it does not know.
@@ -300,7 +288,5 @@ pub(super) fn unknown_path(path: &str) -> Status {
 
 /// Status of a reply that does not match its command, which is a bug in this server.
 pub(crate) fn mismatch(reply: &Reply) -> Status {
-    Status::internal(format!(
-        "the store's reply does not match the request: {reply:?}"
-    ))
+    Status::internal(format!("the store's reply does not match the request: {reply:?}"))
 }

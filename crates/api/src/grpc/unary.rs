@@ -82,9 +82,7 @@ pub(super) fn message(mut received: Bytes, limit: usize) -> Result<Bytes, Status
     let len = announced(&received, limit)?;
     let message = received.split_off(PREFIX_BYTES);
     if message.len() != len {
-        return Err(Status::internal(
-            "the request must contain exactly one message",
-        ));
+        return Err(Status::internal("the request must contain exactly one message"));
     }
     Ok(message)
 }
@@ -158,9 +156,7 @@ pub(super) fn put_prefix(to: &mut impl BufMut, len: usize) {
 /// Encodes a message with its prefix.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let mut buffer = prefixed(message.encoded_len());
-    message
-        .encode(&mut buffer)
-        .expect("the buffer has room for it");
+    message.encode(&mut buffer).expect("the buffer has room for it");
     buffer.freeze()
 }
 
@@ -201,26 +197,17 @@ mod tests {
     use quorate_proto::etcdserverpb::RangeRequest;
 
     fn read_pieces(pieces: &[&[u8]], limit: usize) -> Result<RangeRequest, Status> {
-        let pieces: Vec<Result<Bytes, std::io::Error>> = pieces
-            .iter()
-            .map(|piece| Ok(Bytes::copy_from_slice(piece)))
-            .collect();
+        let pieces: Vec<Result<Bytes, std::io::Error>> =
+            pieces.iter().map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let body = Body::from_stream(tokio_stream::iter(pieces));
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .build()
-            .expect("a runtime");
-        let received = runtime.block_on(receive(body, limit, &Arc::default(), || {
-            Box::pin(ready(Ok(())))
-        }))?;
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let received =
+            runtime.block_on(receive(body, limit, &Arc::default(), || Box::pin(ready(Ok(())))))?;
         decode(message(received, limit)?)
     }
 
     fn request() -> RangeRequest {
-        RangeRequest {
-            key: "key".into(),
-            limit: 7,
-            ..RangeRequest::default()
-        }
+        RangeRequest { key: "key".into(), limit: 7, ..RangeRequest::default() }
     }
 
     #[test]
@@ -228,11 +215,7 @@ mod tests {
         let bytes = framed(&request());
         for cut in 0..=bytes.len() {
             let (head, tail) = bytes.split_at(cut);
-            assert_eq!(
-                read_pieces(&[head, tail], 100).expect("whole"),
-                request(),
-                "{cut}"
-            );
+            assert_eq!(read_pieces(&[head, tail], 100).expect("whole"), request(), "{cut}");
         }
         let single: Vec<&[u8]> = bytes.chunks(1).collect();
         assert_eq!(read_pieces(&single, 100).expect("whole"), request());
@@ -250,17 +233,10 @@ mod tests {
             (&[&[1, 0, 0, 0, 0]], tonic::Code::Unimplemented),
         ];
         for (pieces, code) in cases {
-            assert_eq!(
-                read_pieces(pieces, 100).expect_err("refused").code(),
-                code,
-                "{pieces:?}"
-            );
+            assert_eq!(read_pieces(pieces, 100).expect_err("refused").code(), code, "{pieces:?}");
         }
         let status = read_pieces(&[&bytes], 3).expect_err("too large");
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(
-            status.message(),
-            "grpc: received message larger than max (7 vs. 3)"
-        );
+        assert_eq!(status.message(), "grpc: received message larger than max (7 vs. 3)");
     }
 }

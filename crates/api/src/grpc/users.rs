@@ -175,9 +175,7 @@ impl AuthApi<'_> {
         let (requester, name) = (self.current_requester(caller).await?, request.name);
         let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
-        self.api
-            .permit(&requester, |_, rights| is_caller || rights.is_root())
-            .await?;
+        self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
         let header = self.api.latest_header();
         let roles = self.api.view(|store| {
             let user = store.auth().users().get(&name)?;
@@ -192,10 +190,7 @@ impl AuthApi<'_> {
         let (requester, name) = (self.current_requester(caller).await?, request.role);
         self.api
             .permit(&requester, |store, rights| {
-                let Requester::User {
-                    name: caller_name, ..
-                } = &requester
-                else {
+                let Requester::User { name: caller_name, .. } = &requester else {
                     return rights.is_root();
                 };
                 let user = store.auth().users().get(&**caller_name);
@@ -203,9 +198,7 @@ impl AuthApi<'_> {
             })
             .await?;
         let header = self.api.latest_header();
-        let role = self
-            .api
-            .view(|store| store.auth().roles().get(&name).cloned());
+        let role = self.api.view(|store| store.auth().roles().get(&name).cloned());
         let Some(role) = role.await else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
@@ -233,9 +226,5 @@ fn grant_permission(request: AuthRoleGrantPermissionRequest) -> Result<Change, S
     let missing = || Status::invalid_argument("etcdserver: permission not given");
     let granted = convert::access(request.perm.ok_or_else(missing)?);
     let (range, access) = granted.ok_or_else(|| status::auth(Refusal::Invalid))?;
-    Ok(Change::GrantPermission {
-        role: request.name,
-        range,
-        access,
-    })
+    Ok(Change::GrantPermission { role: request.name, range, access })
 }

@@ -43,27 +43,15 @@ pub(crate) fn fuzz(input: &[u8]) {
     let alone = parse(&config, None, |_| true, &input[..length]);
     assert!(matches!(alone, Parsed::Complete(_, again) if again == length));
     for cut in 0..length {
-        assert!(!matches!(
-            parse(&config, None, |_| true, &input[..cut]),
-            Parsed::Complete(..)
-        ));
+        assert!(!matches!(parse(&config, None, |_| true, &input[..cut]), Parsed::Complete(..)));
     }
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
-    assert!(
-        request
-            .parse(input)
-            .is_ok_and(|parsed| parsed.is_complete())
-    );
-    let uri = request
-        .path
-        .and_then(|target| target.parse::<http::Uri>().ok());
+    assert!(request.parse(input).is_ok_and(|parsed| parsed.is_complete()));
+    let uri = request.path.and_then(|target| target.parse::<http::Uri>().ok());
     let uri = uri.expect("hyper takes it, too");
     let path = path::unescape(uri.path().as_bytes(), false);
-    assert_eq!(
-        path.as_deref(),
-        Ok(&[b"/v2/keys", &parsed.request.key[..]].concat()[..])
-    );
+    assert_eq!(path.as_deref(), Ok(&[b"/v2/keys", &parsed.request.key[..]].concat()[..]));
 }
 
 /// A parsed request.
@@ -125,13 +113,8 @@ pub(super) fn parse(
         authorization: head.authorization.map(<[u8]>::to_vec),
         ..Credentials::default()
     };
-    let request = KeysRequest {
-        method: head.method,
-        key: head.key,
-        credentials,
-        form,
-        event_source: None,
-    };
+    let request =
+        KeysRequest { method: head.method, key: head.key, credentials, form, event_source: None };
     Parsed::Complete(FastRequest { request, span }, end)
 }
 

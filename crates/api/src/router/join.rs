@@ -97,11 +97,7 @@ impl Handler for WaitingRouter {
             }
             Role::Peer => ("this server is not a member yet\n".to_owned(), false),
         };
-        let reason = if is_removed {
-            Reason::MemberRemoved
-        } else {
-            Reason::NotMember
-        };
+        let reason = if is_removed { Reason::MemberRemoved } else { Reason::NotMember };
         let response = text_response(StatusCode::SERVICE_UNAVAILABLE, text);
         with_reason(response, Some(reason))
     }

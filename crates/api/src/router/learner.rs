@@ -34,10 +34,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
     let checked = node.view_cluster(|state| {
         let is_permitted = header(TOKEN).is_some_and(|token| is_token_of(state, token));
-        let exists = state
-            .members()
-            .values()
-            .any(|member| member.peer_urls == texts);
+        let exists = state.members().values().any(|member| member.peer_urls == texts);
         (is_permitted, exists)
     });
     let (is_permitted, exists) = checked.await;

@@ -101,9 +101,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     let keeps_body = !is_keep_alive && method != Some(Method::Stream(StreamMethod::Watch));
     let request =
         request.map(|body| Metered::wrap(body, charge.clone(), keeps_body.then(|| scope.clone())));
-    respond(request)
-        .await
-        .map(|body| Metered::wrap(body, charge, None))
+    respond(request).await.map(|body| Metered::wrap(body, charge, None))
 }
 
 /// Keeps the charge of a unary call while its long response is sent.
@@ -127,11 +125,7 @@ struct Metered {
 
 impl Metered {
     fn wrap(body: Body, charge: Arc<Mutex<MemoryCharge>>, scope: Option<Arc<Scope>>) -> Body {
-        Body::new(Self {
-            body,
-            charge,
-            scope,
-        })
+        Body::new(Self { body, charge, scope })
     }
 }
 
@@ -150,10 +144,7 @@ impl HttpBody for Metered {
             && let Some(scope) = &this.scope
         {
             let mut charge = this.charge.lock().unwrap_or_else(PoisonError::into_inner);
-            scope
-                .meter
-                .grow(&mut charge, data.len() as u64)
-                .map_err(|_| OverBudget)?;
+            scope.meter.grow(&mut charge, data.len() as u64).map_err(|_| OverBudget)?;
         }
         // Unwrap the error, so that wrapping this body does not add another layer around it.
         Poll::Ready(frame.map(|frame| frame.map_err(axum_core::Error::into_inner)))

@@ -38,8 +38,5 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
 
 fn refuse(reason: &PeerRefusal, status: StatusCode) -> Response<Body> {
     let response = text_response(status, format!("{reason}\n"));
-    with_reason(
-        response,
-        reason.is_other_cluster().then_some(Reason::OtherCluster),
-    )
+    with_reason(response, reason.is_other_cluster().then_some(Reason::OtherCluster))
 }

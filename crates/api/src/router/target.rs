@@ -88,17 +88,10 @@ pub(super) enum Refusal {
 
 impl Selector {
     pub(super) fn new(config: Arc<Config>, default: Arc<Api>, client: ClientInfo) -> Self {
-        let selector = Self {
-            config,
-            default,
-            client,
-            target: OnceLock::new(),
-        };
+        let selector = Self { config, default, client, target: OnceLock::new() };
         // Without a tenant domain or a tenant certificate, only the default store is reachable.
         if selector.config.tenant_domain.is_none() && selector.certified() == Ok(None) {
-            selector
-                .target
-                .get_or_init(|| selector.default_target(None));
+            selector.target.get_or_init(|| selector.default_target(None));
         }
         selector
     }
@@ -253,10 +246,7 @@ impl Selector {
         }
         let name = host_name(host);
         let is_member = self.node().view_cluster(|state| {
-            let mut urls = state
-                .members()
-                .values()
-                .flat_map(|member| &member.client_urls);
+            let mut urls = state.members().values().flat_map(|member| &member.client_urls);
             urls.any(|url| host_name(url) == name)
         });
         if is_member.await { Ok(None) } else { tenant }
@@ -346,23 +336,14 @@ impl Selector {
             name: Some(tenant.name.clone()),
             host: None,
         };
-        if target.is_served() {
-            Ok(target)
-        } else {
-            Err(Refusal::NotServed)
-        }
+        if target.is_served() { Ok(target) } else { Err(Refusal::NotServed) }
     }
 
     fn default_target(&self, host: Option<&[u8]>) -> Target {
         let mut grpc = Api::clone(&self.default);
         grpc.store.is_untrusted =
             self.client.has_network_listener && self.client.certificate.is_none();
-        Target {
-            grpc,
-            name: None,
-            host: host.map(Box::from),
-            _drainer: None,
-        }
+        Target { grpc, name: None, host: host.map(Box::from), _drainer: None }
     }
 }
 
@@ -401,11 +382,7 @@ impl Target {
     }
 
     fn connect(&self) -> Result<(), Unavailable> {
-        self.grpc
-            .node
-            .scope()
-            .meter
-            .connect(self.grpc.needs_login())
+        self.grpc.node.scope().meter.connect(self.grpc.needs_login())
     }
 
     /// Counts this task's connection for the tenant, and notes the tenant in it, for logs and for
@@ -421,10 +398,7 @@ impl Target {
 
 impl<'a> Hosts<'a> {
     pub(super) fn of(request: &'a Request<Body>) -> Self {
-        let in_url = request
-            .uri()
-            .authority()
-            .map(|authority| authority.as_str());
+        let in_url = request.uri().authority().map(|authority| authority.as_str());
         Self(in_url, request.headers().get_all(HOST))
     }
 

@@ -93,10 +93,9 @@ pub(super) fn hide_values(result: &mut Result<Event, tree::Refusal>, is_refresh:
             }
         }
         // The error text of a failed comparison quotes the stored value.
-        Err(tree::Refusal::CompareFailed {
-            value: Some((_, actual)),
-            ..
-        }) => *actual = b"(not readable)".to_vec(),
+        Err(tree::Refusal::CompareFailed { value: Some((_, actual)), .. }) => {
+            *actual = b"(not readable)".to_vec()
+        }
         Err(_) => {}
     }
 }

@@ -39,9 +39,7 @@ const MAX_TOKENS: usize = 1000;
 /// Returns the key for a path that begins with a token; `None` for other paths.
 pub(super) fn key(path: &[u8]) -> Option<Vec<u8>> {
     let (token, rest) = path.strip_prefix(b"/")?.split_at_checked(DIGITS)?;
-    let is_token = token
-        .iter()
-        .all(|digit| b"0123456789abcdef".contains(digit));
+    let is_token = token.iter().all(|digit| b"0123456789abcdef".contains(digit));
     let is_complete = rest.is_empty() || rest.starts_with(b"/");
     (is_token && is_complete).then(|| [REGISTRY.as_bytes(), path].concat())
 }
@@ -100,9 +98,7 @@ fn size(form: &Form) -> Result<u32, String> {
     match text.parse() {
         _ if text.is_empty() => Ok(3),
         Ok(size) if size > 0 => Ok(size),
-        _ => Err(format!(
-            "size={text} is invalid: a cluster needs at least 1 member\n"
-        )),
+        _ => Err(format!("size={text} is invalid: a cluster needs at least 1 member\n")),
     }
 }
 
@@ -124,9 +120,7 @@ fn has_room(store: &Store) -> bool {
 /// Returns the URL at which other machines reach this member: that of the client's `Host` or, if
 /// that is a loopback address, an advertised one.
 fn address(advertised: &[Url], host: &str) -> String {
-    let public = advertised
-        .iter()
-        .find(|url| !is_loopback(&url.host) && !url.scheme.is_unix());
+    let public = advertised.iter().find(|url| !is_loopback(&url.host) && !url.scheme.is_unix());
     let authority = host.parse::<Authority>().ok();
     let authority =
         authority.filter(|authority| public.is_none() || !is_loopback(authority.host()));

@@ -64,11 +64,7 @@ impl Code {
 impl Error {
     /// An error in the request, found before the store was read. Its index is 0.
     pub(super) fn of_request(code: Code, cause: impl Into<Vec<u8>>) -> Self {
-        Self {
-            code,
-            cause: cause.into(),
-            index: 0,
-        }
+        Self { code, cause: cause.into(), index: 0 }
     }
 
     /// The error for a request whose parameters or path are invalid.

@@ -41,9 +41,7 @@ impl EventSource {
             kind.trim_ascii().eq_ignore_ascii_case(KIND.as_bytes())
         });
         let last_id = headers.get("last-event-id");
-        is_event_source.then(|| Self {
-            last_id: last_id.map(|id| id.as_bytes().to_vec()),
-        })
+        is_event_source.then(|| Self { last_id: last_id.map(|id| id.as_bytes().to_vec()) })
     }
 
     /// Returns the index to watch from: the one after the last id, or `first` if there is none.

@@ -42,10 +42,7 @@ pub(super) async fn handle(
     request: &mut Request<Body>,
 ) -> Response<Body> {
     let method = request.method().clone();
-    if !matches!(
-        method,
-        Method::HEAD | Method::GET | Method::PUT | Method::POST | Method::DELETE
-    ) {
+    if !matches!(method, Method::HEAD | Method::GET | Method::PUT | Method::POST | Method::DELETE) {
         return method_not_allowed("HEAD,GET,PUT,POST,DELETE");
     }
     let credentials = Credentials::of(request);
@@ -132,8 +129,7 @@ pub(crate) async fn execute(node: &StoreHandle, request: KeysRequest) -> KeysRes
     let response = perform(node, request).await;
     // A read may wait for a change.
     if !matches!(method, Method::GET | Method::HEAD) {
-        node.slow_requests()
-            .report_if_slow(method.as_str(), began.elapsed());
+        node.slow_requests().report_if_slow(method.as_str(), began.elapsed());
     }
     response.unwrap_or_else(|error| failure(node, &method, &error))
 }
@@ -145,10 +141,7 @@ async fn perform(node: &StoreHandle, request: KeysRequest) -> Result<KeysRespons
     // Unlike in v3, reads are served from the local state by default.
     let is_local = matches!(*method, Method::GET | Method::HEAD) && !params.quorum;
     let requester = identify(node, &request.credentials, is_local).await?;
-    let by = Client {
-        requester,
-        path: key,
-    };
+    let by = Client { requester, path: key };
     // The store ignores a trailing slash, but permission checks use the path as it was sent.
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let path = Path::parse(Bytes::copy_from_slice(path)).map_err(Error::invalid_form)?;
@@ -212,11 +205,7 @@ fn operation(method: &Method, params: &Params) -> Option<Op> {
     // The order of the arms matters: `prevExist=false` wins over a comparison, which wins over
     // `prevExist=true`.
     Some(match (method, params.prev_exist) {
-        (&Method::POST, _) | (&Method::PUT, Some(false)) => Op::Create {
-            dir,
-            in_order,
-            write,
-        },
+        (&Method::POST, _) | (&Method::PUT, Some(false)) => Op::Create { dir, in_order, write },
         (&Method::PUT, _) if has_condition => Op::CompareAndSwap { condition, write },
         (&Method::PUT, Some(true)) => Op::Update { write },
         (&Method::PUT, None) => Op::Set { dir, write },
@@ -259,11 +248,7 @@ async fn write(
         render::event(&mut body, &event, 0);
     }
     body.push(b'\n');
-    let status = if is_new {
-        StatusCode::CREATED
-    } else {
-        StatusCode::OK
-    };
+    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok(found(node, status, event.revision, Content::Buffered(body)))
 }
 
@@ -348,10 +333,7 @@ fn revision_to_read(store: &Store, requested: u64) -> Result<Revision, Error> {
             Err(Error::of_request(Code::IndexNotANumber, cause))
         }
         requested if requested < store.oldest().get() => {
-            let outdated = tree::Refusal::Outdated {
-                oldest: store.oldest(),
-                requested,
-            };
+            let outdated = tree::Refusal::Outdated { oldest: store.oldest(), requested };
             Err(Error::of_store(&outdated, current.get()))
         }
         requested => Ok(Revision::new(requested)),

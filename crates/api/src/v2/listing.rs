@@ -76,13 +76,7 @@ impl Listing {
         if let Some(last) = &last {
             lister.pass(last);
         }
-        Ok(Self {
-            at,
-            lister,
-            last,
-            nodes,
-            done: false,
-        })
+        Ok(Self { at, lister, last, nodes, done: false })
     }
 
     /// Writes the next piece. It is empty if it has only skipped children.
@@ -135,8 +129,7 @@ impl Listing {
                 // A copy, because a failed attempt is repeated.
                 let (mut next, mut piece) =
                     (listing.clone(), Vec::with_capacity(PIECE_BYTES + 4096));
-                next.write(&mut piece, store, values)
-                    .map(|()| (next, piece))
+                next.write(&mut piece, store, values).map(|()| (next, piece))
             });
             let (next, piece) = written.await?;
             Ok::<_, ReadError>(Some((piece, (pinned, next))))

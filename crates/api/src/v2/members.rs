@@ -33,11 +33,7 @@ pub(super) async fn machines(
     }
     let members = selection.members(node).await;
     let urls = members.iter().flat_map(|member| &member.client_urls);
-    let urls: Vec<_> = urls
-        .map(String::as_str)
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect();
+    let urls: Vec<_> = urls.map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
     text_response(StatusCode::OK, urls.join(", "))
 }
 
@@ -55,9 +51,7 @@ pub(super) async fn members(
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
-    let name = path
-        .strip_prefix(b"/v2/members")
-        .and_then(|rest| rest.strip_prefix(b"/"));
+    let name = path.strip_prefix(b"/v2/members").and_then(|rest| rest.strip_prefix(b"/"));
     let name = name.filter(|name| !name.is_empty());
     let method = request.method().clone();
     let result = match (&method, name, cluster) {
@@ -177,9 +171,7 @@ fn parse_id(name: &[u8]) -> Result<u64, V2Error> {
 /// Reads the peer URLs from a request's body.
 async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>, V2Error> {
     let kind = request.headers().get(CONTENT_TYPE);
-    let kind = kind.map_or_else(Default::default, |kind| {
-        String::from_utf8_lossy(kind.as_bytes())
-    });
+    let kind = kind.map_or_else(Default::default, |kind| String::from_utf8_lossy(kind.as_bytes()));
     // As in etcd, the media type is normalized only if it has parameters.
     let kind = match kind.split_once(';') {
         Some((kind, _)) => kind.to_lowercase().trim().to_owned(),
@@ -222,9 +214,7 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
         }
     };
     // Go's decoder ignores the case of field names.
-    let urls = fields
-        .into_iter()
-        .rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));
+    let urls = fields.into_iter().rfind(|(name, _)| name.eq_ignore_ascii_case("peerURLs"));
     let urls = match urls {
         Some((_, Value::Array(urls))) => urls,
         None | Some((_, Value::Null)) => return Ok(Vec::new()),
@@ -251,12 +241,7 @@ mod tests {
             ("{}", Ok(vec![])),
             ("{", Err("unexpected end of JSON input".to_owned())),
             ("", Err("unexpected end of JSON input".to_owned())),
-            (
-                "[]",
-                Err(format!(
-                    "json: cannot unmarshal array into Go value of type {strct}"
-                )),
-            ),
+            ("[]", Err(format!("json: cannot unmarshal array into Go value of type {strct}"))),
             (
                 r#"{"peerURLs":5}"#,
                 Err(
@@ -266,10 +251,8 @@ mod tests {
             ),
             (
                 r#"{"peerURLs":[true]}"#,
-                Err(
-                    "json: cannot unmarshal bool into Go struct field .peerURLs of type string"
-                        .to_owned(),
-                ),
+                Err("json: cannot unmarshal bool into Go struct field .peerURLs of type string"
+                    .to_owned()),
             ),
         ] {
             let expected = expected.map(|urls| urls.into_iter().map(String::from).collect());

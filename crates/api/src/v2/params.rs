@@ -168,8 +168,7 @@ fn field(cause: impl Into<Vec<u8>>) -> Error {
 
 fn index(form: &Form, name: &str) -> Result<u64, Error> {
     let wrong = || Error::of_request(Code::IndexNotANumber, invalid(name));
-    form.get(name)
-        .map_or(Ok(0), |text| number(text).ok_or_else(wrong))
+    form.get(name).map_or(Ok(0), |text| number(text).ok_or_else(wrong))
 }
 
 fn ttl(form: &Form) -> Result<Option<u64>, Error> {
@@ -221,22 +220,14 @@ mod tests {
         let mistakes = [
             ("prevIndex=", "203", "invalid value for \\\"prevIndex\\\""),
             ("waitIndex=-1", "203", "invalid value for \\\"waitIndex\\\""),
-            (
-                "recursive=tRUE",
-                "209",
-                "invalid value for \\\"recursive\\\"",
-            ),
+            ("recursive=tRUE", "209", "invalid value for \\\"recursive\\\""),
             ("sorted", "209", "invalid value for \\\"sorted\\\""),
             ("wait=2", "209", "invalid value for \\\"wait\\\""),
             ("dir=yes", "209", "invalid value for \\\"dir\\\""),
             ("quorum=", "209", "invalid value for \\\"quorum\\\""),
             ("stream=", "209", "invalid value for \\\"stream\\\""),
             ("prevValue=", "201", "\\\"prevValue\\\" cannot be empty"),
-            (
-                "noValueOnSuccess=",
-                "209",
-                "invalid value for \\\"noValueOnSuccess\\\"",
-            ),
+            ("noValueOnSuccess=", "209", "invalid value for \\\"noValueOnSuccess\\\""),
             ("ttl=+5", "202", "invalid value for \\\"ttl\\\""),
             ("prevExist=", "209", "invalid value for prevExist"),
             ("refresh=", "209", "invalid value for refresh"),
@@ -252,10 +243,7 @@ mod tests {
     #[test]
     fn a_refresh_has_a_ttl_and_no_value() {
         let error = |text: &str| parse(text).unwrap_err();
-        assert_eq!(
-            error("refresh=1&value=v"),
-            "211 A value was provided on a refresh"
-        );
+        assert_eq!(error("refresh=1&value=v"), "211 A value was provided on a refresh");
         assert_eq!(error("refresh=1&ttl="), "212 No TTL value set");
         assert!(parse("refresh=1&ttl=5&value=").is_ok_and(|params| params.refresh));
         assert!(parse("refresh=0&value=v").is_ok_and(|params| !params.refresh));
@@ -289,20 +277,11 @@ mod tests {
         ] {
             for method in [Method::PUT, Method::POST, Method::DELETE] {
                 let refused = cause(&method, text).unwrap_or_default();
-                assert!(
-                    refused.ends_with(&format!("did you mean \"{meant}\"?")),
-                    "{refused}"
-                );
+                assert!(refused.ends_with(&format!("did you mean \"{meant}\"?")), "{refused}");
             }
             assert_eq!(cause(&Method::GET, text), None);
         }
-        for text in [
-            "nosuchparam=1",
-            "consistent=true",
-            "timeout=5",
-            "_=17",
-            "pretty",
-        ] {
+        for text in ["nosuchparam=1", "consistent=true", "timeout=5", "_=17", "pretty"] {
             assert_eq!(cause(&Method::PUT, text), None, "{text}");
         }
         for (method, text) in [
@@ -311,11 +290,7 @@ mod tests {
             (Method::POST, "prevExist=true"),
             (Method::DELETE, "prevExist=false"),
         ] {
-            assert!(
-                cause(&method, text)
-                    .unwrap()
-                    .contains("cannot be used with")
-            );
+            assert!(cause(&method, text).unwrap().contains("cannot be used with"));
         }
         assert_eq!(cause(&Method::POST, "prevExist=false&prevIndex=0"), None);
         assert_eq!(cause(&Method::DELETE, "prevExist=true&prevIndex=7"), None);
@@ -323,10 +298,7 @@ mod tests {
 
     #[test]
     fn numbers_have_64_bits() {
-        assert_eq!(
-            parse("ttl=18446744073709551615").unwrap().ttl_s,
-            Some(u64::MAX)
-        );
+        assert_eq!(parse("ttl=18446744073709551615").unwrap().ttl_s, Some(u64::MAX));
         assert!(parse("ttl=18446744073709551616").is_err());
         assert_eq!(parse("prevIndex=007").unwrap().prev_index, 7);
     }

@@ -29,11 +29,7 @@ struct Open {
 
 impl Nodes {
     pub(super) fn new(now: ClusterTime, sees: Option<Rights>) -> Self {
-        Self {
-            now,
-            sees,
-            open: Vec::new(),
-        }
+        Self { now, sees, open: Vec::new() }
     }
 
     /// Begins a node inside the current one.
@@ -46,11 +42,7 @@ impl Nodes {
     ) -> Result<(), ValueError> {
         // The first child opens the array, since etcd omits `nodes` for an empty directory.
         if let Some(parent) = self.open.last_mut() {
-            let before: &[u8] = if parent.has_children {
-                b","
-            } else {
-                b",\"nodes\":["
-            };
+            let before: &[u8] = if parent.has_children { b"," } else { b",\"nodes\":[" };
             out.extend_from_slice(before);
             parent.has_children = true;
         }
@@ -61,9 +53,7 @@ impl Nodes {
                 let sees = self.sees.as_ref().filter(|_| !self.open.is_empty());
                 let key = || KeyRange::point(path.to_vec().into());
                 let is_readable = sees.is_none_or(|rights| rights.may_read(&key()));
-                let value = is_readable
-                    .then(|| version.read(path, values))
-                    .transpose()?;
+                let value = is_readable.then(|| version.read(path, values)).transpose()?;
                 let timed = self.timed(version.expiry.deadline());
                 fields(out, path, value.as_deref(), false, timed);
                 (version.revision, version.create)
@@ -74,11 +64,7 @@ impl Nodes {
             }
         };
         // etcd writes the indexes after the children, so they are kept until `close`.
-        self.open.push(Open {
-            has_children: false,
-            modified,
-            created,
-        });
+        self.open.push(Open { has_children: false, modified, created });
         Ok(())
     }
 
@@ -112,13 +98,10 @@ pub(super) fn event(out: &mut Vec<u8>, event: &Event, siblings: usize) {
         // The key expired by cluster time, so the remaining TTL is 0, even if the wall clocks
         // differ.
         let ended = event.action == Action::Expire;
-        let timed = previous.deadline.as_ref().map(|deadline| {
-            if ended {
-                (deadline.expiration, 0)
-            } else {
-                left(deadline)
-            }
-        });
+        let timed = previous
+            .deadline
+            .as_ref()
+            .map(|deadline| if ended { (deadline.expiration, 0) } else { left(deadline) });
         event_node(out, previous, timed);
     }
     if siblings > 0 {

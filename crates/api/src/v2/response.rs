@@ -36,10 +36,7 @@ impl KeysResponse {
         mut tell: impl FnMut(&'static str, &dyn Display),
     ) {
         tell("Content-Type", &self.kind);
-        tell(
-            "X-Etcd-Cluster-Id",
-            &format_args!("{:x}", node.cluster_id()),
-        );
+        tell("X-Etcd-Cluster-Id", &format_args!("{:x}", node.cluster_id()));
         tell("X-Etcd-Index", &self.index);
         if let Some((index, term)) = &self.raft {
             tell("X-Raft-Index", index);

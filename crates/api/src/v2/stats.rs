@@ -61,9 +61,7 @@ fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
 
 fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let peers = node.metrics().peers.all();
-    let links = cluster
-        .into_iter()
-        .flat_map(|node| node.peers().links().states());
+    let links = cluster.into_iter().flat_map(|node| node.peers().links().states());
     let mut followers: Vec<_> = links
         .map(|link| {
             let peer = peers.get(&link.member).cloned().unwrap_or_default();
@@ -88,11 +86,7 @@ fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
         .collect();
     // Go sorts map keys as strings.
     followers.sort();
-    format!(
-        "{{\"leader\":\"{:x}\",\"followers\":{{{}}}}}",
-        node.member_id(),
-        followers.join(",")
-    )
+    format!("{{\"leader\":\"{:x}\",\"followers\":{{{}}}}}", node.member_id(), followers.join(","))
 }
 
 fn store(node: &StoreHandle, cluster: Option<&Node>) -> String {
@@ -124,10 +118,7 @@ mod tests {
     fn durations_are_printed_as_go_does() {
         assert_eq!(go_duration(Duration::from_millis(2870)), "2.87s");
         assert_eq!(go_duration(Duration::from_millis(62_500)), "1m2.5s");
-        assert_eq!(
-            go_duration(Duration::from_nanos(65_025_581_197)),
-            "1m5.025581197s"
-        );
+        assert_eq!(go_duration(Duration::from_nanos(65_025_581_197)), "1m5.025581197s");
         assert_eq!(go_duration(Duration::from_secs(3603)), "1h0m3s");
     }
 }

@@ -6,13 +6,7 @@ use quorate_node::StoreHandle;
 use quorate_node::trace::RequestSpan;
 
 /// The paths whose requests are traced, without the part that varies.
-const TRACED: [&str; 5] = [
-    "/v2/keys",
-    "/v2/members",
-    "/v2/machines",
-    "/v2/stats",
-    "/v2/auth",
-];
+const TRACED: [&str; 5] = ["/v2/keys", "/v2/members", "/v2/machines", "/v2/stats", "/v2/auth"];
 
 /// Starts the span of a request, if it is traced.
 pub(crate) fn begin<'a>(

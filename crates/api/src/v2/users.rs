@@ -186,13 +186,7 @@ async fn put_user(
             Some(hash.await.map_err(V2Error::bad_request)?)
         }
     };
-    let write = Write::PutUser {
-        name: name.to_owned(),
-        password,
-        roles,
-        grant,
-        revoke,
-    };
+    let write = Write::PutUser { name: name.to_owned(), password, roles, grant, revoke };
     let auth::Reply::User { created, roles } = change(node, requester, write).await? else {
         unreachable!("the reply to a put of a user has the user's roles");
     };
@@ -201,11 +195,7 @@ async fn put_user(
     let (name, roles) = (encode(name), encode(roles));
     let body = format!("{{\"user\":{name},\"roles\":{roles}}}\n");
     // A request with roles gets 200 even if it created the user.
-    let status = if created && !gives_roles {
-        StatusCode::CREATED
-    } else {
-        StatusCode::OK
-    };
+    let status = if created && !gives_roles { StatusCode::CREATED } else { StatusCode::OK };
     Ok(json_response(node, status, body))
 }
 
@@ -261,11 +251,8 @@ async fn put_role(
     let permissions = patterns(given.clone());
     let grant = patterns(paths(fields.grant));
     let revoke = patterns(paths(fields.revoke));
-    for (field, patterns) in [
-        ("permissions", &permissions),
-        ("grant", &grant),
-        ("revoke", &revoke),
-    ] {
+    for (field, patterns) in [("permissions", &permissions), ("grant", &grant), ("revoke", &revoke)]
+    {
         accept_list(entry, &format!("{field}.read"), &patterns.read)?;
         accept_list(entry, &format!("{field}.write"), &patterns.write)?;
     }
@@ -280,11 +267,7 @@ async fn put_role(
         let text = "Role JSON contains both permissions and grant/revoke";
         return Err(V2Error::bad_request(text));
     }
-    let write = Write::UpdateRole {
-        name: name.clone(),
-        grant,
-        revoke,
-    };
+    let write = Write::UpdateRole { name: name.clone(), grant, revoke };
     let auth::Reply::Role(updated) = change(node, requester, write).await? else {
         unreachable!("the reply to an update of a role has the role");
     };

@@ -57,17 +57,9 @@ pub(super) async fn begin(
         Ok::<_, Error>((watch, store.revision()))
     };
     let (watch, accepted) = node.reader().view(accept).await?;
-    let lines = Lines {
-        mode,
-        path: by.path.to_vec(),
-        recursive: params.recursive,
-        buffer: Vec::new(),
-    };
-    let body = WatchBody {
-        node: node.clone(),
-        watch,
-        lines,
-    };
+    let lines =
+        Lines { mode, path: by.path.to_vec(), recursive: params.recursive, buffer: Vec::new() };
+    let body = WatchBody { node: node.clone(), watch, lines };
     let body = Content::Stream(body.into_body());
     let mut response = response::found(node, StatusCode::OK, accepted, body);
     if mode == TreeMode::Resumable {
@@ -107,10 +99,10 @@ impl WatchBody {
 
     /// The clients of a stalled member, or of a replica that is cut off, must move to another one.
     async fn next_piece_unless_stalled(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
-        let stalled = self.node.cluster().isolated(|raft| {
-            raft.ends_stream(true)
-                .then_some(quorate_node::Unavailable::Stalled)
-        });
+        let stalled = self
+            .node
+            .cluster()
+            .isolated(|raft| raft.ends_stream(true).then_some(quorate_node::Unavailable::Stalled));
         // Deliver the events that are ready before reporting the stall.
         tokio::select! {
             biased;

@@ -63,9 +63,7 @@ impl Form {
     /// Takes the first value of `name`.
     pub(crate) fn take(&mut self, name: &str) -> Vec<u8> {
         let found = self.0.iter_mut().find(|(key, _)| key == name.as_bytes());
-        found
-            .map(|(_, value)| std::mem::take(value))
-            .unwrap_or_default()
+        found.map(|(_, value)| std::mem::take(value)).unwrap_or_default()
     }
 
     /// Adds the pairs in `text`. Valid pairs are added even if others are not.
@@ -74,10 +72,7 @@ impl Form {
     /// The first invalid escape, or a semicolon, which takes precedence; too many parameters.
     pub(crate) fn add(&mut self, text: &[u8]) -> Result<(), FormError> {
         let mut wrong = None;
-        for pair in text
-            .split(|&byte| byte == b'&')
-            .filter(|pair| !pair.is_empty())
-        {
+        for pair in text.split(|&byte| byte == b'&').filter(|pair| !pair.is_empty()) {
             if self.0.len() == MAX_PARAMETERS {
                 return Err(FormError::TooManyParameters);
             }
@@ -85,10 +80,7 @@ impl Form {
                 wrong = Some(FormError::Semicolon);
                 continue;
             }
-            let equals = pair
-                .iter()
-                .position(|&byte| byte == b'=')
-                .unwrap_or(pair.len());
+            let equals = pair.iter().position(|&byte| byte == b'=').unwrap_or(pair.len());
             let value = pair.get(equals + 1..).unwrap_or_default();
             match (unescape(&pair[..equals], true), unescape(value, true)) {
                 (Ok(name), Ok(value)) => self.0.push((name, value)),
@@ -135,11 +127,7 @@ fn parameters(text: &str) -> Result<(), &'static str> {
     let mut names = Vec::new();
     while !rest.is_empty() {
         let Some((name, after)) = parameter(rest) else {
-            return if rest.trim() == ";" {
-                Ok(())
-            } else {
-                Err("invalid media parameter")
-            };
+            return if rest.trim() == ";" { Ok(()) } else { Err("invalid media parameter") };
         };
         if names.len() == MAX_PARAMETERS {
             return Err("too many media parameters");
@@ -187,10 +175,7 @@ fn token(text: &str) -> (&str, &str) {
 
 /// Formats the bytes of an invalid escape like Go's `%q`.
 fn quote(bytes: &[u8]) -> String {
-    format!(
-        "\"{}\"",
-        bytes.escape_ascii().to_string().replace("\\'", "'")
-    )
+    format!("\"{}\"", bytes.escape_ascii().to_string().replace("\\'", "'"))
 }
 
 #[cfg(test)]
@@ -217,10 +202,7 @@ mod tests {
     fn a_semicolon_outranks_a_bad_escape() {
         assert_eq!(form("v=%zz").1, Err(FormError::Escape(b"%zz".to_vec())));
         assert_eq!(form("v=%zz&w=a;b").1, Err(FormError::Semicolon));
-        assert_eq!(
-            FormError::Escape(b"%z".to_vec()).to_string(),
-            "invalid URL escape \"%z\""
-        );
+        assert_eq!(FormError::Escape(b"%z".to_vec()).to_string(), "invalid URL escape \"%z\"");
     }
 
     #[test]
@@ -228,16 +210,7 @@ mod tests {
         let ok = |text: &str| matches!(media_type(text), (_, Ok(())));
         assert_eq!(media_type("A/B; charset=\"u\\\"8\" ; x=y;").0, "a/b");
         assert!(ok("a/b;") && ok("a") && ok("a/b; c=d") && ok("a/b; c=\"\""));
-        for bad in [
-            "a/b; =",
-            "a/b; c",
-            "a/b; c=",
-            "a/b c",
-            "/b",
-            "a/",
-            "",
-            "a/b; c=d; C=e",
-        ] {
+        for bad in ["a/b; =", "a/b; c", "a/b; c=", "a/b c", "/b", "a/", "", "a/b; c=d; C=e"] {
             assert!(!ok(bad), "{bad}");
         }
     }
@@ -245,22 +218,14 @@ mod tests {
     #[test]
     fn the_number_of_parameters_is_limited() {
         let list = |count, separator| {
-            (0..count)
-                .map(|number| format!("{separator}p{number}=1"))
-                .collect::<String>()
+            (0..count).map(|number| format!("{separator}p{number}=1")).collect::<String>()
         };
         assert_eq!(form(&list(MAX_PARAMETERS, '&')).1, Ok(()));
-        assert_eq!(
-            media_type(&format!("a/b{}", list(MAX_PARAMETERS, ';'))).1,
-            Ok(())
-        );
+        assert_eq!(media_type(&format!("a/b{}", list(MAX_PARAMETERS, ';'))).1, Ok(()));
         let (parsed, result) = form(&list(100 * MAX_PARAMETERS, '&'));
         assert_eq!(result, Err(FormError::TooManyParameters));
         assert_eq!(parsed.pairs().len(), MAX_PARAMETERS);
         let (_, result) = media_type(&format!("a/b{}", list(100 * MAX_PARAMETERS, ';')));
-        assert_eq!(
-            result,
-            Err(FormError::MediaType("too many media parameters"))
-        );
+        assert_eq!(result, Err(FormError::MediaType("too many media parameters")));
     }
 }

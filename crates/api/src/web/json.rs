@@ -131,22 +131,12 @@ mod tests {
     fn times_are_rfc_3339() {
         assert_eq!(rfc3339(UnixMs(0)), "1970-01-01T00:00:00Z");
         assert_eq!(rfc3339(UnixMs(951_827_696_120)), "2000-02-29T12:34:56.12Z");
-        assert_eq!(
-            rfc3339(UnixMs(8_795_436_127_001)),
-            "2248-09-19T00:42:07.001Z"
-        );
+        assert_eq!(rfc3339(UnixMs(8_795_436_127_001)), "2248-09-19T00:42:07.001Z");
     }
 
     #[test]
     fn seconds_left_are_rounded_up() {
-        for (ms, rounded) in [
-            (5000, 5),
-            (4999, 5),
-            (0, 0),
-            (-400, 0),
-            (-1000, -1),
-            (-1400, -1),
-        ] {
+        for (ms, rounded) in [(5000, 5), (4999, 5), (0, 0), (-400, 0), (-1000, -1), (-1400, -1)] {
             assert_eq!(seconds(ms), rounded, "{ms}");
         }
     }

@@ -125,10 +125,7 @@ async fn claimed(
             let caught_up = node.reader().read_index().await;
             caught_up.map_err(IdentifyError::Unavailable)?;
         }
-        return Ok(node
-            .reader()
-            .view(|store| store.auth().v2_anonymous())
-            .await);
+        return Ok(node.reader().view(|store| store.auth().v2_anonymous()).await);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.logins().authenticate(&name, &password).await

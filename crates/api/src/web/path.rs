@@ -45,9 +45,7 @@ pub(crate) fn len_before(text: &[u8], is_special: impl Fn(u8) -> bool) -> usize 
     }
     let has_special = |block: &[u8; BLOCK]| {
         // `any` would exit early, and that prevents vectorization.
-        block
-            .iter()
-            .fold(false, |found, byte| found | is_special(*byte))
+        block.iter().fold(false, |found, byte| found | is_special(*byte))
     };
     let blocks = text.as_chunks().0.iter();
     let skipped = BLOCK * blocks.take_while(|block| !has_special(block)).count();
@@ -86,10 +84,7 @@ pub(crate) fn clean(path: &[u8]) -> Vec<u8> {
 /// Whether cleaning would not change the path.
 pub(crate) fn is_clean(path: &[u8]) -> bool {
     path.strip_prefix(b"/").is_some_and(|rest| {
-        let mut elements = rest
-            .strip_suffix(b"/")
-            .unwrap_or(rest)
-            .split(|&byte| byte == b'/');
+        let mut elements = rest.strip_suffix(b"/").unwrap_or(rest).split(|&byte| byte == b'/');
         rest.is_empty() || elements.all(|element| !matches!(element, b"" | b"." | b".."))
     })
 }
@@ -122,8 +117,7 @@ pub(crate) fn escape_non_ascii(url: &str) -> String {
 
 /// Returns the part of `path` after `prefix`, if it is empty or begins with a slash.
 pub(crate) fn below<'a>(path: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
-    path.strip_prefix(prefix)
-        .filter(|rest| rest.is_empty() || rest.starts_with(b"/"))
+    path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with(b"/"))
 }
 
 #[cfg(test)]
@@ -171,9 +165,6 @@ mod tests {
 
     #[test]
     fn escapes_are_those_of_a_path() {
-        assert_eq!(
-            escape("/a b'(!?é=&;".as_bytes()),
-            "/a%20b%27%28%21%3F%C3%A9=&;"
-        );
+        assert_eq!(escape("/a b'(!?é=&;".as_bytes()), "/a%20b%27%28%21%3F%C3%A9=&;");
     }
 }

@@ -59,9 +59,5 @@ pub(crate) fn cluster_id(node: &StoreHandle) -> [(HeaderName, String); 1] {
 
 /// The role of this member in Raft, by etcd's name.
 pub(crate) fn raft_state(node: &StoreHandle, leader: Option<u64>) -> &'static str {
-    if leader == Some(node.member_id()) {
-        "StateLeader"
-    } else {
-        "StateFollower"
-    }
+    if leader == Some(node.member_id()) { "StateLeader" } else { "StateFollower" }
 }

@@ -24,33 +24,15 @@ use quorate_embedded::{Member, router};
 /// Requests, and whether the fast path takes them. An empty line separates the head from the body.
 const ODD: &[(&str, bool)] = &[
     ("GET /v2/keys HTTP/1.1\n\n", true),
-    (
-        "GET /v2/keys/?recursive=true&sorted=true HTTP/1.1\n\n",
-        true,
-    ),
-    (
-        "\n\nGET /v2/keys/odd HTTP/1.1\nHost:  localhost:1 \n\n",
-        true,
-    ),
-    (
-        "GET /v2/keys/a%2fb%20c?x=%zz HTTP/1.1\nhOsT: [::1]\n\n",
-        true,
-    ),
+    ("GET /v2/keys/?recursive=true&sorted=true HTTP/1.1\n\n", true),
+    ("\n\nGET /v2/keys/odd HTTP/1.1\nHost:  localhost:1 \n\n", true),
+    ("GET /v2/keys/a%2fb%20c?x=%zz HTTP/1.1\nhOsT: [::1]\n\n", true),
     ("GET /v2/keys/odd?quorum=true HTTP/1.1\n\n", true),
-    (
-        "GET /v2/keys/odd HTTP/1.1\nConnection: Keep-Alive\n\n",
-        true,
-    ),
+    ("GET /v2/keys/odd HTTP/1.1\nConnection: Keep-Alive\n\n", true),
     ("GET /v2/keys/odd HTTP/1.1\nContent-Length: 3\n\nabc", true),
     ("DELETE /v2/keys/odd HTTP/1.1\nContent-Length: 0\n\n", true),
-    (
-        "PUT /v2/keys/odd HTTP/1.1\nContent-Length: 7\n\nvalue=x",
-        true,
-    ),
-    (
-        "POST /v2/keys/odd?value=a;b HTTP/1.1\nContent-Type: a/b; c\n\n",
-        true,
-    ),
+    ("PUT /v2/keys/odd HTTP/1.1\nContent-Length: 7\n\nvalue=x", true),
+    ("POST /v2/keys/odd?value=a;b HTTP/1.1\nContent-Type: a/b; c\n\n", true),
     (
         "POST /v2/keys/odd HTTP/1.1\nContent-Type: application/x-www-form-urlencoded; a=b\nContent-Length: 7\n\nvalue=%",
         true,
@@ -70,24 +52,12 @@ const ODD: &[(&str, bool)] = &[
     ("GET /v2/keys HTTP/1.1\nHost: x\n\n", false),
     ("GET /v2/keys HTTP/1.1\nOrigin: http://x\n\n", false),
     ("GET /v2/keys HTTP/1.1\nHost: \u{e9}\n\n", false),
-    (
-        "PUT /v2/keys/a HTTP/1.1\nExpect: 100-continue\nContent-Length: 1\n\na",
-        false,
-    ),
-    (
-        "PUT /v2/keys/a HTTP/1.1\nTransfer-Encoding: chunked\n\n0\n\n",
-        false,
-    ),
-    (
-        "PUT /v2/keys/a HTTP/1.1\nContent-Length: 1\nContent-Length: 1\n\na",
-        false,
-    ),
+    ("PUT /v2/keys/a HTTP/1.1\nExpect: 100-continue\nContent-Length: 1\n\na", false),
+    ("PUT /v2/keys/a HTTP/1.1\nTransfer-Encoding: chunked\n\n0\n\n", false),
+    ("PUT /v2/keys/a HTTP/1.1\nContent-Length: 1\nContent-Length: 1\n\na", false),
     ("PUT /v2/keys/a HTTP/1.1\nContent-Length: +1\n\na", false),
     ("PUT /v2/keys/a HTTP/1.1\nContent-Length: 17000\n\na", false),
-    (
-        "POST /v2/keys/a HTTP/1.1\nContent-Type: application/grpc+proto\n\n",
-        false,
-    ),
+    ("POST /v2/keys/a HTTP/1.1\nContent-Type: application/grpc+proto\n\n", false),
 ];
 
 async fn all_of(mut responses: DuplexStream) -> String {
@@ -106,17 +76,9 @@ async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String
         let mut unread = Unread::new(&Arc::default());
         // If the rest of a request arrives late, `fast_path::serve` leaves it to hyper. Continue
         // with it here instead.
-        while fast_path::serve(
-            &mut server,
-            &mut input,
-            &routes,
-            None,
-            &stage,
-            &mut unread,
-            &closed,
-        )
-        .await
-        .expect("served")
+        while fast_path::serve(&mut server, &mut input, &routes, None, &stage, &mut unread, &closed)
+            .await
+            .expect("served")
         {
             let next = routes.parse_fast(&input);
             assert!(!matches!(next, Parsed::Other), "{input:?} is declined");
@@ -184,10 +146,7 @@ fn recorded() -> Vec<Vec<u8>> {
     let requests = steps.filter(|step| step["method"].is_string());
     let requests = requests.map(|step| {
         let text = |name: &str| step[name].as_str();
-        let (method, path) = (
-            text("method").unwrap_or_default(),
-            text("path").expect("a path"),
-        );
+        let (method, path) = (text("method").unwrap_or_default(), text("path").expect("a path"));
         let mut request = format!("{method} {path}");
         match &step["query"] {
             Value::Null => {}
@@ -240,14 +199,8 @@ async fn fast_path_and_hyper_send_the_same_bytes() {
     let responses = by_fast_path(&fast.node, &[&all], false).await;
     assert!(responses.contains("\r\nTransfer-Encoding: chunked\r\n"));
     all.extend(b"GET /version HTTP/1.1\r\nConnection: close\r\n\r\n");
-    let (ours, theirs) = (
-        alike(&responses),
-        alike(&by_hyper(&hyper.node, &all, false).await),
-    );
-    assert_eq!(
-        (ours.len(), theirs.len()),
-        (requests.len(), requests.len() + 1)
-    );
+    let (ours, theirs) = (alike(&responses), alike(&by_hyper(&hyper.node, &all, false).await));
+    assert_eq!((ours.len(), theirs.len()), (requests.len(), requests.len() + 1));
     for ((ours, theirs), request) in ours.iter().zip(&theirs).zip(&requests) {
         // FASTPATH-1.
         assert_eq!(ours, theirs, "{}", request.escape_ascii());
@@ -269,10 +222,7 @@ async fn requests_may_come_in_pieces_and_together() {
         assert_eq!(alike(&responses), expected, "cut at {cut}");
     }
     let bytes: Vec<&[u8]> = requests.chunks(1).collect();
-    assert_eq!(
-        alike(&by_fast_path(&member.node, &bytes, false).await),
-        expected
-    );
+    assert_eq!(alike(&by_fast_path(&member.node, &bytes, false).await), expected);
     member.stop().await;
 }
 
@@ -301,20 +251,10 @@ async fn head_timeout_restarts_for_a_request_passed_to_hyper() {
     };
     let first = deadline().expect("a first head is timed");
     let rest = b"GET /v2/ke";
-    client
-        .write_all(&[&b"GET /v2/keys HTTP/1.1\r\n\r\n"[..], rest].concat())
-        .await
-        .expect("taken");
+    client.write_all(&[&b"GET /v2/keys HTTP/1.1\r\n\r\n"[..], rest].concat()).await.expect("taken");
     let (mut input, mut unread) = (BytesMut::new(), Unread::new(&Arc::default()));
-    let served = fast_path::serve(
-        &mut server,
-        &mut input,
-        &routes,
-        None,
-        &stage,
-        &mut unread,
-        &closed,
-    );
+    let served =
+        fast_path::serve(&mut server, &mut input, &routes, None, &stage, &mut unread, &closed);
     assert!(served.await.expect("served"), "the rest is hyper's");
     assert_eq!(input, rest[..]);
     assert!(deadline().expect("a later head, too") > first);
@@ -393,10 +333,7 @@ async fn invalid_or_truncated_body_writes_nothing() {
     }
     let get = b"GET /v2/keys/a HTTP/1.1\r\n\r\n";
     let response = by_fast_path(node, &[get], false).await;
-    assert!(
-        response.contains(r#""value":"kept""#) && response.contains(r#""ttl":"#),
-        "{response}"
-    );
+    assert!(response.contains(r#""value":"kept""#) && response.contains(r#""ttl":"#), "{response}");
     for taken in [
         complete("PUT", "", ""),
         complete("PUT", json, ""),

@@ -114,10 +114,7 @@ fn every_method_has_all_its_series_from_the_start() {
         let files = protox::compile(names, [folder]).expect("they compile");
         let pool = prost_reflect::DescriptorPool::from_file_descriptor_set(files).expect("whole");
         let mut methods = 0;
-        for method in pool
-            .services()
-            .flat_map(|service| service.methods().collect::<Vec<_>>())
-        {
+        for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
             let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
                 (false, false) => "unary",
                 (false, true) => "server_stream",
@@ -145,11 +142,8 @@ fn every_method_has_all_its_series_from_the_start() {
     });
 }
 
-const PUT: [(&str, &str); 3] = [
-    ("grpc_method", "Put"),
-    ("grpc_service", "etcdserverpb.KV"),
-    ("grpc_type", "unary"),
-];
+const PUT: [(&str, &str); 3] =
+    [("grpc_method", "Put"), ("grpc_service", "etcdserverpb.KV"), ("grpc_type", "unary")];
 
 #[test]
 fn calls_and_their_effects_are_counted() {
@@ -164,27 +158,16 @@ fn calls_and_their_effects_are_counted() {
         };
         kv.put(put("a")).await.expect("a put");
         kv.put(put("")).await.expect_err("no key");
-        let range = RangeRequest {
-            key: "a".into(),
-            ..RangeRequest::default()
-        };
+        let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
         kv.range(range.clone()).await.expect("a range");
-        let op = |request| RequestOp {
-            request: Some(request),
-        };
+        let op = |request| RequestOp { request: Some(request) };
         let success = vec![
             op(request_op::Request::RequestPut(put("b"))),
             op(request_op::Request::RequestRange(range)),
         ];
-        let txn = TxnRequest {
-            success,
-            ..TxnRequest::default()
-        };
+        let txn = TxnRequest { success, ..TxnRequest::default() };
         kv.txn(txn).await.expect("a txn");
-        let delete = DeleteRangeRequest {
-            key: "a".into(),
-            ..DeleteRangeRequest::default()
-        };
+        let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
         kv.delete_range(delete).await.expect("a delete");
         let mut maintenance = MaintenanceClient::new(member.channel().await);
         let snapshot = maintenance.snapshot(SnapshotRequest {}).await;
@@ -204,26 +187,10 @@ fn calls_and_their_effects_are_counted() {
         }
         for (name, labels, count) in [
             ("grpc_server_handling_seconds", &PUT[..], 2.0),
-            (
-                "etcd_server_request_duration_seconds",
-                &[("type", "Put"), ("success", "true")],
-                1.0,
-            ),
-            (
-                "etcd_server_request_duration_seconds",
-                &[("type", "Put"), ("success", "false")],
-                1.0,
-            ),
-            (
-                "etcd_server_apply_duration_seconds",
-                &[("op", "Txn"), ("success", "true")],
-                1.0,
-            ),
-            (
-                "etcd_server_range_duration_seconds",
-                &[("success", "true")],
-                1.0,
-            ),
+            ("etcd_server_request_duration_seconds", &[("type", "Put"), ("success", "true")], 1.0),
+            ("etcd_server_request_duration_seconds", &[("type", "Put"), ("success", "false")], 1.0),
+            ("etcd_server_apply_duration_seconds", &[("op", "Txn"), ("success", "true")], 1.0),
+            ("etcd_server_range_duration_seconds", &[("success", "true")], 1.0),
         ] {
             let counted = after.all(&format!("{name}_count"), labels);
             assert_eq!(counted, [count], "{name} {labels:?}");
@@ -264,13 +231,8 @@ fn streams_and_leases_are_counted() {
     block_on(async {
         let member = Member::start().await;
         let channel = member.channel().await;
-        let create = WatchCreateRequest {
-            key: "k".into(),
-            ..WatchCreateRequest::default()
-        };
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (send, mut sent) = tokio::sync::mpsc::channel(1);
         send.send(request).await.expect("room for one");
         let requests = futures_util::stream::poll_fn(move |context| sent.poll_recv(context));
@@ -278,10 +240,7 @@ fn streams_and_leases_are_counted() {
         let mut events = watch.expect("a stream").into_inner();
         events.next().await.expect("created").expect("no error");
         let mut kv = KvClient::new(channel.clone());
-        let put = PutRequest {
-            key: "k".into(),
-            ..PutRequest::default()
-        };
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
         kv.put(put).await.expect("a put");
         events.next().await.expect("an event").expect("no error");
         let watching = [
@@ -326,10 +285,7 @@ fn streams_and_leases_are_counted() {
         let handled = closed.all("grpc_server_handled_total", &watching);
         assert_eq!(handled.iter().sum::<f64>(), 1.0);
         let canceled = [&[("grpc_code", "Canceled")][..], &watching].concat();
-        assert_eq!(
-            closed.get("grpc_server_handled_total", &canceled),
-            Some(1.0)
-        );
+        assert_eq!(closed.get("grpc_server_handled_total", &canceled), Some(1.0));
         let keeping = [("grpc_code", "OK"), ("grpc_method", "LeaseKeepAlive")];
         assert_eq!(closed.all("grpc_server_handled_total", &keeping), [1.0]);
         member.stop().await;
@@ -368,11 +324,7 @@ fn v2_requests_are_counted() {
             ("writes_failed_total", "delete", 1.0),
         ] {
             let name = format!("etcd_debugging_store_{name}");
-            assert_eq!(
-                scrape.get(&name, &[("action", action)]),
-                Some(count),
-                "{name} {action}"
-            );
+            assert_eq!(scrape.get(&name, &[("action", action)]), Some(count), "{name} {action}");
         }
         let failed = [("method", "PUT"), ("code", "412")];
         assert_eq!(scrape.get("etcd_http_failed_total", &failed), Some(1.0));
@@ -406,43 +358,23 @@ fn probes_list_their_checks() {
                 200,
                 "[+]data_corruption ok\n[+]serializable_read ok\nok\n",
             ),
-            (
-                "/readyz/linearizable_read?verbose",
-                200,
-                "[+]linearizable_read ok\nok\n",
-            ),
+            ("/readyz/linearizable_read?verbose", 200, "[+]linearizable_read ok\nok\n"),
             ("/livez/linearizable_read", 404, "404 page not found\n"),
             ("/livezz", 404, "404 page not found\n"),
             ("/health", 200, "{\"health\":\"true\",\"reason\":\"\"}"),
-            (
-                "/health?serializable=true",
-                200,
-                "{\"health\":\"true\",\"reason\":\"\"}",
-            ),
+            ("/health?serializable=true", 200, "{\"health\":\"true\",\"reason\":\"\"}"),
         ] {
-            for response in [
-                member.fetch(&format!("GET {path}")).await,
-                member.fetch_metrics(path).await,
-            ] {
-                assert_eq!(
-                    (response.status, &response.body[..]),
-                    (status, body),
-                    "{path}"
-                );
+            for response in
+                [member.fetch(&format!("GET {path}")).await, member.fetch_metrics(path).await]
+            {
+                assert_eq!((response.status, &response.body[..]), (status, body), "{path}");
             }
         }
         let refused = member.fetch("POST /readyz").await;
-        assert_eq!(
-            (refused.status, refused.header("allow")),
-            (405, Some("GET"))
-        );
+        assert_eq!((refused.status, refused.header("allow")), (405, Some("GET")));
         assert_eq!(member.fetch_metrics("/version").await.status, 404);
         let scrape = member.scrape().await;
-        let checks = [
-            ("type", "readyz"),
-            ("name", "linearizable_read"),
-            ("status", "success"),
-        ];
+        let checks = [("type", "readyz"), ("name", "linearizable_read"), ("status", "success")];
         let made = scrape.get("etcd_server_healthchecks_total", &checks);
         assert_eq!(made, Some(6.0), "three paths on two ports");
         let live = [("type", "livez"), ("name", "serializable_read")];
@@ -475,17 +407,8 @@ fn health_reports_alarms_unless_excluded() {
             if readyz != 200 {
                 let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n";
                 assert!(response.body.starts_with(failed), "{}", response.body);
-                assert_eq!(
-                    member
-                        .fetch("GET /readyz?exclude=data_corruption")
-                        .await
-                        .status,
-                    200
-                );
-                assert_eq!(
-                    member.fetch("GET /readyz/linearizable_read").await.status,
-                    200
-                );
+                assert_eq!(member.fetch("GET /readyz?exclude=data_corruption").await.status, 200);
+                assert_eq!(member.fetch("GET /readyz/linearizable_read").await.status, 200);
             }
             request.action = AlarmAction::Deactivate.into();
             maintenance.alarm(request).await.expect("cleared");
@@ -502,21 +425,14 @@ fn debug_vars_and_log_level_are_served() {
         let vars = member.fetch("GET /debug/vars").await;
         let vars: serde_json::Value = serde_json::from_str(&vars.body).expect("JSON");
         assert_eq!(vars["raft.status"]["raftState"], "StateLeader");
-        assert_eq!(
-            vars["raft.status"]["id"],
-            format!("{:x}", member.node.member_id())
-        );
+        assert_eq!(vars["raft.status"]["id"], format!("{:x}", member.node.member_id()));
         assert!(vars["file_descriptor_limit"].as_u64() > Some(0), "{vars}");
         assert!(vars["cmdline"].is_array(), "{vars}");
         for (body, status, response) in [
             ("{\"Level\":\"DEBUG\"}", 204, ""),
             ("{\"level\":\"warning\"} and more", 204, ""),
             ("{\"Level\":\"I\"}", 204, ""),
-            (
-                "{\"Level\":\"WARN\"}",
-                400,
-                "{\"message\":\"Invalid log level WARN\"}",
-            ),
+            ("{\"Level\":\"WARN\"}", 400, "{\"message\":\"Invalid log level WARN\"}"),
             ("{}", 400, "{\"message\":\"Invalid log level \"}"),
             ("{\"Level\":3}", 400, "{\"message\":\"Invalid json body\"}"),
             ("", 400, "{\"message\":\"Invalid json body\"}"),
@@ -534,14 +450,8 @@ fn command_line_and_log_level_require_root() {
     block_on(async {
         let member = Member::start().await;
         for (request, body) in [
-            (
-                "PUT /v2/auth/users/root",
-                "{\"user\":\"root\",\"password\":\"pw\"}",
-            ),
-            (
-                "PUT /v2/auth/users/u",
-                "{\"user\":\"u\",\"password\":\"pw\"}",
-            ),
+            ("PUT /v2/auth/users/root", "{\"user\":\"root\",\"password\":\"pw\"}"),
+            ("PUT /v2/auth/users/u", "{\"user\":\"u\",\"password\":\"pw\"}"),
             ("PUT /v2/auth/enable", ""),
         ] {
             let status = member.send(request, body).await.status;

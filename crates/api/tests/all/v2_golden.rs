@@ -62,9 +62,8 @@ fn ten_thousand_requests_of_a_user_cost_no_comparison() {
             }
         }
         let metrics = v2::metrics(&session).await;
-        let compared = metrics
-            .lines()
-            .find(|line| line.starts_with("quorate_passwords_compared_total"));
+        let compared =
+            metrics.lines().find(|line| line.starts_with("quorate_passwords_compared_total"));
         assert_eq!(compared, Some("quorate_passwords_compared_total 0"));
         session.stop().await;
     });
@@ -105,11 +104,7 @@ fn no_job_of_a_queue_starves() {
                 session.run(&put).await;
                 let list = format!("v2 GET /v2/keys/{queue} recursive=true");
                 let mut jobs = keys(&session.run(&list).await);
-                let job = if takes_last {
-                    jobs.pop()
-                } else {
-                    Some(jobs.remove(1))
-                };
+                let job = if takes_last { jobs.pop() } else { Some(jobs.remove(1)) };
                 let job = job.expect("a job");
                 session.run(&format!("v2 DELETE /v2/keys{job}")).await;
                 waiting.retain(|waits| *waits != job);
@@ -125,14 +120,11 @@ fn no_job_of_a_queue_starves() {
 /// The keys in a response, in order.
 fn keys(run: &str) -> Vec<String> {
     let keys = run.split("\"key\":\"").skip(1);
-    keys.map(|rest| rest.split('"').next().unwrap_or_default().to_owned())
-        .collect()
+    keys.map(|rest| rest.split('"').next().unwrap_or_default().to_owned()).collect()
 }
 
 fn run(folder: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../testdata/golden")
-        .join(folder);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../testdata/golden").join(folder);
     let entries = folder.read_dir().expect("scripts");
     let mut scripts: Vec<PathBuf> = entries.map(|entry| entry.expect("a file").path()).collect();
     scripts.sort();
@@ -166,11 +158,7 @@ fn check(script: &Path) -> Option<String> {
         std::fs::write(script, &printed).expect("a script that can be written");
         return None;
     }
-    Some(format!(
-        "{}:\n{}",
-        script.display(),
-        difference(&expected, &printed)
-    ))
+    Some(format!("{}:\n{}", script.display(), difference(&expected, &printed)))
 }
 
 fn difference(expected: &str, printed: &str) -> String {

@@ -257,12 +257,7 @@ impl KeyIndex {
     fn write(&mut self, key: Key, after: KeyVersion, time: UnixMs) {
         let before = self.set(&key, after.clone());
         self.write_bytes += ENTRY_BYTES + key.len();
-        self.writes.push(IndexedWrite {
-            key,
-            time,
-            before,
-            after,
-        });
+        self.writes.push(IndexedWrite { key, time, before, after });
     }
 
     fn range(&self, range: &KeyRange) -> impl Iterator<Item = (&Key, &KeyVersion)> {

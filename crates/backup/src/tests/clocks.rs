@@ -9,11 +9,7 @@ const HOUR: u64 = 3_600_000;
 fn with_wrong_clock(wrong: &std::ops::Range<u64>, clock: u64) -> Source {
     let mut source = Source::new();
     for revision in 2..=60 {
-        source.clock = if wrong.contains(&revision) {
-            clock
-        } else {
-            HOUR
-        };
+        source.clock = if wrong.contains(&revision) { clock } else { HOUR };
         source.write_up_to(revision, 0);
         source.upload();
         if [2, 20, 40].contains(&revision) {
@@ -73,10 +69,7 @@ fn a_restore_from_history_outvotes_a_wrong_clock() {
         source.clock = clock;
         source.copy(0).finish(&|| {}).unwrap();
         let log = source.catalog().log;
-        source
-            .repository
-            .delete(log.iter().map(LogChunk::name))
-            .unwrap();
+        source.repository.delete(log.iter().map(LogChunk::name)).unwrap();
         let restored = source.restore(time_of(50)).unwrap();
         assert_eq!(restored.head.revision.get(), 50);
         assert_eq!(warns(&restored), !wrong.is_empty());

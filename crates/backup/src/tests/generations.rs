@@ -29,9 +29,7 @@ fn only_a_registered_cluster_gets_a_later_generation() {
     for (cluster_id, generation) in [(8, 2), (9, 3), (8, 2)] {
         let unrelated = source.repository.register_recovered(5, 6);
         assert!(matches!(unrelated, Err(BackupError::OtherCluster)));
-        let registered = source
-            .repository
-            .register_recovered(cluster_id - 1, cluster_id);
+        let registered = source.repository.register_recovered(cluster_id - 1, cluster_id);
         assert_eq!(registered.unwrap(), Generation(generation));
     }
     let found = [7, 8, 9, 10].map(|id| look_up(&source, id).unwrap());
@@ -133,11 +131,7 @@ const JOB: JobId = JobId(2);
 /// Starts a job for the tenant `a`.
 fn start(kind: Kind) -> Change {
     let (tenant, command) = (Tenant::new(1, "a"), String::new());
-    let action = Action::Start(Box::new(Plan {
-        kind,
-        tenant,
-        command,
-    }));
+    let action = Action::Start(Box::new(Plan { kind, tenant, command }));
     Change::Job { id: JOB, action }
 }
 
@@ -149,10 +143,7 @@ fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
         start(Kind::MoveOut),
         Change::Job {
             id: JOB,
-            action: Action::Commit {
-                revision: quorate_store::Revision::FIRST,
-                bump_revision: 0,
-            },
+            action: Action::Commit { revision: quorate_store::Revision::FIRST, bump_revision: 0 },
         },
         Change::Delete { id: 1 },
         Change::Create(Tenant::new(2, "a")),
@@ -164,8 +155,7 @@ fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
     let last = |source: &Source| {
         let backup = (&source.repository, &source.catalog());
         let last = last_state(backup, ("a", 1), &|| Ok(journal()));
-        last.unwrap()
-            .map(|state| (state.tenant.phase, state.may_be_outdated))
+        last.unwrap().map(|state| (state.tenant.phase, state.may_be_outdated))
     };
     assert_eq!(last(&source), Some((Phase::Moved(JOB), false)));
     let chunk = source.catalog().log.last().unwrap().name();
@@ -178,11 +168,7 @@ fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
 #[test]
 fn the_last_state_of_an_empty_tenant_includes_its_suspension_but_no_later_copy() {
     let mut source = Source::filled();
-    let tenant = |is_open, is_suspended| Tenant {
-        is_open,
-        is_suspended,
-        ..Tenant::new(1, "a")
-    };
+    let tenant = |is_open, is_suspended| Tenant { is_open, is_suspended, ..Tenant::new(1, "a") };
     let suspend = |is_open| Change::Set {
         id: 1,
         is_open: Some(is_open),

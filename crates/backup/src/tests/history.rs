@@ -8,11 +8,7 @@ use super::*;
 const END: (Revision, UnixMs) = (Revision::MAX_LOADED, UnixMs(u64::MAX));
 
 fn reader(source: &Source, max_bytes: usize) -> HistoryReader<'_> {
-    HistoryReader {
-        repository: &source.repository,
-        max_bytes,
-        on_progress: &|| true,
-    }
+    HistoryReader { repository: &source.repository, max_bytes, on_progress: &|| true }
 }
 
 /// Returns the writes, and the other events as text.
@@ -108,9 +104,7 @@ impl Dice {
         match (self.below(12), self.op(id, revision)) {
             (0 | 1, _) => Operation::LeaseGrant { id, ttl_s: 60 },
             (2, _) => Operation::LeaseRevoke { id },
-            (3, _) => Operation::Compact {
-                revision: revision + 1 - self.below(9),
-            },
+            (3, _) => Operation::Compact { revision: revision + 1 - self.below(9) },
             (4, _) => Operation::Alarm {
                 alarm: Alarm {
                     member: 1,
@@ -134,13 +128,7 @@ fn stored_writes(source: &Source, first: Revision) -> impl Iterator<Item = Logge
             let value = store.version_at(&key, at)?.read(&key, &source.log);
             Some(Bytes::from(value.unwrap().into_owned()))
         });
-        LoggedWrite {
-            key,
-            position: Position { revision, sub },
-            time: change.wall,
-            before,
-            after,
-        }
+        LoggedWrite { key, position: Position { revision, sub }, time: change.wall, before, after }
     })
 }
 

@@ -11,10 +11,7 @@ fn round(source: &Source, writer: &mut BackupWriter, second: u64, directories: &
         index: 2,
         term: 1,
         data: source.log.0[2].clone(),
-        location: Some(EntryAt {
-            segment: 2,
-            offset: 0,
-        }),
+        location: Some(EntryAt { segment: 2, offset: 0 }),
     }]);
     let member = MemberView {
         now: Duration::from_secs(second),

@@ -66,11 +66,7 @@ impl Source {
     /// Starts a job for a tenant that has its first instance.
     fn start(&mut self, job: u64, kind: Kind, (id, name): (u64, &str)) {
         let (tenant, command) = (Tenant::new(id, name), String::new());
-        let plan = Plan {
-            kind,
-            tenant,
-            command,
-        };
+        let plan = Plan { kind, tenant, command };
         let (id, action) = (JobId(job), Action::Start(Box::new(plan)));
         self.change(Change::Job { id, action });
     }
@@ -96,24 +92,15 @@ impl Source {
             leases: Vec::new(),
             writes: vec![write],
         };
-        for operation in [
-            begin_mirror(),
-            Operation::Mirror(mirror::Change::Write(batch)),
-        ] {
+        for operation in [begin_mirror(), Operation::Mirror(mirror::Change::Write(batch))] {
             self.apply_in(store, &Requester::Job(JobId(job)), &operation, 1);
         }
     }
 
     /// Commits a job whose store has revision 2.
     fn commit(&mut self, job: u64) {
-        let action = Action::Commit {
-            revision: quorate_store::Revision::new(2),
-            bump_revision: 0,
-        };
-        self.change(Change::Job {
-            id: JobId(job),
-            action,
-        });
+        let action = Action::Commit { revision: quorate_store::Revision::new(2), bump_revision: 0 };
+        self.change(Change::Job { id: JobId(job), action });
     }
 
     fn no_space(&mut self, raise: bool) {
@@ -183,11 +170,7 @@ fn reading_one_store_neither_keeps_nor_writes_the_values_of_others() {
         assert_eq!(reading.loaded_stores(), [id]);
         for store in 0..4 {
             let text = format!("of store {store}");
-            assert_eq!(
-                reading.has_written(&text),
-                store == id,
-                "{tenant:?}: {text}"
-            );
+            assert_eq!(reading.has_written(&text), store == id, "{tenant:?}: {text}");
         }
     }
 }
@@ -201,14 +184,8 @@ fn the_alarms_and_users_of_a_skipped_default_store_decide_commands() {
     source.put(1, "logged");
     let (root, password) = (|| "root".to_owned(), None);
     for change in [
-        quorate_store::auth::Change::AddUser {
-            name: root(),
-            password,
-        },
-        quorate_store::auth::Change::GrantRole {
-            user: root(),
-            role: root(),
-        },
+        quorate_store::auth::Change::AddUser { name: root(), password },
+        quorate_store::auth::Change::GrantRole { user: root(), role: root() },
         quorate_store::auth::Change::Enable,
     ] {
         source.request(0, &Operation::Auth(change));

@@ -89,19 +89,14 @@ impl Server {
             requests: Arc::default(),
             connections: Arc::default(),
         };
-        let fails = FailsOnce {
-            with: with.clone(),
-            requests: server.requests.clone(),
-        };
+        let fails = FailsOnce { with: with.clone(), requests: server.requests.clone() };
         let connections = server.connections.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let service = TowerToHyperService::new(KvServer::new(fails.clone()));
                 let task = tokio::spawn(async move {
                     let builder = Builder::new(TokioExecutor::new()).http2_only();
-                    builder
-                        .serve_connection(TokioIo::new(stream), service)
-                        .await
+                    builder.serve_connection(TokioIo::new(stream), service).await
                 });
                 connections.lock().unwrap().push(task.abort_handle());
             }
@@ -146,10 +141,7 @@ async fn count_requests(status: Status) -> ([usize; 2], Result<i64, Error>) {
     let servers = [Server::start(&status).await, Server::start(&status).await];
     servers[0].client().get("k").await.unwrap();
     let result = servers[1].client().put("k", "v").await;
-    (
-        servers.map(|server| server.requests.load(Ordering::Relaxed)),
-        result,
-    )
+    (servers.map(|server| server.requests.load(Ordering::Relaxed)), result)
 }
 
 #[tokio::test]
@@ -217,11 +209,7 @@ async fn a_late_failure_does_not_replace_a_newer_connection() {
         client.links.fail(&old, Status::unavailable("broken"));
         client.put("k", "v").await.unwrap();
     }
-    assert_eq!(
-        servers.map(|server| server.connections()),
-        [1, 1],
-        "CLIENT-2"
-    );
+    assert_eq!(servers.map(|server| server.connections()), [1, 1], "CLIENT-2");
 }
 
 #[tokio::test]
@@ -264,10 +252,7 @@ async fn the_last_error_remembers_that_an_earlier_attempt_may_have_been_executed
 #[tokio::test]
 async fn a_holder_polls_its_key_if_the_watch_is_refused() {
     let server = Server::healthy().await;
-    let grant = LockGrant {
-        key: "l/1".into(),
-        revision: 2,
-    };
+    let grant = LockGrant { key: "l/1".into(), revision: 2 };
     let is_deleted = tokio::sync::watch::Sender::new(false);
     watch_key(server.client(), grant, is_deleted.clone()).await;
     assert!(*is_deleted.borrow());

@@ -40,10 +40,7 @@ fn abbreviations_that_are_unique_in_etcdctl_select_the_same_command() {
         for prefix in (1..=name.len()).map(|length| &name[..length]) {
             let candidates = names.split(' ').filter(|other| other.starts_with(prefix));
             if candidates.count() == 1 {
-                assert_eq!(
-                    output(&format!("{prefix} -h")),
-                    output(&format!("{name} -h"))
-                );
+                assert_eq!(output(&format!("{prefix} -h")), output(&format!("{name} -h")));
             }
         }
     }
@@ -98,10 +95,7 @@ fn short_help_fits_on_one_screen() {
         if help.lines().count() > 40 || help.lines().any(|line| line.chars().count() > 100) {
             oversized += &help;
         }
-        for child in command
-            .get_subcommands()
-            .filter(|child| !child.is_hide_set())
-        {
+        for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
             pending.push((format!("{path} {}", child.get_name()), child));
         }
     }

@@ -53,9 +53,7 @@ async fn enable(Context { client, .. }: &Context) -> Result<(), Failure> {
         Err(error) if error.reason() != Some(Reason::RoleExists) => return Err(error.into()),
         _ => {}
     }
-    client
-        .write(AuthUserGrantRoleRequest { user, role })
-        .await?;
+    client.write(AuthUserGrantRoleRequest { user, role }).await?;
     client.write(AuthEnableRequest {}).await?;
     Ok(())
 }

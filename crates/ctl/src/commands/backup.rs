@@ -35,9 +35,8 @@ impl Backup {
         let cluster = context.inspect(MembersRequest {}).await?;
         let leader = cluster.members.iter().find(|member| member.is_leader);
         let findings = checks::backups(&cluster).into_iter();
-        let mut problems: Vec<_> = findings
-            .map(|found| format!("{}\n    {}", found.problem, found.action))
-            .collect();
+        let mut problems: Vec<_> =
+            findings.map(|found| format!("{}\n    {}", found.problem, found.action)).collect();
         match self {
             Self::Status => status(context, leader, &mut problems)?,
             Self::List => return list(context, leader, false).await.map(drop),
@@ -55,16 +54,11 @@ impl Backup {
                 }
                 if problems.is_empty() && matches!(context.print.format, Format::Simple) {
                     let text = "all objects are intact and a trial restore succeeded";
-                    context
-                        .print
-                        .line(format_args!("{text}: revision {revision}"))?;
+                    context.print.line(format_args!("{text}: revision {revision}"))?;
                 }
             }
         }
-        problems
-            .is_empty()
-            .then_some(())
-            .ok_or_else(|| Failure::error(problems.join("\n")))
+        problems.is_empty().then_some(()).ok_or_else(|| Failure::error(problems.join("\n")))
     }
 }
 
@@ -77,31 +71,17 @@ async fn list(
 ) -> Result<BackupsResponse, Failure> {
     let mut settings = context.client.settings().clone();
     if let Some(leader) = leader {
-        let direct = Settings {
-            endpoints: leader.client_urls.clone(),
-            ..settings.clone()
-        };
+        let direct = Settings { endpoints: leader.client_urls.clone(), ..settings.clone() };
         // Its URLs may be unreachable from here, or lead to another server.
-        let header = async {
-            Client::new(direct.clone())
-                .ok()?
-                .read(StatusRequest {})
-                .await
-                .ok()?
-                .header
-        };
-        if header
-            .await
-            .is_some_and(|header| header.member_id == leader.id)
-        {
+        let header =
+            async { Client::new(direct.clone()).ok()?.read(StatusRequest {}).await.ok()?.header };
+        if header.await.is_some_and(|header| header.member_id == leader.id) {
             settings = direct;
         }
     }
     let client = with_min_timeout(&Client::new(settings)?, TIMEOUT).await?;
     let response = client.request(BackupsRequest { verify }, false).await?;
-    context
-        .print
-        .response(&response, |out| show(&response, out))?;
+    context.print.response(&response, |out| show(&response, out))?;
     Ok(response)
 }
 
@@ -124,19 +104,12 @@ fn status(
     }
     context.print.response(backup, |out| {
         let not = if backup.is_encrypted { "" } else { "not " };
-        out.line(format_args!(
-            "{name} is backing up to {}, {not}encrypted",
-            backup.url
-        ));
+        out.line(format_args!("{name} is backing up to {}, {not}encrypted", backup.url));
         if backup.complete_at > 0 {
             let age_s = status.clock.saturating_sub(backup.complete_at) / 1_000;
             let (revision, copied_at) = (backup.revision, rfc3339(backup.copied_at));
-            out.line(format_args!(
-                "complete up to revision {revision}, {age_s} s ago"
-            ));
-            out.line(format_args!(
-                "last full copy: {copied_at}, verified by a trial restore"
-            ));
+            out.line(format_args!("complete up to revision {revision}, {age_s} s ago"));
+            out.line(format_args!("last full copy: {copied_at}, verified by a trial restore"));
         }
     })
 }
@@ -146,9 +119,7 @@ fn show(response: &BackupsResponse, out: &mut Text) {
     for period in &response.periods {
         let (first, last) = (period.first_revision, period.last_revision);
         let (from, to) = (rfc3339(period.first_at), rfc3339(period.last_at));
-        out.line(format_args!(
-            "restorable: revision {first} ({from}) to revision {last} ({to})"
-        ));
+        out.line(format_args!("restorable: revision {first} ({from}) to revision {last} ({to})"));
     }
 }
 

@@ -205,12 +205,7 @@ pub(super) fn note_gap(gap: &Gap, reason: &str) {
 
 impl Output {
     fn new(print: Printer, advice: &'static str) -> Self {
-        Self {
-            print,
-            advice,
-            lines: 0,
-            renewals: 0,
-        }
+        Self { print, advice, lines: 0, renewals: 0 }
     }
 
     fn page(&mut self, page: &ChangesResponse) -> Result<(), Failure> {
@@ -220,11 +215,8 @@ impl Output {
         if page.changes.is_empty() && page.gaps.is_empty() && page.renewals == 0 {
             return Ok(());
         }
-        self.print.response(page, |out| {
-            page.changes
-                .iter()
-                .for_each(|change| out.line(line(change)))
-        })
+        self.print
+            .response(page, |out| page.changes.iter().for_each(|change| out.line(line(change))))
     }
 
     fn finish(&self) {
@@ -233,9 +225,7 @@ impl Output {
         }
         if self.renewals > 0 {
             let count = self.renewals;
-            note(format_args!(
-                "Lease renewals hidden: {count} (use --renewals to show them)"
-            ));
+            note(format_args!("Lease renewals hidden: {count} (use --renewals to show them)"));
         } else if self.lines == 0 {
             note("no writes in this time range: use --since to look further back");
         }
@@ -244,16 +234,8 @@ impl Output {
 
 fn line(change: &Change) -> String {
     let (time, name) = (rfc3339(change.written_at), key(&change.key));
-    let size = if change.is_deletion {
-        "-".into()
-    } else {
-        size(change.bytes)
-    };
+    let size = if change.is_deletion { "-".into() } else { size(change.bytes) };
     let (revision, summary) = (change.revision, &change.summary);
     let line = format!("{time}  {revision}  {size:>6}  {name}  {summary}");
-    if change.manager.is_empty() {
-        line
-    } else {
-        format!("{line}  [{}]", change.manager)
-    }
+    if change.manager.is_empty() { line } else { format!("{line}  [{}]", change.manager) }
 }

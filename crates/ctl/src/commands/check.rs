@@ -121,9 +121,7 @@ impl Check {
                     return Err(Failure::exit(1));
                 }
                 if outcome.latencies.len() < writes {
-                    return Err(Failure::interrupted(
-                        "interrupted; the test keys were deleted",
-                    ));
+                    return Err(Failure::interrupted("interrupted; the test keys were deleted"));
                 }
                 let text = format!("PASS: Approximate system memory used : {used:.2} MB.");
                 context.print.line(text)
@@ -141,10 +139,7 @@ impl Options {
             "l" | "large" => 2,
             "xl" | "xlarge" => 3,
             _ => {
-                return Err(Failure::feature(format!(
-                    "unknown load option {}",
-                    self.load
-                )));
+                return Err(Failure::feature(format!("unknown load option {}", self.load)));
             }
         };
         Ok(([50, 200, 500, 1000][index], sizes[index]))
@@ -183,11 +178,7 @@ impl Load {
                 writers.await;
             }
         }
-        Ok(Outcome {
-            took: started.elapsed(),
-            latencies: latencies.take(),
-            errors: errors.take(),
-        })
+        Ok(Outcome { took: started.elapsed(), latencies: latencies.take(), errors: errors.take() })
     }
 
     fn request(&self) -> PutRequest {
@@ -225,10 +216,7 @@ impl Load {
         if options.auto_compact {
             let revision = deleted.header.map_or(0, |header| header.revision);
             print.line(format_args!("Compacting with revision {revision}"))?;
-            let request = CompactionRequest {
-                revision,
-                physical: true,
-            };
+            let request = CompactionRequest { revision, physical: true };
             context.client.write(request).await?;
             print.line(format_args!("Compacted with revision {revision}"))?;
         }
@@ -288,11 +276,7 @@ impl Outcome {
         context.print.line(results.join("\n"))?;
         let passes = self.errors.is_empty() && results.iter().all(|line| line.starts_with("PASS"));
         context.print.line(if passes { "PASS" } else { "FAIL" })?;
-        if passes {
-            Ok(())
-        } else {
-            Err(Failure::exit(1))
-        }
+        if passes { Ok(()) } else { Err(Failure::exit(1)) }
     }
 }
 

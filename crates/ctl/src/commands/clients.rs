@@ -39,10 +39,7 @@ impl Clients {
         if let Some(Action::Close { id, member }) = self.action {
             return close(context, &id, member.as_deref()).await;
         }
-        let request = ActivityRequest {
-            clients: self.limit,
-            ..ActivityRequest::default()
-        };
+        let request = ActivityRequest { clients: self.limit, ..ActivityRequest::default() };
         let response = context.inspect(request).await?;
         let mut clients = Vec::new();
         for member in &response.members {
@@ -52,11 +49,7 @@ impl Clients {
         clients.sort_by_key(|(_, client)| Reverse(client.requests));
         context.print.columns(&response, &clients, row)?;
         for member in response.members.iter().filter(|one| !one.error.is_empty()) {
-            note!(
-                "{} {}: its clients are not listed",
-                member.name,
-                member.error
-            );
+            note!("{} {}: its clients are not listed", member.name, member.error);
         }
         Ok(())
     }
@@ -70,9 +63,7 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
         member.is_none_or(|name| name == one.name || name == format!("{:x}", one.id))
     };
     let [member] = members.iter().filter(is_selected).collect::<Vec<_>>()[..] else {
-        let names = members
-            .iter()
-            .map(|one| format!("{} ({:x})", one.name, one.id));
+        let names = members.iter().map(|one| format!("{} ({:x})", one.name, one.id));
         let names = names.collect::<Vec<_>>().join(", ");
         let text = format!(
             "use --member to specify which member client {id} is connected to: one of {names}"

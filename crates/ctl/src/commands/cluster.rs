@@ -55,18 +55,12 @@ impl Cluster {
         match self {
             Self::Status => status(context).await,
             Self::Rollout(rollout) => rollout.run().await,
-            Self::Resize {
-                size,
-                before_scaling: true,
-                timeout,
-                ..
-            } => resize_before_scaling(context, size, timeout).await,
-            Self::Resize {
-                size,
-                no_wait,
-                timeout,
-                ..
-            } => resize(context, size, (!no_wait).then_some(timeout)).await,
+            Self::Resize { size, before_scaling: true, timeout, .. } => {
+                resize_before_scaling(context, size, timeout).await
+            }
+            Self::Resize { size, no_wait, timeout, .. } => {
+                resize(context, size, (!no_wait).then_some(timeout)).await
+            }
         }
     }
 }
@@ -74,21 +68,13 @@ impl Cluster {
 pub(super) async fn status(context: &Context) -> Result<(), Failure> {
     let status = context.inspect(MembersRequest {}).await;
     let status = status.map_err(explain_login)?;
-    context
-        .print
-        .response(&status, |out| out.line(describe(&status)))?;
-    problems(&status)
-        .is_empty()
-        .then_some(())
-        .ok_or(Failure::exit(1))
+    context.print.response(&status, |out| out.line(describe(&status)))?;
+    problems(&status).is_empty().then_some(()).ok_or(Failure::exit(1))
 }
 
 /// Adds advice to the error of a request that only needs a quorum in order to log in.
 pub(super) fn explain_login(mut failure: Failure) -> Failure {
-    if matches!(
-        failure.reason,
-        Some(Reason::LoginTimedOut | Reason::NoLeader)
-    ) {
+    if matches!(failure.reason, Some(Reason::LoginTimedOut | Reason::NoLeader)) {
         failure.text += ". Logging in requires a quorum: see the member's log for what to do";
     } else if failure.reason == Some(Reason::NoUser) {
         failure.text += ". Log in with --user";
@@ -101,9 +87,9 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     let before = context.inspect(MembersRequest {}).await?;
     let response = context.inspect(ResizeRequest { size }).await?;
     let Some(timeout) = timeout else {
-        return context.print.response(&response, |out| {
-            out.line(format!("Cluster size set to {size}"))
-        });
+        return context
+            .print
+            .response(&response, |out| out.line(format!("Cluster size set to {size}")));
     };
     // The members at the endpoints may be among those that are removed.
     let urls = before.members.iter().flat_map(|member| &member.client_urls);
@@ -111,9 +97,7 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     let is_local = urls.iter().all(|url| url.contains("//localhost:"));
     // If all members advertise one local URL, it leads to no other member.
     let urls = urls.iter().filter(|_| !is_local || urls.len() > 1);
-    let others: Vec<_> = urls
-        .filter_map(|url| context.client.member(url).ok())
-        .collect();
+    let others: Vec<_> = urls.filter_map(|url| context.client.member(url).ok()).collect();
     let began = Instant::now();
     loop {
         let mut status = context.inspect(MembersRequest {}).await;
@@ -133,9 +117,7 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
                 });
             }
             Ok(status) if status.size == size && voters(&status) == size as usize => {
-                return context
-                    .print
-                    .response(&status, |out| out.line(describe(&status)));
+                return context.print.response(&status, |out| out.line(describe(&status)));
             }
             _ if began.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL).await,
             status => {
@@ -170,10 +152,7 @@ async fn resize_before_scaling(
         // Unlike a missing quorum, further servers cannot cure this.
         Err(failure)
             if size != servers
-                && matches!(
-                    failure.reason,
-                    Some(Reason::NoUser | Reason::PermissionDenied)
-                ) =>
+                && matches!(failure.reason, Some(Reason::NoUser | Reason::PermissionDenied)) =>
         {
             Err(failure)
         }
@@ -187,11 +166,7 @@ async fn resize_before_scaling(
 }
 
 fn voters(status: &MembersResponse) -> usize {
-    status
-        .members
-        .iter()
-        .filter(|member| !member.is_learner)
-        .count()
+    status.members.iter().filter(|member| !member.is_learner).count()
 }
 
 fn describe(status: &MembersResponse) -> String {
@@ -234,42 +209,23 @@ fn problems(status: &MembersResponse) -> Vec<String> {
         lines.push(advice.to_owned());
     }
     for alarm in &status.alarms {
-        lines.push(format!(
-            "{} alarm: {}\n  {}",
-            alarm.name, alarm.cause, alarm.action
-        ));
+        lines.push(format!("{} alarm: {}\n  {}", alarm.name, alarm.cause, alarm.action));
     }
     lines
 }
 
 fn responding_voters(status: &MembersResponse) -> usize {
     let members = status.members.iter();
-    members
-        .filter(|member| !member.is_learner && member.is_reachable)
-        .count()
+    members.filter(|member| !member.is_learner && member.is_reachable).count()
 }
 
 fn line(member: &Member) -> String {
     let role = match member {
-        Member {
-            is_reachable: false,
-            ..
-        } => "is not responding",
-        Member {
-            is_leader: true, ..
-        } => "is the leader",
-        Member {
-            is_replica: true, ..
-        } => "is a read replica",
-        Member {
-            is_learner: true, ..
-        } => "is a learner",
+        Member { is_reachable: false, .. } => "is not responding",
+        Member { is_leader: true, .. } => "is the leader",
+        Member { is_replica: true, .. } => "is a read replica",
+        Member { is_learner: true, .. } => "is a learner",
         Member { .. } => "is a follower",
     };
-    format!(
-        "  {} ({:x}, {}) {role}",
-        member.name,
-        member.id,
-        member.peer_urls.join(",")
-    )
+    format!("  {} ({:x}, {}) {role}", member.name, member.id, member.peer_urls.join(","))
 }

@@ -27,9 +27,7 @@ impl Defrag {
             drop(progress);
             let member = format!("etcd member[{endpoint}]. took {took}");
             match done {
-                Ok(()) => context
-                    .print
-                    .line(format!("Finished defragmenting {member}"))?,
+                Ok(()) => context.print.line(format!("Finished defragmenting {member}"))?,
                 Err(failure) if failure.is_connection() => return Err(failure),
                 Err(failure) => {
                     failed = true;
@@ -37,11 +35,7 @@ impl Defrag {
                 }
             }
         }
-        if failed {
-            Err(Failure::exit(1))
-        } else {
-            Ok(())
-        }
+        if failed { Err(Failure::exit(1)) } else { Ok(()) }
     }
 }
 

@@ -50,11 +50,7 @@ impl Del {
             );
             std::thread::sleep(RANGE_DELAY);
         }
-        Ok(DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: self.prev_kv,
-        })
+        Ok(DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
 }
 

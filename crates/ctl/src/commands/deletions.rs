@@ -117,11 +117,7 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
     let backup = response.backup.as_ref();
     let problems = backup.map_or(&[][..], |backup| &backup.problems);
     let is_searched = backup.is_some() && problems.is_empty();
-    let reason = if is_searched {
-        NOT_IN_BACKUP
-    } else {
-        COMPACTED
-    };
+    let reason = if is_searched { NOT_IN_BACKUP } else { COMPACTED };
     response.gaps.iter().for_each(|gap| note_gap(gap, reason));
     if response.more {
         note("older incidents are not shown: use --limit, --until or --namespace");

@@ -112,22 +112,13 @@ async fn has_users(client: &Client) -> Option<bool> {
         return Some(status.enabled);
     }
     // That call needs a leader, the role root, and etcd 3.5. So try a read without a login.
-    let anonymous = Client::new(Settings {
-        user: String::new(),
-        ..client.settings().clone()
-    });
-    let request = RangeRequest {
-        serializable: true,
-        ..RangeRequest::of("\0")
-    };
+    let anonymous = Client::new(Settings { user: String::new(), ..client.settings().clone() });
+    let request = RangeRequest { serializable: true, ..RangeRequest::of("\0") };
     match anonymous.ok()?.read(request).await {
         // A certificate may have been the login.
         Ok(_) => client.settings().cert.is_none().then_some(false),
-        Err(error) => matches!(
-            error.reason(),
-            Some(Reason::NoUser | Reason::PermissionDenied)
-        )
-        .then_some(true),
+        Err(error) => matches!(error.reason(), Some(Reason::NoUser | Reason::PermissionDenied))
+            .then_some(true),
     }
 }
 
@@ -199,9 +190,7 @@ async fn query_member(
     };
     let (mut result, mut url_error) = (query(&member.client_ur_ls).await, None);
     if let Err(failure) = &result
-        && let Some((endpoint, _)) = endpoints
-            .iter()
-            .find(|(_, header)| is_expected_member(header))
+        && let Some((endpoint, _)) = endpoints.iter().find(|(_, header)| is_expected_member(header))
         && let Ok(report) = query(std::slice::from_ref(endpoint)).await
     {
         url_error = Some(failure.text.clone());
@@ -211,12 +200,7 @@ async fn query_member(
         Ok((status, metrics)) => (Ok(status), metrics),
         Err(failure) => (Err(failure.text), Metrics::default()),
     };
-    Member {
-        member,
-        status,
-        metrics,
-        url_error,
-    }
+    Member { member, status, metrics, url_error }
 }
 
 fn show(
@@ -232,11 +216,7 @@ fn show(
                 json!({"check": check, "problem": problem, "action": action})
             });
             let problems: Vec<_> = problems.collect();
-            let checks = if skipped.is_some() {
-                NEEDS_QUORATE
-            } else {
-                &[]
-            };
+            let checks = if skipped.is_some() { NEEDS_QUORATE } else { &[] };
             let mut report =
                 json!({"problems": problems, "skipped": checks, "skipped_because": skipped});
             if !notes.is_empty() {

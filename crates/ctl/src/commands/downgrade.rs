@@ -37,9 +37,7 @@ impl Downgrade {
         let response = client.write(DowngradeRequest { action, version }).await?;
         print.response(&response, |out| {
             let version = &response.version;
-            out.line(format_args!(
-                "Downgrade {name} success, cluster version {version}"
-            ));
+            out.line(format_args!("Downgrade {name} success, cluster version {version}"));
         })
     }
 }

@@ -122,9 +122,7 @@ impl Du {
 
 fn check_grouping(actual: Grouping, requested: Grouping) -> Result<(), Failure> {
     let text = "this member can only group by prefix: upgrade it, or omit --by";
-    (actual == requested)
-        .then_some(())
-        .ok_or_else(|| Failure::feature(text))
+    (actual == requested).then_some(()).ok_or_else(|| Failure::feature(text))
 }
 
 fn print_usage(context: &Context, response: &UsageResponse) -> Result<(), Failure> {
@@ -134,10 +132,7 @@ fn print_usage(context: &Context, response: &UsageResponse) -> Result<(), Failur
         Grouping::ByNamespace => "NAMESPACE",
     };
     let mut rows = response.groups.clone();
-    rows.push(Usage {
-        name: "(all)".into(),
-        ..response.total.clone().unwrap_or_default()
-    });
+    rows.push(Usage { name: "(all)".into(), ..response.total.clone().unwrap_or_default() });
     context.print.columns(response, &rows, |usage| {
         let size = |bytes: i64| size(bytes.unsigned_abs());
         let name = match &usage.name[..] {
@@ -156,10 +151,7 @@ fn print_usage(context: &Context, response: &UsageResponse) -> Result<(), Failur
 
 fn print_writes(context: &Context, response: &WritesResponse) -> Result<(), Failure> {
     let mut rows = response.groups.clone();
-    rows.push(Writes {
-        name: "(all)".into(),
-        ..response.total.clone().unwrap_or_default()
-    });
+    rows.push(Writes { name: "(all)".into(), ..response.total.clone().unwrap_or_default() });
     // The clocks of members may differ, and a rate over less than a second says nothing.
     let period_ms = response.last_at.saturating_sub(response.first_at);
     context.print.columns(response, &rows, |writes| {
@@ -167,10 +159,6 @@ fn print_writes(context: &Context, response: &WritesResponse) -> Result<(), Fail
             0..1_000 => "-".to_owned(),
             _ => format!("{:.1}", writes.count as f64 * 60e3 / period_ms as f64),
         };
-        vec![
-            ("WRITES", writes.count.to_string()),
-            ("PER MINUTE", rate),
-            ("KEY", key(&writes.name)),
-        ]
+        vec![("WRITES", writes.count.to_string()), ("PER MINUTE", rate), ("KEY", key(&writes.name))]
     })
 }

@@ -100,10 +100,6 @@ fn show(
     let Some(leader) = leader else {
         return Ok(());
     };
-    let response = RangeResponse {
-        header,
-        kvs: vec![leader],
-        ..RangeResponse::default()
-    };
+    let response = RangeResponse { header, kvs: vec![leader], ..RangeResponse::default() };
     get::show(context, &response)
 }

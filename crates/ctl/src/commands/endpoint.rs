@@ -82,9 +82,7 @@ fn show<T: Default>(
             let items: Vec<_> = results.iter().map(json).collect();
             print.line(format_args!("[{}]", items.join(",")))
         }
-        Format::Fields => results
-            .iter()
-            .try_for_each(|result| print.line(fields(result))),
+        Format::Fields => results.iter().try_for_each(|result| print.line(fields(result))),
         _ => print.rows(results, row),
     }
 }
@@ -194,15 +192,11 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
         Err(error) => return Err(error.into()),
     };
     let alarms = alarm::list(&member).await;
-    let alarms = alarms
-        .map_err(|_| Failure::error("Unable to fetch the alarm list"))?
-        .alarms;
+    let alarms = alarms.map_err(|_| Failure::error("Unable to fetch the alarm list"))?.alarms;
     if alarms.is_empty() {
         return Ok(cluster);
     }
-    let names = alarms
-        .iter()
-        .map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
+    let names = alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
     let text = format!("Active Alarm(s): {}", names.collect::<String>());
     Err(Failure::error(text))
 }
@@ -223,10 +217,7 @@ async fn each<R: Unary>(
             Ok(response) => responses.push((endpoint, response)),
             Err(failure) if failure.is_connection() => return Err(failure),
             Err(failure) => {
-                note!(
-                    "Failed to get the {what} of endpoint {endpoint} ({})",
-                    failure.text
-                );
+                note!("Failed to get the {what} of endpoint {endpoint} ({})", failure.text);
                 last_failure = Some(failure);
             }
         }
@@ -259,10 +250,7 @@ async fn status(Context { client, print }: &Context, which: Targets) -> Result<(
 
 fn status_row((endpoint, status): &(String, StatusResponse)) -> Row {
     let id = status.header.map_or(0, |header| header.member_id);
-    let percent_in_use = status
-        .db_size_in_use
-        .saturating_mul(100)
-        .checked_div(status.db_size);
+    let percent_in_use = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size);
     let percent_unused = 100_i64.saturating_sub(percent_in_use.unwrap_or(100));
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     vec![
@@ -301,10 +289,7 @@ fn status_fields(print: Printer, (endpoint, status): &(String, StatusResponse)) 
         ("RaftAppliedIndex", status.raft_applied_index.to_string()),
         ("Errors", format!("[{}]", status.errors.join(" "))),
         ("Endpoint", quoted(endpoint.as_bytes())),
-        (
-            "DowngradeTargetVersion",
-            quoted(downgrade.target_version.as_bytes()),
-        ),
+        ("DowngradeTargetVersion", quoted(downgrade.target_version.as_bytes())),
         ("DowngradeEnabled", downgrade.enabled.to_string()),
     ];
     let lines = lines.map(|(name, value)| format!("\"{name}\" : {value}\n"));

@@ -73,12 +73,10 @@ impl Get {
             return Err(Failure::arguments(text));
         }
         let show = |response: &RangeResponse| {
-            print.response(response, |out| {
-                match (self.count_only, self.print_value_only) {
-                    (true, _) => out.line(response.count),
-                    (false, true) => response.kvs.iter().for_each(|kv| out.value(kv)),
-                    (false, false) => simple(out, response),
-                }
+            print.response(response, |out| match (self.count_only, self.print_value_only) {
+                (true, _) => out.line(response.count),
+                (false, true) => response.kvs.iter().for_each(|kv| out.value(kv)),
+                (false, false) => simple(out, response),
             })
         };
         if let Some(location) = self.backup.location() {
@@ -173,10 +171,7 @@ fn read_backup(backup: &Backup, request: RangeRequest) -> Result<RangeResponse, 
         });
         let pairs = pairs.map(|pair| pair.map(convert::key_value));
         Ok(RangeResponse {
-            header: Some(ResponseHeader {
-                revision: range.revision,
-                ..ResponseHeader::default()
-            }),
+            header: Some(ResponseHeader { revision: range.revision, ..ResponseHeader::default() }),
             kvs: pairs.collect::<Result<_, _>>()?,
             more: found.more,
             count: found.count.cast_signed(),

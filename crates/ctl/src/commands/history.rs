@@ -107,13 +107,8 @@ fn read_backup(
     limit: usize,
 ) -> Result<(HistoryResponse, Vec<Gap>), Failure> {
     let before = Revision::from_wire(before).unwrap_or(Revision::new(i64::MAX.unsigned_abs()));
-    let mut search = Search {
-        key,
-        before,
-        limit,
-        versions: BTreeMap::new(),
-        periods: BTreeMap::new(),
-    };
+    let mut search =
+        Search { key, before, limit, versions: BTreeMap::new(), periods: BTreeMap::new() };
     let (mut last, mut last_gap) = (before.previous(), None);
     loop {
         let end = backup.replay(Moment::Revision(last), &mut |source| {
@@ -130,38 +125,18 @@ fn read_backup(
             break;
         };
         // The key was not written between its oldest known version and this period.
-        last = search
-            .versions
-            .keys()
-            .next()
-            .map_or(start, |oldest| start.min(*oldest));
+        last = search.versions.keys().next().map_or(start, |oldest| start.min(*oldest));
     }
     // Damage before the first period may hide older versions.
-    let oldest = search
-        .periods
-        .keys()
-        .next()
-        .filter(|_| search.versions.len() < limit);
+    let oldest = search.periods.keys().next().filter(|_| search.versions.len() < limit);
     let first_gap = backup.first_damaged().zip(oldest);
-    let first_gap = first_gap
-        .filter(|(first, oldest)| first < oldest)
-        .map(|(first, oldest)| Gap {
-            first_revision: first.to_wire(),
-            last_revision: oldest.previous().to_wire(),
-        });
-    let gaps = first_gap
-        .into_iter()
-        .chain(search.gaps())
-        .chain(last_gap)
-        .collect();
+    let first_gap = first_gap.filter(|(first, oldest)| first < oldest).map(|(first, oldest)| Gap {
+        first_revision: first.to_wire(),
+        last_revision: oldest.previous().to_wire(),
+    });
+    let gaps = first_gap.into_iter().chain(search.gaps()).chain(last_gap).collect();
     let versions = search.versions.into_values().rev().collect();
-    Ok((
-        HistoryResponse {
-            versions,
-            ..HistoryResponse::default()
-        },
-        gaps,
-    ))
+    Ok((HistoryResponse { versions, ..HistoryResponse::default() }, gaps))
 }
 
 /// Collects the newest versions of a key from the states of a backup.
@@ -175,24 +150,13 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn add(
-        &mut self,
-        Source {
-            store,
-            values,
-            oldest,
-        }: Source<'_>,
-    ) -> Result<(), Failure> {
-        for version in store
-            .unpurged_versions(self.key, self.before)
-            .take(self.limit)
-        {
+    fn add(&mut self, Source { store, values, oldest }: Source<'_>) -> Result<(), Failure> {
+        for version in store.unpurged_versions(self.key, self.before).take(self.limit) {
             // A copy has the value of a compacted write, but not its time.
             let known = self.versions.get(&version.revision);
             if known.is_none_or(|known| known.written_at == 0) {
                 let read = quorate_recorder::version(store, self.key, version, values);
-                self.versions
-                    .insert(version.revision, read.map_err(failed)?);
+                self.versions.insert(version.revision, read.map_err(failed)?);
             }
         }
         while self.versions.len() > self.limit {
@@ -211,9 +175,7 @@ impl Search<'_> {
         let oldest = self.versions.keys().next().filter(|_| is_full);
         let (mut gaps, mut end) = (Vec::new(), None::<Revision>);
         for (&first, &last) in &self.periods {
-            let missing = end
-                .map(Revision::next)
-                .filter(|next| *next < first.min(self.before));
+            let missing = end.map(Revision::next).filter(|next| *next < first.min(self.before));
             if let Some(missing) = missing.filter(|_| oldest.is_none_or(|oldest| *oldest < first)) {
                 gaps.push(Gap {
                     first_revision: missing.to_wire(),
@@ -356,10 +318,7 @@ mod tests {
         assert_eq!(changes(b"", b"\x1b[2J"), [r"  +\x1b[2J"]);
         assert_eq!(changes(b"1", b"\xff"), ["  (not text, 1 B)"]);
         let long = "line\n".repeat(41);
-        assert_eq!(
-            changes(b"", long.as_bytes()),
-            ["  (41 lines differ, 205 B)"]
-        );
+        assert_eq!(changes(b"", long.as_bytes()), ["  (41 lines differ, 205 B)"]);
         let longest = vec![b'x'; MAX_COMPARED + 1];
         assert_eq!(changes(b"", &longest), ["  (too long to compare, 66 kB)"]);
     }
@@ -381,10 +340,7 @@ mod tests {
     #[test]
     fn a_secret_is_not_printed_as_text_whatever_it_is_compared_with() {
         let (old, new) = (secret(r#""a":"old""#), secret(r#""a":"new""#));
-        assert_eq!(
-            object_lines(&old, &new),
-            ["  data.a (hidden) → (hidden, changed)"]
-        );
+        assert_eq!(object_lines(&old, &new), ["  data.a (hidden) → (hidden, changed)"]);
         for other in ["", "text", "k8s:enc:aescbc:v1:key:", &old[..old.len() - 1]] {
             for lines in [object_lines(&new, other), object_lines(other, &new)] {
                 let text = lines.concat();
@@ -397,10 +353,7 @@ mod tests {
     fn objects_far_beyond_the_limits_are_cut() {
         let keys = (0..100 * MAX_LINES).map(|number| format!(r#""{number}":"""#));
         let lines = object_lines(&secret(""), &secret(&keys.collect::<Vec<_>>().join(",")));
-        assert_eq!(
-            lines[MAX_LINES..],
-            ["  (and 3960 more lines: see get --decode --rev)"]
-        );
+        assert_eq!(lines[MAX_LINES..], ["  (and 3960 more lines: see get --decode --rev)"]);
         let key = "é".repeat(100 * MAX_LINE_CHARS);
         let lines = object_lines(&secret(""), &secret(&format!(r#""{key}":"""#)));
         assert_eq!(lines[0].chars().count(), MAX_LINE_CHARS + 3);

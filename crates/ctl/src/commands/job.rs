@@ -133,11 +133,7 @@ async fn change(context: &Context, request: ChangeJobRequest) -> Result<(), Fail
 }
 
 fn request(action: Action, id: u64) -> ChangeJobRequest {
-    ChangeJobRequest {
-        action: action.into(),
-        id,
-        ..ChangeJobRequest::default()
-    }
+    ChangeJobRequest { action: action.into(), id, ..ChangeJobRequest::default() }
 }
 
 fn by_id(id: u64) -> JobsRequest {

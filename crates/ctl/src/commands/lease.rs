@@ -100,11 +100,8 @@ async fn time_to_live(
     let (id, ttl, granted) = (lease.id, lease.ttl, lease.granted_ttl);
     if print.format == Format::Json {
         let keys: Vec<_> = lease.keys.iter().map(|key| base64(key)).collect();
-        let keys = if keys.is_empty() {
-            "null".to_owned()
-        } else {
-            format!("[{}]", keys.join(","))
-        };
+        let keys =
+            if keys.is_empty() { "null".to_owned() } else { format!("[{}]", keys.join(",")) };
         let rest = format!(r#""id":{id},"ttl":{ttl},"granted-ttl":{granted},"keys":{keys}"#);
         return print.line(flat_json(lease.header, &rest));
     }

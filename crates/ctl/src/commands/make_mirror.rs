@@ -95,12 +95,7 @@ impl MakeMirror {
             revision => revision,
         };
         let mut watcher = Watcher::new(client);
-        watcher.add(WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            ..Default::default()
-        });
+        watcher.add(WatchCreateRequest { key, range_end, start_revision, ..Default::default() });
         let mut report = interval_at(Instant::now() + REPORT_INTERVAL, REPORT_INTERVAL);
         loop {
             let response = tokio::select! {
@@ -175,10 +170,7 @@ impl MakeMirror {
 fn may_be_too_large(error: &Error) -> bool {
     let was_sent = error.code().is_some();
     was_sent && error.is_temporary()
-        || matches!(
-            error.reason(),
-            Some(Reason::ResponseTooLarge | Reason::TooMuchWork)
-        )
+        || matches!(error.reason(), Some(Reason::ResponseTooLarge | Reason::TooMuchWork))
 }
 
 impl Mirror {
@@ -249,13 +241,10 @@ impl Mirror {
         }
         self.written += self.ops.len() as u64;
         self.bytes = 0;
-        let request = TxnRequest {
-            success: std::mem::take(&mut self.ops),
-            ..TxnRequest::default()
-        };
+        let request =
+            TxnRequest { success: std::mem::take(&mut self.ops), ..TxnRequest::default() };
         self.client.read(request).await?;
-        self.progress
-            .update(|| format!("{} changes written", self.written));
+        self.progress.update(|| format!("{} changes written", self.written));
         Ok(())
     }
 }

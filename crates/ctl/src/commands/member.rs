@@ -58,17 +58,10 @@ impl Member {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Context { client, print } = context;
         match self {
-            Self::Add {
-                name,
-                peer_urls,
-                learner: is_learner,
-            } => {
+            Self::Add { name, peer_urls, learner: is_learner } => {
                 let name = required(name, "member name not provided")?;
                 let peer_ur_ls = check_urls(&peer_urls)?;
-                let request = MemberAddRequest {
-                    peer_ur_ls,
-                    is_learner,
-                };
+                let request = MemberAddRequest { peer_ur_ls, is_learner };
                 add(context, &name, request).await
             }
             Self::List { consistency } => list(context, is_serializable(&consistency)?).await,
@@ -118,9 +111,7 @@ fn select(
         return id;
     }
     // A member that has never started has an empty name.
-    let named = members
-        .iter()
-        .filter(|(_, name)| *name == argument && !name.is_empty());
+    let named = members.iter().filter(|(_, name)| *name == argument && !name.is_empty());
     match named.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
         // The server reports an unknown id.
         [] => id.map_err(|mut failure| {
@@ -129,11 +120,7 @@ fn select(
         }),
         [id] => Ok(id),
         ref ids => {
-            let ids = ids
-                .iter()
-                .map(|id| format!("{id:x}"))
-                .collect::<Vec<_>>()
-                .join(", ");
+            let ids = ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", ");
             let text = format!("several members are named {argument:?}: use one of the IDs {ids}");
             Err(Failure::arguments(text))
         }
@@ -158,9 +145,9 @@ fn check_urls(peer_urls: &[String]) -> Result<Vec<String>, Failure> {
     };
     match peer_urls.iter().find(|url| !is_known(url)) {
         None => Ok(peer_urls),
-        Some(url) => Err(Failure::error(format!(
-            "URL scheme must be http, https, unix, or unixs: {url}"
-        ))),
+        Some(url) => {
+            Err(Failure::error(format!("URL scheme must be http, https, unix, or unixs: {url}")))
+        }
     }
 }
 
@@ -229,13 +216,7 @@ mod tests {
     use super::*;
 
     fn selected(argument: &str) -> Result<u64, String> {
-        let members = [
-            (0xa, "db1"),
-            (0xb, "a"),
-            (0xc, ""),
-            (0xd, "twin"),
-            (0xe, "twin"),
-        ];
+        let members = [(0xa, "db1"), (0xb, "a"), (0xc, ""), (0xd, "twin"), (0xe, "twin")];
         select(&members, argument, parse(argument)).map_err(|failure| failure.text)
     }
 
@@ -254,20 +235,8 @@ mod tests {
 
     #[test]
     fn empty_unknown_and_ambiguous_names_select_no_member() {
-        assert!(
-            selected("")
-                .unwrap_err()
-                .contains("no member has this name")
-        );
-        assert!(
-            selected("m9")
-                .unwrap_err()
-                .contains("no member has this name")
-        );
-        assert!(
-            selected("twin")
-                .unwrap_err()
-                .ends_with("use one of the IDs d, e")
-        );
+        assert!(selected("").unwrap_err().contains("no member has this name"));
+        assert!(selected("m9").unwrap_err().contains("no member has this name"));
+        assert!(selected("twin").unwrap_err().ends_with("use one of the IDs d, e"));
     }
 }

@@ -22,10 +22,7 @@ impl MoveLeader {
             let status = member.read(StatusRequest {}).await?;
             let leader = status.leader;
             // Only the leader accepts the request.
-            if status
-                .header
-                .is_some_and(|header| header.member_id == leader)
-            {
+            if status.header.is_some_and(|header| header.member_id == leader) {
                 let response = member.write(MoveLeaderRequest { target_id }).await?;
                 let text = format!("Leadership transferred from {leader:x} to {target_id:x}");
                 return context.print.response(&response, |out| out.line(text));

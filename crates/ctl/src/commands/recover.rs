@@ -64,12 +64,7 @@ pub(crate) struct Recover {
     ///
     /// Includes the release history and any of the release's objects that are outside its
     /// namespace.
-    #[arg(
-        long,
-        value_name = "NAME",
-        conflicts_with = "objects",
-        requires = "namespace"
-    )]
+    #[arg(long, value_name = "NAME", conflicts_with = "objects", requires = "namespace")]
     release: Option<String>,
     /// Recover objects as of this time, even if not deleted.
     #[arg(long, value_name = MOMENT, value_parser = moment)]
@@ -146,10 +141,7 @@ impl Recover {
         let objects = words.and_then(|words| ObjectPattern::parse_all(&words));
         let usage =
             "specify objects as RESOURCE/NAME, such as `deployment/web service/web -n shop`";
-        let keyring = self
-            .encryption_provider_config
-            .as_deref()
-            .map(Keyring::read);
+        let keyring = self.encryption_provider_config.as_deref().map(Keyring::read);
         Ok(Search {
             request: RecoverRequest {
                 keys,
@@ -177,10 +169,7 @@ impl Recover {
             return from_backup::read(context, location, |backup| search.in_backup(backup)).await;
         }
         let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
-        let context = Context {
-            client,
-            print: context.print,
-        };
+        let context = Context { client, print: context.print };
         // If the request says it all, the member searches without sending its history.
         if search.query.is_empty() && self.encryption_provider_config.is_none() {
             return Ok((context.inspect(search.request).await?, Vec::new(), None));
@@ -221,9 +210,7 @@ impl Recover {
         };
         let errors = response.notes.iter().filter(|note| note.is_error).count();
         match (response.objects, errors) {
-            (_, 1..) => Err(failed(format!(
-                "objects that cannot be recovered: {errors}"
-            ))),
+            (_, 1..) => Err(failed(format!("objects that cannot be recovered: {errors}"))),
             (0, _) if response.notes.is_empty() => {
                 Err(failed(format!("no objects found: {advice}")))
             }
@@ -284,13 +271,12 @@ impl Recover {
         }
         // A closed pipe is no reason to stop halfway.
         let mut report = |line| drop(print.line(line));
-        plan.execute(&mut self.kubectl, &mut report)
-            .map_err(interrupted)?;
+        plan.execute(&mut self.kubectl, &mut report).map_err(interrupted)?;
         match plan.pending() + plan.blocked() {
             0 => completeness,
-            count => Err(failed(format!(
-                "objects not recovered: {count}. Fix the cause and {REPEAT}"
-            ))),
+            count => {
+                Err(failed(format!("objects not recovered: {count}. Fix the cause and {REPEAT}")))
+            }
         }
     }
 }

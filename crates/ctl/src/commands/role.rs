@@ -81,11 +81,7 @@ impl Role {
                 let range = display(keys.keys[0].as_bytes(), &range_end);
                 let start = format!("Permission of {what} ");
                 let end = format!(" is revoked from role {role}");
-                let request = AuthRoleRevokePermissionRequest {
-                    role,
-                    key,
-                    range_end,
-                };
+                let request = AuthRoleRevokePermissionRequest { role, key, range_end };
                 let response = context.client.write(request).await?;
                 context.print.response(&response, |out| {
                     out.byte_line(&[start.as_bytes(), &range, end.as_bytes()]);
@@ -118,11 +114,7 @@ fn permission(kind: &str, keys: &Keys) -> Result<Permission, Failure> {
         }
     };
     let (key, range_end) = range(keys)?;
-    Ok(Permission {
-        perm_type: perm_type.into(),
-        key,
-        range_end,
-    })
+    Ok(Permission { perm_type: perm_type.into(), key, range_end })
 }
 
 /// `a`, `[a, c)` or `[a, <open ended>`.

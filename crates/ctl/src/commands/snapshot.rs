@@ -77,11 +77,7 @@ impl Snapshot {
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Save {
-            file,
-            default_store,
-        } = self
-        else {
+        let Self::Save { file, default_store } = self else {
             unreachable!("the other commands run locally")
         };
         let file = required(file, "snapshot save expects one argument <filename>")?;

@@ -87,20 +87,12 @@ impl Tenant {
             }
             Self::Show { name } => {
                 let response = context.inspect(named(name)?).await?;
-                let texts = response
-                    .tenants
-                    .iter()
-                    .map(|tenant| describe(tenant, &response.domain));
+                let texts =
+                    response.tenants.iter().map(|tenant| describe(tenant, &response.domain));
                 let text: String = texts.collect();
-                context
-                    .print
-                    .response(&response, |out| out.line(text.trim_end()))
+                context.print.response(&response, |out| out.line(text.trim_end()))
             }
-            Self::Set {
-                name,
-                settings,
-                suspended,
-            } => {
+            Self::Set { name, settings, suspended } => {
                 let mut request = settings.request(Action::Set, &name);
                 request.set_status(match suspended {
                     None => Status::Unchanged,
@@ -112,9 +104,7 @@ impl Tenant {
                         "nothing to set: see `quoratectl tenant set --help`",
                     ));
                 }
-                context
-                    .write(request, &format!("Tenant {name} updated"))
-                    .await
+                context.write(request, &format!("Tenant {name} updated")).await
             }
             Self::Delete { name, force } => delete(context, name, force).await,
             Self::Restore(restore) => restore.run(context).await,
@@ -145,10 +135,7 @@ async fn find(context: &Context, name: String) -> Result<(inspect::Tenant, Strin
 }
 
 async fn create(context: &Context, name: &str, settings: &Settings) -> Result<(), Failure> {
-    let response = context
-        .client
-        .write(settings.request(Action::Create, name))
-        .await?;
+    let response = context.client.write(settings.request(Action::Create, name)).await?;
     let text = format!("Tenant {name} created with ID {:x}", response.id);
     context.print.response(&response, |out| out.line(text))?;
     if settings.open != Some(true) {
@@ -166,10 +153,8 @@ async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
     // Nothing is changed unless the whole file is valid.
     let requests = settings::parse_file(&text).map_err(|error| invalid(&error))?;
     let existing = context.inspect(TenantsRequest::default()).await?.tenants;
-    let existing: BTreeMap<_, _> = existing
-        .iter()
-        .map(|tenant| (tenant.name.as_str(), tenant))
-        .collect();
+    let existing: BTreeMap<_, _> =
+        existing.iter().map(|tenant| (tenant.name.as_str(), tenant)).collect();
     for mut request in requests {
         let (name, is_open) = (request.name.clone(), request.openness() == Openness::Open);
         let done = match existing.get(name.as_str()) {
@@ -219,17 +204,7 @@ async fn write_with_retries(
 }
 
 async fn delete(context: &Context, name: String, force: bool) -> Result<(), Failure> {
-    let (
-        inspect::Tenant {
-            id,
-            name,
-            keys,
-            status,
-            job,
-            ..
-        },
-        _,
-    ) = find(context, name).await?;
+    let (inspect::Tenant { id, name, keys, status, job, .. }, _) = find(context, name).await?;
     if keys > 0 && !force && status != Status::Moved as i32 {
         return Err(Failure::error(format!(
             "tenant {name} has {keys} keys: add --force to delete it anyway"
@@ -246,12 +221,8 @@ async fn delete(context: &Context, name: String, force: bool) -> Result<(), Fail
         }
     }
     let text = format!("Tenant {name} deleted");
-    let request = ChangeTenantRequest {
-        action: Action::Delete.into(),
-        name,
-        id,
-        ..Default::default()
-    };
+    let request =
+        ChangeTenantRequest { action: Action::Delete.into(), name, id, ..Default::default() };
     context.write(request, &text).await
 }
 
@@ -295,9 +266,7 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
     }
     let load = tenant.load.unwrap_or_default();
     let row = |limit: &inspect::TenantLimit| {
-        let known = Limit::ALL
-            .into_iter()
-            .find(|kind| kind.name() == limit.name);
+        let known = Limit::ALL.into_iter().find(|kind| kind.name() == limit.name);
         let used = known.and_then(|known| match known {
             Limit::QuotaBytes => Some(tenant.bytes),
             Limit::HistoryBytes => Some(tenant.history_bytes),
@@ -309,11 +278,7 @@ fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
             Limit::KeysPerWrite | Limit::LogBytesPerSecond => None,
         });
         let number = |value: u64| {
-            if limit.name.contains("bytes") {
-                size(value)
-            } else {
-                value.to_string()
-            }
+            if limit.name.contains("bytes") { size(value) } else { value.to_string() }
         };
         let value = Some(limit.value).filter(|value| *value > 0);
         vec![

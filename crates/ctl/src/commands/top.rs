@@ -100,11 +100,8 @@ impl Top {
     }
 
     async fn sample(&self, context: &Context, since_revision: i64) -> Result<Sample, Failure> {
-        let request = ActivityRequest {
-            clients: CLIENTS,
-            methods: true,
-            ..ActivityRequest::default()
-        };
+        let request =
+            ActivityRequest { clients: CLIENTS, methods: true, ..ActivityRequest::default() };
         let members = context.inspect(request).await?.members;
         let taken = Instant::now();
         let request = WritesRequest {
@@ -125,11 +122,7 @@ impl Top {
 
 /// The rates of a member's clients.
 fn busy(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Busy> {
-    let known: BTreeMap<_, _> = before
-        .clients
-        .iter()
-        .map(|client| (client.id, client))
-        .collect();
+    let known: BTreeMap<_, _> = before.clients.iter().map(|client| (client.id, client)).collect();
     let clients = now.clients.iter().map(|client| {
         let before = known.get(&client.id);
         let rate = |count: fn(&Client) -> u64| {
@@ -178,15 +171,9 @@ fn p99_s(before: &MethodCalls, now: &MethodCalls) -> Option<f64> {
 
 impl Rates {
     fn between(before: &Sample, now: &Sample, limit: usize) -> Self {
-        let mut rates = Self {
-            revision: now.revision,
-            ..Self::default()
-        };
+        let mut rates = Self { revision: now.revision, ..Self::default() };
         for member in &now.members {
-            rates.add(
-                before.members.iter().find(|past| past.id == member.id),
-                member,
-            );
+            rates.add(before.members.iter().find(|past| past.id == member.id), member);
         }
         rates.requests.sort_by(|a, b| b.per_s.total_cmp(&a.per_s));
         let busiest = &mut rates.busiest;
@@ -336,10 +323,8 @@ mod tests {
 
     #[test]
     fn a_member_without_two_samples_of_one_run_has_no_rates() {
-        let down = MemberActivity {
-            error: "did not respond".to_owned(),
-            ..MemberActivity::default()
-        };
+        let down =
+            MemberActivity { error: "did not respond".to_owned(), ..MemberActivity::default() };
         let (older, now) = (member(9_000, 1, 0), member(1_000, 50, 0));
         let mut rates = Rates::default();
         for before in [None, Some(&down), Some(&older)] {

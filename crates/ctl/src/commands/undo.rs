@@ -144,10 +144,7 @@ impl Undo {
     }
 
     fn show(&self, out: &mut Text, found: &UndoResponse) {
-        found
-            .keys
-            .iter()
-            .for_each(|difference| show(out, difference));
+        found.keys.iter().for_each(|difference| show(out, difference));
         let all = found.restored + found.deleted + found.left_out;
         let more = all - found.keys.len() as i64;
         if more > 0 {

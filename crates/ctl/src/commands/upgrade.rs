@@ -25,12 +25,7 @@ pub(crate) struct Release {
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
 const RELEASES: &[Release] = &[
-    Release {
-        version: "0.1.0",
-        format: 3,
-        features: "any feature",
-        backup_format: 1,
-    },
+    Release { version: "0.1.0", format: 3, features: "any feature", backup_format: 1 },
     Release {
         version: "0.2.0-dev",
         format: 5,
@@ -55,11 +50,7 @@ pub(crate) enum Upgrade {
 
 fn release(version: &str) -> Result<Release, String> {
     find(RELEASES, version.trim_start_matches('v')).ok_or_else(|| {
-        let known = RELEASES
-            .iter()
-            .map(|release| release.version)
-            .collect::<Vec<_>>()
-            .join(", ");
+        let known = RELEASES.iter().map(|release| release.version).collect::<Vec<_>>().join(", ");
         format!("known versions are {known}; for a newer version, use that version's quoratectl")
     })
 }
@@ -67,10 +58,7 @@ fn release(version: &str) -> Result<Release, String> {
 /// Finds a version, ignoring build metadata (`+...`) as semantic versioning does.
 fn find(releases: &[Release], version: &str) -> Option<Release> {
     let version = version.split('+').next()?;
-    releases
-        .iter()
-        .copied()
-        .find(|release| release.version == version)
+    releases.iter().copied().find(|release| release.version == version)
 }
 
 impl Upgrade {
@@ -90,9 +78,7 @@ impl Upgrade {
             }
             Format::Simple if !obstacles.is_empty() => format!(
                 "not safe to switch to {version} now:\n  {}",
-                [obstacles.as_slice(), warning.as_slice()]
-                    .concat()
-                    .join("\n  ")
+                [obstacles.as_slice(), warning.as_slice()].concat().join("\n  ")
             ),
             Format::Simple if order.is_empty() => format!("all members run {version}"),
             Format::Simple => format!(
@@ -108,20 +94,14 @@ impl Upgrade {
 
 /// The release that a member runs; `None` for etcd and for later versions.
 fn running(releases: &[Release], member: &Member) -> Option<Release> {
-    let (version, _) = member
-        .metrics
-        .by("quorate_build_info", "version")
-        .pop_first()?;
+    let (version, _) = member.metrics.by("quorate_build_info", "version").pop_first()?;
     find(releases, version)
 }
 
 fn obstacles(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String> {
     let findings = cluster.check_before_restart().into_iter();
     let findings = findings.map(|found| format!("{}: {}", found.problem, found.action));
-    let responding = cluster
-        .members
-        .iter()
-        .filter(|member| member.status.is_ok());
+    let responding = cluster.members.iter().filter(|member| member.status.is_ok());
     let unfit = responding.filter_map(|member| {
         let name = member.name();
         let Some(running) = running(releases, member) else {
@@ -162,14 +142,9 @@ fn notes(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String
         .map(|release| release.format)
         .min()
         .unwrap_or(target.format);
-    let newer = releases
-        .iter()
-        .filter(|release| (oldest + 1..=target.format).contains(&release.format));
-    let back = match newer
-        .map(|release| release.features)
-        .collect::<Vec<_>>()
-        .join(", ")
-    {
+    let newer =
+        releases.iter().filter(|release| (oldest + 1..=target.format).contains(&release.format));
+    let back = match newer.map(|release| release.features).collect::<Vec<_>>().join(", ") {
         features if features.is_empty() => "you can roll back at any time".to_owned(),
         features => format!(
             "you can roll back until all members are upgraded and the cluster uses {features}"
@@ -224,18 +199,8 @@ mod tests {
 
     /// Two releases with different formats.
     const TWO: &[Release] = &[
-        Release {
-            version: "1.0.0",
-            format: 1,
-            features: "keys",
-            backup_format: 1,
-        },
-        Release {
-            version: "2.0.0",
-            format: 3,
-            features: "users",
-            backup_format: 2,
-        },
+        Release { version: "1.0.0", format: 1, features: "keys", backup_format: 1 },
+        Release { version: "2.0.0", format: 3, features: "users", backup_format: 2 },
     ];
     const OLD: &str = "quorate_build_info{version=\"1.0.0+local\"} 1";
 
@@ -247,15 +212,8 @@ mod tests {
     fn cluster(metrics: &[&str]) -> Cluster {
         let member = |(id, metrics): (u64, &&str)| Member {
             url_error: None,
-            member: etcdserverpb::Member {
-                id,
-                name: format!("m{id}"),
-                ..Default::default()
-            },
-            status: Ok(StatusResponse {
-                leader: 1,
-                ..Default::default()
-            }),
+            member: etcdserverpb::Member { id, name: format!("m{id}"), ..Default::default() },
+            status: Ok(StatusResponse { leader: 1, ..Default::default() }),
             metrics: Metrics::parse(metrics),
         };
         Cluster {
@@ -308,10 +266,7 @@ mod tests {
     #[test]
     fn a_mixed_cluster_can_be_upgraded_or_downgraded() {
         let mixed = cluster(&[OLD, &new(1), OLD]);
-        assert!(
-            TWO.iter()
-                .all(|target| obstacles(TWO, &mixed, *target).is_empty())
-        );
+        assert!(TWO.iter().all(|target| obstacles(TWO, &mixed, *target).is_empty()));
         assert_eq!(order(TWO, &mixed, TWO[1]), ["m3", "m1"]);
         assert_eq!(order(TWO, &mixed, TWO[0]), ["m2"]);
         assert!(notes(TWO, &mixed, TWO[1])[1].contains("uses users"));
@@ -324,12 +279,9 @@ mod tests {
         cluster.members[2].status = Err("refused".to_owned());
         cluster.members[0].status.as_mut().unwrap().raft_index = 1_000_000;
         let found = obstacles(TWO, &cluster, TWO[0]).join("\n");
-        for text in [
-            "data on m1",
-            "m2 is running an unknown",
-            "m3 is not responding",
-            "m4 is catching up",
-        ] {
+        for text in
+            ["data on m1", "m2 is running an unknown", "m3 is not responding", "m4 is catching up"]
+        {
             assert!(found.contains(text), "{found}");
         }
     }

@@ -50,26 +50,15 @@ pub(crate) enum User {
         interactive: bool,
     },
     /// Grant a role to a user.
-    GrantRole {
-        name: Option<String>,
-        role: Option<String>,
-    },
+    GrantRole { name: Option<String>, role: Option<String> },
     /// Revoke a role from a user.
-    RevokeRole {
-        name: Option<String>,
-        role: Option<String>,
-    },
+    RevokeRole { name: Option<String>, role: Option<String> },
 }
 
 impl User {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
-            Self::Add {
-                name,
-                new_user_password,
-                no_password,
-                interactive,
-            } => {
+            Self::Add { name, new_user_password, no_password, interactive } => {
                 let name = named("user", name, "add")?;
                 let request = new_user(name, new_user_password, no_password, interactive)?;
                 let text = format!("User {} created", request.name);

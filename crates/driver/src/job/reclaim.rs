@@ -27,11 +27,7 @@ impl Relocation {
     ) -> (Self, LogRequest) {
         let (values, copies) = values.into_iter().unzip();
         let (response, locations) = channel();
-        let relocation = Self {
-            values,
-            locations,
-            hold: state.hold(HoldPurpose::Relocation),
-        };
+        let relocation = Self { values, locations, hold: state.hold(HoldPurpose::Relocation) };
         (relocation, LogRequest::Copy(copies, response))
     }
 
@@ -55,13 +51,7 @@ pub(crate) struct ReclaimJob {
 
 impl ReclaimJob {
     pub(crate) fn new(round: Reclaim, chunks: Chunks) -> Self {
-        Self {
-            round,
-            chunks,
-            has_more: true,
-            corrupt: Vec::new(),
-            relocation: None,
-        }
+        Self { round, chunks, has_more: true, corrupt: Vec::new(), relocation: None }
     }
 
     pub(crate) fn step(

@@ -45,11 +45,7 @@ impl<D: Disk> SaveJob<D> {
         received: Option<&StateMachine>,
         is_cancelled: bool,
     ) -> ControlFlow<Result<Checkpoint, LogError>, bool> {
-        let result = if is_cancelled {
-            Err(CANCELLED)
-        } else {
-            self.advance(worker, received)
-        };
+        let result = if is_cancelled { Err(CANCELLED) } else { self.advance(worker, received) };
         match result {
             Ok(flow) => flow.map_break(Ok),
             Err(error) => {

@@ -18,12 +18,7 @@ pub(crate) struct SendJob {
 
 impl SendJob {
     pub(crate) fn new(sending: Sending, chunks: Chunks) -> Self {
-        Self {
-            sending: Some(sending),
-            chunks,
-            has_sent_head: false,
-            frame: Vec::new(),
-        }
+        Self { sending: Some(sending), chunks, has_sent_head: false, frame: Vec::new() }
     }
 
     pub(crate) fn step(

@@ -82,10 +82,7 @@ impl BucketSizes {
     fn finish(self) -> Tree {
         let mut levels = vec![self.0.finish()];
         while let Some(below) = levels.last().filter(|level| level.len() > 1) {
-            let mut level = Level {
-                is_branch: true,
-                ..Level::default()
-            };
+            let mut level = Level { is_branch: true, ..Level::default() };
             for page in below {
                 level.add(page.key_bytes as usize, 0);
             }
@@ -145,12 +142,7 @@ impl Layout {
         });
         let buckets = buckets.collect();
         let root = root.finish();
-        Self {
-            buckets,
-            root_page: root.root(pages),
-            pages: pages + root.pages(),
-            root,
-        }
+        Self { buckets, root_page: root.root(pages), pages: pages + root.pages(), root }
     }
 
     /// The file's length.

@@ -51,9 +51,8 @@ impl ReadAt for Vec<u8> {
     }
 
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        let found = usize::try_from(offset)
-            .ok()
-            .and_then(|start| self.get(start..)?.get(..into.len()));
+        let found =
+            usize::try_from(offset).ok().and_then(|start| self.get(start..)?.get(..into.len()));
         into.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -247,10 +246,7 @@ impl<S: ReadAt> Items<'_, S> {
     ///
     /// # Errors
     /// [`ReadError`] for a corrupt page. The iterator must not be used after that.
-    #[expect(
-        clippy::should_implement_trait,
-        reason = "an item borrows from the iterator"
-    )]
+    #[expect(clippy::should_implement_trait, reason = "an item borrows from the iterator")]
     pub fn next(&mut self) -> Result<Option<Item<'_>>, ReadError> {
         loop {
             let depth = self.levels.len();
@@ -281,10 +277,7 @@ impl<S: ReadAt> Items<'_, S> {
         }
         let page = self.levels.last().expect("the loop found an element");
         let item = page.item(page.next - 1)?;
-        let corrupt = |what| ReadError::Page {
-            page: page.id,
-            what,
-        };
+        let corrupt = |what| ReadError::Page { page: page.id, what };
         if self.last.as_deref().is_some_and(|last| last >= item.key) {
             return Err(corrupt("keys are out of order"));
         }
@@ -320,21 +313,12 @@ impl Page {
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
             return Err(corrupt("too many elements"));
         }
-        Ok(Self {
-            id,
-            flags: header.flags,
-            bytes: bytes.into(),
-            count,
-            next: 0,
-        })
+        Ok(Self { id, flags: header.flags, bytes: bytes.into(), count, next: 0 })
     }
 
     fn misplaced_element(&self) -> ReadError {
         let what = "an element is outside the page";
-        ReadError::Page {
-            page: self.id,
-            what,
-        }
+        ReadError::Page { page: self.id, what }
     }
 
     fn child(&self, number: usize) -> Result<u64, ReadError> {
@@ -387,9 +371,7 @@ fn newest_meta<S: ReadAt>(source: &S, bytes: u64) -> Result<Meta, ReadError> {
         }
     }
     let newest = first.into_iter().chain(second);
-    newest
-        .max_by_key(|meta| meta.transaction)
-        .ok_or(ReadError::NoMeta)
+    newest.max_by_key(|meta| meta.transaction).ok_or(ReadError::NoMeta)
 }
 
 fn is_page_size(bytes: u32) -> bool {

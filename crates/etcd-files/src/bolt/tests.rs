@@ -113,10 +113,7 @@ fn a_database_written_by_etcd_is_read() {
         ("members_removed", 0),
         ("meta", 3),
     ];
-    assert_eq!(
-        names,
-        expected.map(|(name, count)| (name.to_owned(), count))
-    );
+    assert_eq!(names, expected.map(|(name, count)| (name.to_owned(), count)));
 }
 
 #[test]
@@ -133,11 +130,7 @@ fn corrupt_bytes_are_refused_or_harmless() {
             for _ in 0..=rng.below(3) {
                 let at = rng.below(bytes.len() as u64) as usize;
                 // Half of the changes hit headers and elements.
-                let at = if rng.below(2) == 0 {
-                    at & !0xFFF | at & 0x3F
-                } else {
-                    at
-                };
+                let at = if rng.below(2) == 0 { at & !0xFFF | at & 0x3F } else { at };
                 bytes[at] = rng.below(256) as u8;
             }
             if rng.below(4) == 0 {
@@ -151,9 +144,7 @@ fn corrupt_bytes_are_refused_or_harmless() {
 
 #[test]
 fn errors_name_the_page_and_the_kind_of_corruption() {
-    let items: KeyValues = (0..500_u32)
-        .map(|n| (n.to_be_bytes().to_vec(), vec![3; 50]))
-        .collect();
+    let items: KeyValues = (0..500_u32).map(|n| (n.to_be_bytes().to_vec(), vec![3; 50])).collect();
     let intact = written(&[(b"a", items)]);
     let pages = intact.len() / 4096;
     let (bucket_root, root) = (pages - 2, pages - 1);
@@ -173,30 +164,12 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
             "the file is truncated: found 20480 of ",
         ),
         (&|bytes| bytes[..8192].fill(0), "not a bbolt file"),
-        (
-            &|bytes| bytes[page(3, 0)] ^= 1,
-            "page 3 is corrupt: page number mismatch",
-        ),
-        (
-            &|bytes| bytes[page(3, 10)] = 255,
-            "page 3 is corrupt: an element is outside",
-        ),
-        (
-            &|bytes| bytes[page(3, 11)] = 255,
-            "page 3 is corrupt: too many elements",
-        ),
-        (
-            &|bytes| bytes[page(3, 15)] = 255,
-            "page 3 is corrupt: it is too long",
-        ),
-        (
-            &|bytes| bytes[page(3, 8)] = 4,
-            "page 3 is corrupt: not a branch or leaf",
-        ),
-        (
-            &|bytes| bytes[page(3, 10)] = 0,
-            "is corrupt: a child page is empty",
-        ),
+        (&|bytes| bytes[page(3, 0)] ^= 1, "page 3 is corrupt: page number mismatch"),
+        (&|bytes| bytes[page(3, 10)] = 255, "page 3 is corrupt: an element is outside"),
+        (&|bytes| bytes[page(3, 11)] = 255, "page 3 is corrupt: too many elements"),
+        (&|bytes| bytes[page(3, 15)] = 255, "page 3 is corrupt: it is too long"),
+        (&|bytes| bytes[page(3, 8)] = 4, "page 3 is corrupt: not a branch or leaf"),
+        (&|bytes| bytes[page(3, 10)] = 0, "is corrupt: a child page is empty"),
         (
             // The second child is the first again.
             &|bytes| {
@@ -216,10 +189,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
             },
             "is corrupt: the tree is too deep",
         ),
-        (
-            &|bytes| bytes[page(root, 16)] = 0,
-            "is corrupt: an item is not a bucket",
-        ),
+        (&|bytes| bytes[page(root, 16)] = 0, "is corrupt: an item is not a bucket"),
         (
             &|bytes| bytes[page(bucket_root, 24)] = 255,
             "page 255 is corrupt: page number out of range",

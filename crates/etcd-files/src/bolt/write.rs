@@ -117,8 +117,7 @@ impl<W: Write> PageWriter<W> {
         self.out.write_all(body)?;
         let mut pieces = (0..zeros).step_by(PAGE_BYTES);
         pieces.try_for_each(|done| {
-            self.out
-                .write_all(&[0; PAGE_BYTES][..PAGE_BYTES.min(zeros - done)])
+            self.out.write_all(&[0; PAGE_BYTES][..PAGE_BYTES.min(zeros - done)])
         })
     }
 

@@ -23,12 +23,7 @@ pub(super) struct Keys<D> {
 
 impl<D: Disk> Keys<D> {
     pub(super) fn new(journal: Journal<D>) -> Self {
-        Self {
-            journal,
-            versions: BTreeMap::new(),
-            buffer: Vec::new(),
-            buffered_bytes: 0,
-        }
+        Self { journal, versions: BTreeMap::new(), buffer: Vec::new(), buffered_bytes: 0 }
     }
 
     /// Adds the next version of a key. It counts after [`Self::flush`].
@@ -51,9 +46,7 @@ impl<D: Disk> Keys<D> {
     pub(super) fn flush(&mut self) -> Result<(), LogError> {
         let rows = std::mem::take(&mut self.buffer);
         self.buffered_bytes = 0;
-        let long = rows
-            .iter()
-            .filter(|row| InlineValue::new(&row.value).is_none());
+        let long = rows.iter().filter(|row| InlineValue::new(&row.value).is_none());
         let records = long.map(|row| CopiedValue {
             store: 0,
             key: row.key.clone(),
@@ -72,10 +65,7 @@ impl<D: Disk> Keys<D> {
                     Value::Logged(ValueAt::of(at.segment, at.offset, &row.value))
                 }
             };
-            let version = KeyVersion {
-                value,
-                ..row.version
-            };
+            let version = KeyVersion { value, ..row.version };
             self.push(&row.key, version);
         }
         Ok(())
@@ -100,8 +90,6 @@ impl<D: Disk> Keys<D> {
             let lease = last.expiry.lease();
             lease != 0 && !exists(lease)
         };
-        last.filter(is_orphan)
-            .map(|last| last.expiry = Expiry::NONE)
-            .count()
+        last.filter(is_orphan).map(|last| last.expiry = Expiry::NONE).count()
     }
 }

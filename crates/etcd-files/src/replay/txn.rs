@@ -81,10 +81,8 @@ impl Pending<'_> {
     /// Returns false if the put is refused. etcd never lets a transaction put a key twice, so an
     /// earlier write of the key is a deletion.
     fn put(&mut self, put: &Put) -> Result<bool, ValueError> {
-        let previous = self
-            .store
-            .live_version(&put.key)
-            .filter(|_| !self.writes.contains_key(&put.key));
+        let previous =
+            self.store.live_version(&put.key).filter(|_| !self.writes.contains_key(&put.key));
         let (mut value, mut lease) = (put.value.clone(), put.lease);
         match previous {
             _ if lease != 0 && !self.store.leases().contains_key(&lease) => return Ok(false),
@@ -115,9 +113,7 @@ impl Pending<'_> {
         let stored = stored.map(|row| Bytes::copy_from_slice(row.key));
         let unchanged = stored.filter(|key| !self.writes.contains_key(key));
         let puts = self.writes.values().filter(|write| write.version > 0);
-        let puts = puts
-            .map(|write| write.key.clone())
-            .filter(|key| range.contains(key));
+        let puts = puts.map(|write| write.key.clone()).filter(|key| range.contains(key));
         let mut keys: Vec<_> = unchanged.chain(puts).collect();
         keys.sort_unstable();
         for key in keys {

@@ -24,10 +24,7 @@ fn imported(case: &Case, name: &str, v2_prefix: Option<&str>) -> Imported {
 fn the_log_of_a_killed_etcd_is_replayed() {
     let case = Case::new();
     let notes = imported(&case, "v3", Some("")).notes;
-    assert!(
-        notes[0].contains("entries from etcd's log that were not in"),
-        "{notes:?}"
-    );
+    assert!(notes[0].contains("entries from etcd's log that were not in"), "{notes:?}");
     let (state_machine, values) = case.opened().unwrap();
     let store = state_machine.default_store();
     assert_eq!((store.revision().get(), store.compacted()), (10, 4));
@@ -35,18 +32,9 @@ fn the_log_of_a_killed_etcd_is_replayed() {
     let before = [format!("a={long} 2/3/2 0"), "b=2 4/4/1 0".to_owned()];
     assert_eq!(keys_at(store, &values, 4), before);
     // The lease 600 was revoked, and the user al may write p* only.
-    let last = [
-        "a=swapped 2/6/3 0",
-        "c=3 6/6/1 0",
-        "l=5 7/7/1 1f4",
-        "p1=7 10/10/1 0",
-    ];
+    let last = ["a=swapped 2/6/3 0", "c=3 6/6/1 0", "l=5 7/7/1 1f4", "p1=7 10/10/1 0"];
     assert_eq!(keys_at(store, &values, 10), last);
-    let leases: Vec<_> = store
-        .leases()
-        .iter()
-        .map(|(id, lease)| (*id, lease.ttl_s))
-        .collect();
+    let leases: Vec<_> = store.leases().iter().map(|(id, lease)| (*id, lease.ttl_s)).collect();
     assert_eq!(leases, [(500, 500)]);
     let auth = store.auth();
     assert!(auth.is_enabled());
@@ -87,14 +75,8 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
     };
     assert_eq!(left_s("/a"), None);
     assert!((4_980..5_000).contains(&left_s("/d/x").unwrap()));
-    assert!(
-        (5_980..6_000).contains(&left_s("/e").unwrap()),
-        "an empty directory"
-    );
-    let read = Access {
-        read: true,
-        write: false,
-    };
+    assert!((5_980..6_000).contains(&left_s("/e").unwrap()), "an empty directory");
+    let read = Access { read: true, write: false };
     let guest = Role::from([(KeyRange::from_parts("/".into(), "0".into()), read)]);
     assert_eq!(store.auth().roles()["guest"], guest);
     assert!(store.auth().is_enabled() && store.auth().users().contains_key("root"));
@@ -108,20 +90,9 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     let store = state_machine.default_store();
     assert!(store.live_version(b"/from/v2/a").is_some() && store.live_version(b"/a").is_none());
     let view = View::new(store, store.revision());
-    let entries: Vec<_> = view
-        .entries_below(b"")
-        .map(|(path, _)| path.escape_ascii().to_string())
-        .collect();
-    assert_eq!(
-        entries,
-        [
-            "/from",
-            "/from/v2",
-            "/from/v2/d",
-            "/from/v2/e",
-            "/from/v2/q"
-        ]
-    );
+    let entries: Vec<_> =
+        view.entries_below(b"").map(|(path, _)| path.escape_ascii().to_string()).collect();
+    assert_eq!(entries, ["/from", "/from/v2", "/from/v2/d", "/from/v2/e", "/from/v2/q"]);
 
     let case = Case::new();
     imported(&case, "v2", None);
@@ -134,11 +105,7 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
 #[test]
 fn a_directory_without_a_log_or_with_a_running_etcd_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let refused = || {
-        DataDir::open(dir.path(), None, None)
-            .map(|_| ())
-            .unwrap_err()
-    };
+    let refused = || DataDir::open(dir.path(), None, None).map(|_| ()).unwrap_err();
     assert!(matches!(refused(), DataDirError::NoDatabase(_)));
     let snap = dir.path().join("member/snap");
     std::fs::create_dir_all(&snap).unwrap();

@@ -136,15 +136,7 @@ pub(super) fn directory(
 /// Reads a node's expiration. One before [`FIRST_EXPIRATION_NS`] means never.
 fn deadline(text: &str) -> Result<Option<Deadline>, prost_types::TimestampError> {
     let time: prost_types::Timestamp = text.parse()?;
-    let ns = time
-        .seconds
-        .saturating_mul(SECOND_NS as i64)
-        .saturating_add(time.nanos.into());
-    let ns = Some(ns)
-        .filter(|ns| *ns >= FIRST_EXPIRATION_NS)
-        .map(i64::unsigned_abs);
-    Ok(ns.map(|ns| Deadline {
-        at: ClusterTime(ns),
-        expiration: UnixMs(ns / MS_NS),
-    }))
+    let ns = time.seconds.saturating_mul(SECOND_NS as i64).saturating_add(time.nanos.into());
+    let ns = Some(ns).filter(|ns| *ns >= FIRST_EXPIRATION_NS).map(i64::unsigned_abs);
+    Ok(ns.map(|ns| Deadline { at: ClusterTime(ns), expiration: UnixMs(ns / MS_NS) }))
 }

@@ -81,12 +81,8 @@ impl Connection {
         if head.has(frame::END_HEADERS) {
             return self.take_block(id, ended, block);
         }
-        self.blocks.unfinished = Some(Unfinished {
-            stream: id,
-            ended,
-            frames: 1,
-            block: block.to_vec(),
-        });
+        self.blocks.unfinished =
+            Some(Unfinished { stream: id, ended, frames: 1, block: block.to_vec() });
         Ok(None)
     }
 
@@ -140,9 +136,7 @@ impl Connection {
 
     /// Opens a stream for a new request; `None` if the request is malformed.
     fn open<'a>(&mut self, id: u32, ended: bool, request: Option<Arc<Request>>) -> Taken<'a> {
-        let missing = request
-            .as_ref()
-            .and_then(|request| request.content_length());
+        let missing = request.as_ref().and_then(|request| request.content_length());
         let wrong =
             if self.stage == Stage::Stopped || self.streams.len() >= self.limits.streams as usize {
                 Some(Reason::Refused)
@@ -157,11 +151,7 @@ impl Connection {
             return Ok(None);
         }
         self.streams.insert(id, self.stream(ended, missing));
-        Ok(request.map(|request| Event::Request {
-            stream: id,
-            request,
-            ended,
-        }))
+        Ok(request.map(|request| Event::Request { stream: id, request, ended }))
     }
 
     fn stream(&self, ended: bool, missing: Option<u64>) -> Stream {
@@ -201,10 +191,6 @@ impl Connection {
             return self.refuse(id, Reason::Protocol);
         }
         stream.is_half_closed = true;
-        Ok(Some(Event::Data {
-            stream: id,
-            data: &[],
-            ended,
-        }))
+        Ok(Some(Event::Data { stream: id, data: &[], ended }))
     }
 }

@@ -50,11 +50,7 @@ struct Code {
 static CODE: Code = code();
 
 const fn code() -> Code {
-    let nothing = Row {
-        first: 0,
-        count: 0,
-        at: 0,
-    };
+    let nothing = Row { first: 0, count: 0, at: 0 };
     let mut code = Code {
         rows: [nothing; LONGEST + 1],
         characters: [0; BITS.len()],
@@ -80,11 +76,7 @@ const fn code() -> Code {
             }
             character += 1;
         }
-        code.rows[bits] = Row {
-            first,
-            count: next - first,
-            at: begin,
-        };
+        code.rows[bits] = Row { first, count: next - first, at: begin };
         bits += 1;
     }
     code
@@ -140,21 +132,15 @@ mod tests {
             let len = usize::from(BITS[usize::from(character)]);
             let row = &CODE.rows[len];
             let characters = &CODE.characters[row.at as usize..][..row.count as usize];
-            let index = characters
-                .iter()
-                .position(|found| *found == u16::from(character));
+            let index = characters.iter().position(|found| *found == u16::from(character));
             let code = row.first as usize + index.expect("each character has a code");
             bits.push_str(&format!("{code:0len$b}"));
         }
         let len = bits.len().next_multiple_of(8);
         let bits = format!("{bits:1<len$}");
-        let bytes = bits
-            .as_bytes()
-            .chunks(8)
-            .map(|byte| std::str::from_utf8(byte).expect("digits"));
-        bytes
-            .map(|byte| u8::from_str_radix(byte, 2).expect("binary"))
-            .collect()
+        let bytes =
+            bits.as_bytes().chunks(8).map(|byte| std::str::from_utf8(byte).expect("digits"));
+        bytes.map(|byte| u8::from_str_radix(byte, 2).expect("binary")).collect()
     }
 
     fn decoded(coded: &[u8]) -> Option<Vec<u8>> {
@@ -168,15 +154,10 @@ mod tests {
         // RFC 7541, C.4.1, C.4.3 and C.6.1.
         for (coded, text) in [
             (
-                &[
-                    0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff,
-                ][..],
+                &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff][..],
                 &b"www.example.com"[..],
             ),
-            (
-                &[0x25, 0xa8, 0x49, 0xe9, 0x5b, 0xb8, 0xe8, 0xb4, 0xbf],
-                b"custom-value",
-            ),
+            (&[0x25, 0xa8, 0x49, 0xe9, 0x5b, 0xb8, 0xe8, 0xb4, 0xbf], b"custom-value"),
             (&[0xae, 0xc3, 0x77, 0x1a, 0x4b], b"private"),
         ] {
             assert_eq!(decoded(coded).expect("a string"), text);

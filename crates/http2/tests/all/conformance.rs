@@ -67,9 +67,7 @@ fn check_outcome(server: &mut Server, expected: Expected) -> Result<(), String> 
 #[test]
 fn conformance_cases_get_the_responses_that_the_rfcs_require() {
     let text = include_str!("../../testdata/conformance.txt");
-    let cases = text
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let cases = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (mut count, mut wrong) = (0, Vec::new());
     for case in cases {
         let [name, input, outcome] = case.split('|').collect::<Vec<_>>()[..] else {

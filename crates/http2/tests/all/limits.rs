@@ -32,9 +32,7 @@ fn occasional_resets_are_tolerated() {
     for stream in (1..20_000).step_by(4) {
         let next = stream + 2;
         server.take(&request(stream));
-        server.take(&frames(&format!(
-            "HEADERS {next}+end_headers post; RST_STREAM {next} 8"
-        )));
+        server.take(&frames(&format!("HEADERS {next}+end_headers post; RST_STREAM {next} 8")));
     }
     assert!(server.http2.fault().is_none());
 }
@@ -61,17 +59,11 @@ fn an_endless_header_block_closes_the_connection() {
     let mut server = Server::new();
     server.take(&frames("HEADERS 1 get"));
     (0..100).for_each(|_| server.take(&frames("CONTINUATION 1")));
-    assert_eq!(
-        server.http2.fault().map(|fault| fault.reason),
-        Some(Reason::Calm)
-    );
+    assert_eq!(server.http2.fault().map(|fault| fault.reason), Some(Reason::Calm));
     let mut server = Server::new();
     server.take(&frames("HEADERS 1 get"));
     (0..3).for_each(|_| server.take(&frames("CONTINUATION 1 'x'*16000")));
-    assert_eq!(
-        server.http2.fault().map(|fault| fault.reason),
-        Some(Reason::Calm)
-    );
+    assert_eq!(server.http2.fault().map(|fault| fault.reason), Some(Reason::Calm));
 }
 
 #[test]
@@ -81,21 +73,10 @@ fn oversized_headers_are_refused_and_leave_the_hpack_table_intact() {
     let bomb = "0x400178 0x7fc51e 'v'*4000 0xbe*10000";
     server.take(&frames(&format!("HEADERS 1+whole get {bomb}")));
     let sent = server.sent();
-    let head = sent
-        .iter()
-        .find(|frame| frame.stream == 1)
-        .expect("an answer");
-    assert_eq!(
-        (head.kind, head.flags, &head.payload[..]),
-        (1, 5, &b"\x08\x03431"[..])
-    );
+    let head = sent.iter().find(|frame| frame.stream == 1).expect("an answer");
+    assert_eq!((head.kind, head.flags, &head.payload[..]), (1, 5, &b"\x08\x03431"[..]));
     server.take(&frames("HEADERS 3+whole get 0xbe"));
-    assert!(
-        server
-            .sent()
-            .iter()
-            .any(|frame| (frame.kind, frame.stream) == (0, 3))
-    );
+    assert!(server.sent().iter().any(|frame| (frame.kind, frame.stream) == (0, 3)));
 }
 
 #[test]
@@ -111,15 +92,9 @@ fn graceful_shutdown_completes_requests_in_flight() {
     server.take(&request(3));
     server.take(&frames("PING 0+ack 'stopping'"));
     let sent = server.sent();
-    assert_eq!(
-        (sent[0].kind, &sent[0].payload[..4]),
-        (7, &[0, 0, 0, 3][..])
-    );
+    assert_eq!((sent[0].kind, &sent[0].payload[..4]), (7, &[0, 0, 0, 3][..]));
     server.take(&request(5));
-    assert_eq!(
-        server.sent().first().map(|f| (f.kind, f.stream)),
-        Some((3, 5))
-    );
+    assert_eq!(server.sent().first().map(|f| (f.kind, f.stream)), Some((3, 5)));
     assert!(!server.http2.is_done());
     for stream in [1, 3] {
         server.http2.head(stream, &[0x88], true);
@@ -143,9 +118,7 @@ fn an_early_response_resets_the_unfinished_request() {
     let last = server.sent().pop().expect("an answer");
     assert_eq!((last.kind, last.payload), (3, vec![0; 4]), "for no error");
     // These frames may be in flight, including trailers.
-    server.take(&frames(
-        "DATA 1 'x'; WINDOW_UPDATE 1 5; HEADERS 1+whole a=b; RST_STREAM 1 8",
-    ));
+    server.take(&frames("DATA 1 'x'; WINDOW_UPDATE 1 5; HEADERS 1+whole a=b; RST_STREAM 1 8"));
     assert!(server.sent().is_empty());
     assert!(server.http2.fault().is_none());
 }

@@ -30,18 +30,11 @@ pub(crate) struct Frame {
 impl Server {
     /// Creates a server that has received the client's settings.
     pub(crate) fn new() -> Self {
-        let mut server = Self {
-            http2: Connection::new(LIMITS),
-            auto_responds: true,
-            sent: Vec::new(),
-        };
+        let mut server =
+            Self { http2: Connection::new(LIMITS), auto_responds: true, sent: Vec::new() };
         server.take(&[&PREFACE[..], &frames("SETTINGS 0")].concat());
         let kinds: Vec<u8> = server.sent().iter().map(|frame| frame.kind).collect();
-        assert_eq!(
-            kinds,
-            [4, 8, 4],
-            "our settings, our window, and that theirs came"
-        );
+        assert_eq!(kinds, [4, 8, 4], "our settings, our window, and that theirs came");
         server
     }
 
@@ -58,8 +51,7 @@ impl Server {
                 let mut head = Vec::new();
                 hpack::put_status(&mut head, 200);
                 self.http2.head(stream, &head, false);
-                self.http2
-                    .data(stream, Bytes::from_static(RESPONSE_BODY), true);
+                self.http2.data(stream, Bytes::from_static(RESPONSE_BODY), true);
             }
         }
         self.write();
@@ -144,9 +136,7 @@ fn payload(word: &str) -> Vec<u8> {
     if let Some((word, times)) = word.split_once('*') {
         return payload(word).repeat(times.parse().expect("a number"));
     }
-    let text = word
-        .strip_prefix('\'')
-        .and_then(|word| word.strip_suffix('\''));
+    let text = word.strip_prefix('\'').and_then(|word| word.strip_suffix('\''));
     match word {
         "get" => vec![0x82, 0x86, 0x84],
         "post" => vec![0x83, 0x86, 0x84],
@@ -165,7 +155,5 @@ fn payload(word: &str) -> Vec<u8> {
 fn hex(word: &str) -> Vec<u8> {
     let digits = word.strip_prefix("0x").expect("bytes");
     let bytes = (0..digits.len()).step_by(2);
-    bytes
-        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hex"))
-        .collect()
+    bytes.map(|at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hex")).collect()
 }

@@ -9,9 +9,7 @@ use crate::server::{LIMITS, RESPONSE_BODY, Server, frames, request};
 fn data(server: &mut Server, stream: u32) -> (Vec<usize>, bool) {
     let sent = server.sent();
     let frames = sent.iter().filter(|frame| frame.stream == stream);
-    let ended = frames
-        .clone()
-        .any(|frame| frame.kind <= 1 && frame.flags & 1 == 1);
+    let ended = frames.clone().any(|frame| frame.kind <= 1 && frame.flags & 1 == 1);
     let data = frames.filter(|frame| frame.kind == 0);
     (data.map(|frame| frame.payload.len()).collect(), ended)
 }
@@ -59,12 +57,7 @@ fn responses_share_the_connection_window_round_robin() {
         server.take(&request(stream));
         begin(&mut server, stream, vec![b'x'; 400_000]);
     }
-    let sent: usize = server
-        .sent()
-        .iter()
-        .filter(|f| f.kind == 0)
-        .map(|f| f.payload.len())
-        .sum();
+    let sent: usize = server.sent().iter().filter(|f| f.kind == 0).map(|f| f.payload.len()).sum();
     assert_eq!(sent, 65_535, "what every client takes at first");
     server.take(&frames("WINDOW_UPDATE 0 400000"));
     let sent = server.sent();
@@ -116,10 +109,7 @@ fn a_request_body_is_throttled_until_it_is_read() {
     for _ in 0..pieces {
         server.take(&piece);
     }
-    assert!(
-        server.sent().iter().all(|frame| frame.kind != 8),
-        "nothing was read"
-    );
+    assert!(server.sent().iter().all(|frame| frame.kind != 8), "nothing was read");
     server.http2.release(1, 16_384);
     server.write();
     assert!(server.sent().is_empty(), "a little is not worth a frame");

@@ -59,12 +59,7 @@ impl Blueprint {
             }
             _ => {}
         }
-        Ok(Self {
-            label: key.to_string(),
-            resource: key.resource.into(),
-            old,
-            body,
-        })
+        Ok(Self { label: key.to_string(), resource: key.resource.into(), old, body })
     }
 
     /// Empty for a custom resource.
@@ -77,19 +72,11 @@ impl Blueprint {
     }
 
     pub(super) fn collection_path(&self) -> String {
-        collection_path(
-            text(&self.body["apiVersion"]),
-            self.namespace(),
-            &self.resource,
-        )
+        collection_path(text(&self.body["apiVersion"]), self.namespace(), &self.resource)
     }
 
     pub(super) fn path(&self) -> String {
-        format!(
-            "{}/{}",
-            self.collection_path(),
-            escape(text(&self.body["metadata"]["name"]))
-        )
+        format!("{}/{}", self.collection_path(), escape(text(&self.body["metadata"]["name"])))
     }
 
     /// The field manager of our requests.
@@ -100,9 +87,7 @@ impl Blueprint {
     /// Whether a recovery of this object has created `current`, and has not finished.
     pub(super) fn is_unfinished(&self, current: &Value) -> bool {
         let manager = self.manager();
-        managed_fields(current)
-            .iter()
-            .any(|entry| entry["manager"] == manager)
+        managed_fields(current).iter().any(|entry| entry["manager"] == manager)
     }
 
     /// Whether it can make the API server refuse other objects.
@@ -128,11 +113,7 @@ impl Blueprint {
             // Its addresses or ports may be taken. A headless Service must stay headless.
             let mut without_addresses = self.body.clone();
             if self.body["spec"]["clusterIP"] != "None" {
-                remove_at(
-                    &mut without_addresses,
-                    "/spec",
-                    &["clusterIP", "clusterIPs"],
-                );
+                remove_at(&mut without_addresses, "/spec", &["clusterIP", "clusterIPs"]);
             }
             let without_ports = [&self.body, &without_addresses].map(without_node_ports);
             bodies.push(without_addresses);
@@ -185,10 +166,7 @@ impl Blueprint {
         let mut entries: Vec<_> = old.map(|entry| with_new_uids(entry, owners)).collect();
         // Clients that have written since the creation keep their fields.
         let manager = self.manager();
-        for new in managed_fields(current)
-            .iter()
-            .filter(|new| new["manager"] != manager)
-        {
+        for new in managed_fields(current).iter().filter(|new| new["manager"] != manager) {
             let identity = ["manager", "operation", "subresource", "apiVersion"];
             let is_same = |old: &&mut Value| identity.iter().all(|name| old[name] == new[name]);
             match entries.iter_mut().find(is_same) {
@@ -240,9 +218,7 @@ fn without_node_ports(service: &Value) -> Value {
 
 /// Works on the text, because `managedFields` have UIDs within the names of fields.
 fn with_new_uids(value: &Value, owners: &[OwnerUids]) -> Value {
-    let json = owners
-        .iter()
-        .fold(value.to_string(), |json, (old, new)| json.replace(old, new));
+    let json = owners.iter().fold(value.to_string(), |json, (old, new)| json.replace(old, new));
     serde_json::from_str(&json).unwrap_or_else(|_| value.clone())
 }
 
@@ -261,12 +237,7 @@ fn compare(old: &Value, new: &Value, path: &str, paths: &mut Vec<String>) {
     match old {
         Value::Object(fields) => {
             for (name, old) in fields {
-                compare(
-                    old,
-                    &new[name],
-                    &format!("{path}.{}", name.escape_debug()),
-                    paths,
-                );
+                compare(old, &new[name], &format!("{path}.{}", name.escape_debug()), paths);
             }
         }
         Value::Array(list) if list.len() == items(new).len() => {

@@ -38,20 +38,14 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn new(server: &'a mut dyn ApiServer) -> Self {
-        Self {
-            server,
-            planned: BTreeSet::new(),
-            skipped: Vec::new(),
-            cache: BTreeMap::new(),
-        }
+        Self { server, planned: BTreeSet::new(), skipped: Vec::new(), cache: BTreeMap::new() }
     }
 
     /// Returns `None` if there is nothing at the path, and `null` if that is unknown.
     fn read(&mut self, path: &str) -> Result<Option<&Value>, ApiError> {
         if !self.cache.contains_key(path) {
             let value = get(self.server, path).or_else(|error| {
-                self.skipped
-                    .push(format!("cannot check {path}: {}", error.into_refusal()?));
+                self.skipped.push(format!("cannot check {path}: {}", error.into_refusal()?));
                 Ok::<_, ApiError>(Some(Value::Null))
             })?;
             self.cache.insert(path.into(), value);
@@ -72,26 +66,17 @@ impl<'a> Target<'a> {
         if let Some(name) = object.namespace().map(escape) {
             let path = format!("/api/v1/namespaces/{name}");
             if self.will_lack(&path)? {
-                return Ok(Some(format!(
-                    "namespace/{name} is missing: recover or create it"
-                )));
+                return Ok(Some(format!("namespace/{name} is missing: recover or create it")));
             } else if self.read(&path)?.is_some_and(is_terminating) {
-                return Ok(Some(format!(
-                    "namespace/{name} is terminating: wait until it is gone"
-                )));
+                return Ok(Some(format!("namespace/{name} is terminating: wait until it is gone")));
             }
         }
         let (version, resource) = (text(&object.body["apiVersion"]), &object.resource);
         let group = version.split('/').next().unwrap_or_default();
         let has_resource = |list: &Value| {
-            list.is_null()
-                || items(&list["resources"])
-                    .iter()
-                    .any(|item| item["name"] == *resource)
+            list.is_null() || items(&list["resources"]).iter().any(|item| item["name"] == *resource)
         };
-        let is_served = self
-            .planned
-            .contains(&format!("{DEFINITIONS}/{resource}.{group}"))
+        let is_served = self.planned.contains(&format!("{DEFINITIONS}/{resource}.{group}"))
             || self.read(&version_path(version))?.is_some_and(has_resource);
         Ok((!is_served).then(|| {
             format!(
@@ -126,16 +111,11 @@ impl<'a> Target<'a> {
         let services = self.list("/api/v1/services")?.iter();
         let old = allocations(spec);
         let in_use = services.flat_map(|service| allocations(&service["spec"]));
-        let taken: Vec<_> = in_use
-            .filter(|allocation| old.contains(allocation))
-            .collect();
+        let taken: Vec<_> = in_use.filter(|allocation| old.contains(allocation)).collect();
         Ok(if taken.is_empty() {
             (spec["type"] == "LoadBalancer").then(|| "its external address may change".into())
         } else {
-            Some(format!(
-                "another Service has taken its {}",
-                taken.join(" and ")
-            ))
+            Some(format!("another Service has taken its {}", taken.join(" and ")))
         })
     }
 
@@ -151,9 +131,7 @@ impl<'a> Target<'a> {
                  redeploy it"
             )));
         }
-        let holder = self
-            .read(&path)?
-            .and_then(|volume| volume["spec"]["claimRef"].get("uid"));
+        let holder = self.read(&path)?.and_then(|volume| volume["spec"]["claimRef"].get("uid"));
         Ok(holder.map(|uid| {
             if uid != claim.old.uid() {
                 return format!("another claim has taken persistentvolume/{name}");
@@ -184,10 +162,7 @@ impl<'a> Target<'a> {
     /// Names the webhooks that have outlived their Service.
     pub(super) fn webhook_warnings(&mut self) -> Result<BTreeSet<String>, ApiError> {
         let mut warnings = BTreeSet::new();
-        for kind in [
-            "mutatingwebhookconfiguration",
-            "validatingwebhookconfiguration",
-        ] {
+        for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
             let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}s");
             let configurations = self.list(&path)?.to_vec();
             for configuration in &configurations {
@@ -213,14 +188,8 @@ impl<'a> Target<'a> {
 
 /// The cluster IPs and node ports of a Service.
 fn allocations(spec: &Value) -> Vec<String> {
-    let addresses = items(&spec["clusterIPs"])
-        .iter()
-        .filter(|address| *address != "None");
-    let ports = items(&spec["ports"])
-        .iter()
-        .filter_map(|port| port.get("nodePort"));
+    let addresses = items(&spec["clusterIPs"]).iter().filter(|address| *address != "None");
+    let ports = items(&spec["ports"]).iter().filter_map(|port| port.get("nodePort"));
     let addresses = addresses.map(|address| format!("cluster IP {}", text(address)));
-    addresses
-        .chain(ports.map(|port| format!("node port {port}")))
-        .collect()
+    addresses.chain(ports.map(|port| format!("node port {port}"))).collect()
 }

@@ -62,30 +62,16 @@ impl Plan {
             if action == Action::Create {
                 target.planned.insert(object.path());
             }
-            steps.push(Step {
-                object,
-                action,
-                note,
-            });
+            steps.push(Step { object, action, note });
         }
         // A workload that exists has a rollout history of its own, and needs no second set of pods.
         let existing = steps.iter().filter(|step| step.action != Action::Create);
-        let existing: Vec<_> = existing
-            .map(|step| step.object.old.uid().to_owned())
-            .collect();
+        let existing: Vec<_> = existing.map(|step| step.object.old.uid().to_owned()).collect();
         steps.retain(|step| {
-            let owner = step
-                .object
-                .old
-                .rollout_owner()
-                .filter(|_| step.action == Action::Create);
+            let owner = step.object.old.rollout_owner().filter(|_| step.action == Action::Create);
             owner.is_none_or(|owner| existing.iter().all(|uid| uid != owner))
         });
-        let warnings = target
-            .webhook_warnings()?
-            .into_iter()
-            .chain(target.skipped)
-            .collect();
+        let warnings = target.webhook_warnings()?.into_iter().chain(target.skipped).collect();
         Ok(Self { steps, warnings })
     }
 
@@ -96,10 +82,7 @@ impl Plan {
 
     /// The number of objects that the state of the cluster rules out.
     pub fn blocked(&self) -> usize {
-        self.steps
-            .iter()
-            .filter(|step| step.action == Action::Blocked)
-            .count()
+        self.steps.iter().filter(|step| step.action == Action::Blocked).count()
     }
 
     /// Creates the objects, and reports a line for each. Those that fail stay pending.
@@ -142,26 +125,19 @@ impl Plan {
             let step = &mut self.steps[index];
             (step.action, step.note) = create(&step.object, server)?;
         }
-        let Step {
-            object,
-            action: Action::Finish(uid),
-            ..
-        } = &self.steps[index]
-        else {
+        let Step { object, action: Action::Finish(uid), .. } = &self.steps[index] else {
             return Ok(());
         };
         let (owners, mut notes) = self.owners(object, server)?;
         notes.extend(match finish(object, uid, &owners, server)? {
-            Some(current) => object
-                .differences(&current)
-                .map(|fields| format!("differs in {fields}")),
+            Some(current) => {
+                object.differences(&current).map(|fields| format!("differs in {fields}"))
+            }
             None if object.can_expire() => {
                 Some("already deleted again because of ttlSecondsAfterFinished".into())
             }
             None => {
-                return Err(ApiError::refused(
-                    "it was deleted again after being created",
-                ));
+                return Err(ApiError::refused("it was deleted again after being created"));
             }
         });
         self.steps[index].action = Action::Done;
@@ -204,11 +180,7 @@ impl Plan {
         for reference in object.old.owners() {
             let [old_uid, kind, name] =
                 ["uid", "kind", "name"].map(|field| text(&reference[field]));
-            let owner = match self
-                .steps
-                .iter()
-                .find(|step| step.object.old.uid() == old_uid)
-            {
+            let owner = match self.steps.iter().find(|step| step.object.old.uid() == old_uid) {
                 Some(step) if matches!(step.action, Action::Create | Action::Blocked) => {
                     return Err(step.as_obstacle());
                 }
@@ -226,12 +198,8 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.steps
-            .iter()
-            .try_for_each(|step| writeln!(out, "{step}"))?;
-        self.warnings
-            .iter()
-            .try_for_each(|warning| writeln!(out, "warning: {warning}"))
+        self.steps.iter().try_for_each(|step| writeln!(out, "{step}"))?;
+        self.warnings.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))
     }
 }
 
@@ -269,10 +237,7 @@ fn uid(object: &Value) -> &str {
 /// Decides about an object that exists (RECREATE-2).
 fn classify(object: &Blueprint, current: &Value) -> (Action, Option<String>) {
     if is_terminating(current) {
-        return (
-            Action::Blocked,
-            Some("it is terminating: wait until it is gone".into()),
-        );
+        return (Action::Blocked, Some("it is terminating: wait until it is gone".into()));
     } else if object.is_unfinished(current) {
         return (Action::Finish(uid(current).into()), None);
     }
@@ -299,10 +264,7 @@ fn create(
             Err(error) if error.kind == ApiErrorKind::Invalid => invalid = Some(error),
             // A controller was faster, or an earlier attempt has succeeded after all.
             Err(error) if error.kind == ApiErrorKind::Conflict => {
-                return Ok(classify(
-                    object,
-                    &server.send(&object.path(), ApiRequest::Get)?,
-                ));
+                return Ok(classify(object, &server.send(&object.path(), ApiRequest::Get)?));
             }
             Err(error) => return Err(error),
         }
@@ -332,9 +294,7 @@ fn finish(
         match server.send(&path, ApiRequest::Replace(&body)) {
             // The API server ignores a list that it cannot read, and reports success.
             Ok(stored) if is_last && object.is_unfinished(&stored) => {
-                return Err(ApiError::refused(
-                    "the API server did not store its field managers",
-                ));
+                return Err(ApiError::refused("the API server did not store its field managers"));
             }
             Ok(stored) if is_last => return Ok(Some(stored)),
             Err(error) if error.kind != ApiErrorKind::Conflict => return Err(error),
@@ -359,8 +319,5 @@ fn find_owner(
     };
     let namespace = namespace.filter(|_| resource["namespaced"] == true);
     let collection = collection_path(version, namespace, text(&resource["name"]));
-    get(
-        server,
-        &format!("{collection}/{}", escape(text(&reference["name"]))),
-    )
+    get(server, &format!("{collection}/{}", escape(text(&reference["name"]))))
 }

@@ -54,19 +54,12 @@ pub enum ApiErrorKind {
 
 impl ApiError {
     pub(super) fn refused(message: impl Into<String>) -> Self {
-        Self {
-            kind: ApiErrorKind::Refused,
-            message: message.into(),
-        }
+        Self { kind: ApiErrorKind::Refused, message: message.into() }
     }
 
     /// Returns the message of an error that concerns only one request.
     pub(super) fn into_refusal(self) -> Result<String, Self> {
-        if self.kind == ApiErrorKind::Unreachable {
-            Err(self)
-        } else {
-            Ok(self.message)
-        }
+        if self.kind == ApiErrorKind::Unreachable { Err(self) } else { Ok(self.message) }
     }
 }
 
@@ -88,12 +81,7 @@ pub(super) fn version_path(version: &str) -> String {
 
 pub(super) fn collection_path(version: &str, namespace: Option<&str>, resource: &str) -> String {
     let scope = namespace.map(|name| format!("/namespaces/{}", escape(name)));
-    format!(
-        "{}{}/{}",
-        version_path(version),
-        scope.unwrap_or_default(),
-        escape(resource)
-    )
+    format!("{}{}/{}", version_path(version), scope.unwrap_or_default(), escape(resource))
 }
 
 /// The name of a role may have spaces and question marks.

@@ -181,21 +181,13 @@ impl Consensus {
         let mut foreign = 0;
         let mut leases = Vec::new();
         for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
-            leases.extend(
-                proposal
-                    .leases()
-                    .iter()
-                    .map(|id| (proposal.store(), *id, index)),
-            );
+            leases.extend(proposal.leases().iter().map(|id| (proposal.store(), *id, index)));
             if !self.is_local(proposal) {
                 foreign += proposal.len();
             }
         }
         let last_index = self.raft.last_index() + batch.len() as u64;
-        let entries: Vec<_> = batch
-            .into_iter()
-            .map(|proposal| proposal.stamp(time))
-            .collect();
+        let entries: Vec<_> = batch.into_iter().map(|proposal| proposal.stamp(time)).collect();
         if let Err(Dropped) = self.raft.propose(entries.clone())? {
             // Too much is uncommitted. Put the commands back in their order; they are stamped
             // again.

@@ -89,9 +89,7 @@ impl Consensus {
             local_id: self.member,
             members: &self.members,
             active: &others.clone().filter(is_active).collect::<Vec<_>>(),
-            silent: &others
-                .filter(|id| self.is_silent(*id, SILENT_ELECTIONS))
-                .collect::<Vec<_>>(),
+            silent: &others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS)).collect::<Vec<_>>(),
             progress: &self.raft.progress(),
             probe_index: self.probe.index,
             synced_index: self.raft.last_synced(),
@@ -116,8 +114,7 @@ impl Consensus {
     pub(super) fn watch_members(&mut self, now: Now, slept_ms: u64) {
         let members = &self.members;
         let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
-        self.watched_since
-            .retain(|id, _| slept_ms <= self.election_ms && is_member(id));
+        self.watched_since.retain(|id, _| slept_ms <= self.election_ms && is_member(id));
         for member in members {
             self.watched_since.entry(member.id).or_insert(now.monotonic);
         }
@@ -126,10 +123,8 @@ impl Consensus {
     /// Measured up to the last tick: this process may have been suspended since.
     fn is_silent(&self, member: u64, elections: u64) -> bool {
         self.watched_since.get(&member).is_some_and(|watched| {
-            let since = self
-                .last_contact
-                .get(&member)
-                .map_or(watched, |contact| contact.max(watched));
+            let since =
+                self.last_contact.get(&member).map_or(watched, |contact| contact.max(watched));
             self.last_tick >= since.0 + elections * self.election_ms
         })
     }
@@ -141,10 +136,7 @@ impl Consensus {
 
     /// Removes a replica that has been silent for long, if the members have `--join`.
     pub(super) fn remove_gone_replica(&mut self, now: Now) {
-        let mut replicas = self
-            .members
-            .iter()
-            .filter(|member| member.role == Role::Replica);
+        let mut replicas = self.members.iter().filter(|member| member.role == Role::Replica);
         if let Some(gone) = replicas.find(|replica| self.is_silent(replica.id, GONE_ELECTIONS))
             && self.size.is_some()
             && self.may_change_members()
@@ -158,10 +150,7 @@ impl Consensus {
     /// one that a `StatefulSet` deletes first.
     pub(super) fn shrink(&mut self, now: Now) {
         let voting = self.members.iter().filter(|member| member.role.is_voting());
-        if self
-            .size
-            .is_none_or(|size| voting.clone().count() <= size as usize)
-        {
+        if self.size.is_none_or(|size| voting.clone().count() <= size as usize) {
             return;
         }
         // The removal must be the next change, or it might be applied to a smaller cluster.
@@ -182,9 +171,7 @@ impl Consensus {
         }
         // The successor removes this member, so clients do not wait for an election.
         let (mut successors, progress) = (self.successors(now), self.raft.progress());
-        let lagging = progress
-            .iter()
-            .filter(|peer| peer.matched < self.committed_before);
+        let lagging = progress.iter().filter(|peer| peer.matched < self.committed_before);
         lagging.for_each(|peer| successors.retain(|id| *id != peer.member));
         let lowest = voting.iter().find(|member| successors.contains(&member.id));
         if let Some(lowest) = lowest.filter(|_| now.monotonic >= self.next_shrink) {

@@ -56,10 +56,7 @@ struct Round {
 impl Reads {
     /// Without any reads. The first round gets the number after `last`.
     pub(super) fn after(last: u64) -> Self {
-        Self {
-            last,
-            ..Self::default()
-        }
+        Self { last, ..Self::default() }
     }
 
     /// The last read of this member's clients that is not answered yet.
@@ -100,9 +97,7 @@ impl Reads {
     fn confirm(&mut self, now: Monotonic, number: u64, index: u64, out: &mut Vec<Effect>) {
         while let Some(round) = self.rounds.pop_front_if(|round| round.number <= number) {
             let took_ms = now.0.saturating_sub(round.began.0);
-            let max_ms = self
-                .round_ms
-                .map_or(took_ms, |before| before + before / 4 + 1);
+            let max_ms = self.round_ms.map_or(took_ms, |before| before + before / 4 + 1);
             self.round_ms = Some(took_ms.min(max_ms));
             let before = self.confirmed.back().map(|(_, last)| *last);
             assert!(
@@ -210,10 +205,7 @@ impl Consensus {
     /// Takes a round that the library has confirmed, and its index.
     pub(super) fn confirmed(&mut self, now: Now, round: (u64, u64), out: &mut Vec<Effect>) {
         let (number, index) = round;
-        assert!(
-            index <= self.raft.committed(),
-            "CONSENSUS-3: the index of a read is committed"
-        );
+        assert!(index <= self.raft.committed(), "CONSENSUS-3: the index of a read is committed");
         // Only a round that began after the suspension proves that this member still leads.
         if self.unconfirmed.is_some_and(|from| number >= from) {
             self.unconfirmed = None;

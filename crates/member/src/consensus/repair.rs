@@ -101,10 +101,7 @@ impl Consensus {
         let voters = self.voters().filter(|id| !differing.contains(id));
         let transfer_candidates = voters.filter(|id| *id != self.member).collect();
         self.raft.make_non_electable(&transfer_candidates);
-        assert!(
-            !self.raft.is_leader(),
-            "REPAIR-1: it leads again only if nobody else can"
-        );
+        assert!(!self.raft.is_leader(), "REPAIR-1: it leads again only if nobody else can");
     }
 
     /// Handles an entry that could not be applied. After this step, Raft messages are ignored

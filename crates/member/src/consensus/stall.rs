@@ -129,10 +129,7 @@ impl Consensus {
     /// The member that should lead instead, if a transfer is allowed and would help (STALL-1,
     /// STALL-2).
     fn with_better_disk(&self, now: Now) -> Option<u64> {
-        assert!(
-            self.stall.first > 0,
-            "STALL-1: an entry was logged during the stall"
-        );
+        assert!(self.stall.first > 0, "STALL-1: an entry was logged during the stall");
         let voters = self.voters().count();
         let others = self.raft.progress().into_iter();
         let candidates = others.filter(|peer| {

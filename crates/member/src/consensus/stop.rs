@@ -100,11 +100,7 @@ impl Consensus {
                     };
                 }
                 // The other one must not count on it.
-                if is_ready {
-                    Presence::Waiting
-                } else {
-                    Presence::Leaving
-                }
+                if is_ready { Presence::Waiting } else { Presence::Leaving }
             }
         };
         let frame = Frame::StopResponse(presence).encode();
@@ -125,10 +121,7 @@ impl Consensus {
         let is_recent = |at: Monotonic| now.monotonic.0 < at.0 + self.election_ms;
         // This member is stopping, and is alive.
         let (mut staying, mut stopping, mut alive) = (0, 1, 1);
-        for id in self
-            .voters()
-            .filter(|id| *id != self.member && !self.down.contains(id))
-        {
+        for id in self.voters().filter(|id| *id != self.member && !self.down.contains(id)) {
             let presence = stop.peers.get(&id).filter(|(_, at)| is_recent(*at));
             match presence.map(|(presence, _)| *presence) {
                 Some(Presence::Staying) => staying += 1,

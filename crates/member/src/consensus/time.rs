@@ -43,11 +43,7 @@ impl Round {
             StoreId::DEFAULT => (REVOCATION_ROUND, EXPIRE_ROUND, NOTE_ENTRIES),
             _ => (TENANT_REVOCATION_ROUND, 1, 1),
         };
-        Self {
-            revocations,
-            expire_commands,
-            note_entries,
-        }
+        Self { revocations, expire_commands, note_entries }
     }
 }
 
@@ -108,10 +104,7 @@ pub(super) fn internal_proposal(
     operation: &Operation,
 ) -> Proposal {
     // Counter 0 marks a command that no client waits for (FORWARD-2).
-    let id = RequestId {
-        member,
-        ..RequestId::default()
-    };
+    let id = RequestId { member, ..RequestId::default() };
     Proposal::for_store(store, &Requester::Member, id, now.wall, operation)
 }
 
@@ -126,14 +119,7 @@ impl Consensus {
             is_timed |= deadline.is_some() || !timers.leases.is_empty();
             next_deadline = deadline.map_or(next_deadline, |deadline| deadline.min(next_deadline));
             let pending = &mut self.pending;
-            let mut due = Expirations {
-                member,
-                now,
-                time,
-                store,
-                timers,
-                pending,
-            };
+            let mut due = Expirations { member, now, time, store, timers, pending };
             // These go before all waiting commands. If a client revokes a lease and grants a new
             // one with the same id, they would otherwise apply to the new lease (promise P5).
             due.log_lease_ends(is_loggable);
@@ -187,14 +173,7 @@ impl Consensus {
                 self.timers.0.remove(&store);
             } else if (had_full_round || has_overdue_nodes) && self.leads_at(now) {
                 let (timers, pending) = (self.timers.entry(store), &mut self.pending);
-                let mut due = Expirations {
-                    member,
-                    now,
-                    time,
-                    store,
-                    timers,
-                    pending,
-                };
+                let mut due = Expirations { member, now, time, store, timers, pending };
                 if had_full_round {
                     due.revoke_expired();
                 }
@@ -210,11 +189,7 @@ impl Consensus {
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
         let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
         // The previous leader may still renew leases for a while: see `leads_at`.
-        let grace_ms = if needs_grace_period {
-            2 * self.election_ms
-        } else {
-            0
-        };
+        let grace_ms = if needs_grace_period { 2 * self.election_ms } else { 0 };
         self.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));
         for timers in self.timers.0.values_mut() {
             timers.leases.take_over(self.lease_grace_end);

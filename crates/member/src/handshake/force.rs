@@ -116,9 +116,7 @@ impl Force {
         if !members.contains_key(&member) {
             return Err(ForceError::NotAMember);
         }
-        let probed = members
-            .values()
-            .filter(|peer| peer.id != member && !despite_leader);
+        let probed = members.values().filter(|peer| peer.id != member && !despite_leader);
         Ok(Self {
             probe_urls: probed.flat_map(|peer| peer.peer_urls.clone()).collect(),
             has_peers: members.len() > 1,

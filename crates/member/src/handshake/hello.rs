@@ -161,9 +161,7 @@ pub(super) fn storage_id(identity: &Identity) -> StorageId {
 /// members of the cluster know both secrets, so others cannot create, check or reuse the proof.
 pub(super) fn proof(prover: StorageId, verifier: StorageId) -> u128 {
     let hash = Sha256::new_with_prefix(prover.directory.to_be_bytes());
-    let digest = hash
-        .chain_update(verifier.directory.to_be_bytes())
-        .finalize();
+    let digest = hash.chain_update(verifier.directory.to_be_bytes()).finalize();
     let (half, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
     u128::from_be_bytes(*half)
 }

@@ -21,10 +21,7 @@ pub fn member_id(peer_urls: &[impl ToString], cluster_token: &str) -> u64 {
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();
-    first_8_bytes(
-        ids.iter()
-            .fold(Sha1::new(), |hash, id| hash.chain_update(id.to_be_bytes())),
-    )
+    first_8_bytes(ids.iter().fold(Sha1::new(), |hash, id| hash.chain_update(id.to_be_bytes())))
 }
 
 /// The id of a cluster that starts from restored or imported data, with this
@@ -55,18 +52,8 @@ mod tests {
     #[test]
     fn ids_are_those_of_etcd() {
         for (url, token, member, cluster) in [
-            (
-                "http://127.0.0.1:21380",
-                "tok",
-                0x95dc_b2c5_cb14_27d6,
-                0x8104_a127_102d_37fc,
-            ),
-            (
-                "http://localhost:2380",
-                "etcd-cluster",
-                0x8e9e_05c5_2164_694d,
-                0xcdf8_1819_4e3a_8c32,
-            ),
+            ("http://127.0.0.1:21380", "tok", 0x95dc_b2c5_cb14_27d6, 0x8104_a127_102d_37fc),
+            ("http://localhost:2380", "etcd-cluster", 0x8e9e_05c5_2164_694d, 0xcdf8_1819_4e3a_8c32),
         ] {
             assert_eq!(member_id(&[url], token), member);
             assert_eq!(cluster_id(&[member]), cluster);

@@ -69,10 +69,7 @@ mod tests {
         let member = |(id, &directory)| MemberInfo {
             id,
             name: if directory == 0 { "" } else { "started" }.to_owned(),
-            storage: StorageId {
-                directory,
-                incarnation: 1,
-            },
+            storage: StorageId { directory, incarnation: 1 },
             ..MemberInfo::default()
         };
         let members = (1..).zip(directories).map(member);

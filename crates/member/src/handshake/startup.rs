@@ -27,17 +27,10 @@ impl Startup {
         client_urls: Vec<String>,
         is_forced: bool,
     ) -> Self {
-        let mut changes = vec![MemberChange::Publish {
-            name,
-            client_urls,
-            storage: storage_id(identity),
-        }];
+        let mut changes =
+            vec![MemberChange::Publish { name, client_urls, storage: storage_id(identity) }];
         changes.extend(is_forced.then_some(MemberChange::Alone));
-        Self {
-            member: identity.member,
-            changes,
-            is_forced,
-        }
+        Self { member: identity.member, changes, is_forced }
     }
 
     /// Finally announces the member's current peer URLs, as one with `--join` does.

@@ -95,10 +95,7 @@ impl Agreement {
         if !file_exists(disk, AGREEMENT_FILE)? {
             return Ok(None);
         }
-        let decoded = Self::decode(&mut Read::new(Bytes::from(read_file(
-            disk,
-            AGREEMENT_FILE,
-        )?)));
+        let decoded = Self::decode(&mut Read::new(Bytes::from(read_file(disk, AGREEMENT_FILE)?)));
         let corrupt = |error| Corrupt {
             file: AGREEMENT_FILE.to_owned(),
             offset: 0,

@@ -178,10 +178,7 @@ impl Joiner {
     pub fn new(settings: JoinSettings, directory: Directory, seed: u64) -> Self {
         let token = match &directory {
             Directory::Agreed(agreement) => agreement.token,
-            Directory::Retired {
-                joining: Some(member),
-                ..
-            } => *member,
+            Directory::Retired { joining: Some(member), .. } => *member,
             Directory::Empty | Directory::Retired { .. } => hash(&seed.to_le_bytes()),
         };
         Self {
@@ -202,11 +199,8 @@ impl Joiner {
 
     /// This server's status, for requests and responses.
     pub fn status(&self) -> ServerStatus {
-        let empty = |forming| Standing::Empty {
-            token: self.token,
-            size: self.settings.size,
-            forming,
-        };
+        let empty =
+            |forming| Standing::Empty { token: self.token, size: self.settings.size, forming };
         ServerStatus {
             name: self.settings.name.clone(),
             peer_urls: self.settings.peer_urls.clone(),
@@ -231,9 +225,7 @@ impl Joiner {
     /// The peer URLs that a round probes in addition to the addresses of `--join`.
     pub fn learned_urls(&self) -> Vec<String> {
         let urls: BTreeSet<_> = self.met.keys().chain(&self.hearsay).collect();
-        let others = urls
-            .into_iter()
-            .filter(|url| !self.settings.peer_urls.contains(url));
+        let others = urls.into_iter().filter(|url| !self.settings.peer_urls.contains(url));
         others.cloned().collect()
     }
 
@@ -245,9 +237,7 @@ impl Joiner {
     /// Takes the responses of a round, which began after the previous step had ended.
     pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> Step {
         self.met.retain(|_, at| now.0 < at.0 + MEMORY_MS);
-        probes
-            .iter()
-            .for_each(|probe| self.note_caller(now, &probe.status));
+        probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
         self.hearsay = hearsay.take(MAX_ADDRESSES).cloned().collect();
         let outdated_since = self.outdated_since.take();
@@ -330,11 +320,7 @@ impl Joiner {
     pub fn applied(&mut self, application: &Application, verdict: Verdict) -> Step {
         let cluster = application.cluster;
         match verdict {
-            Verdict::Admitted { member, members } => Step::Join {
-                cluster,
-                member,
-                members,
-            },
+            Verdict::Admitted { member, members } => Step::Join { cluster, member, members },
             Verdict::Refused(reason) => Step::Wait(WaitReason::Refused(reason)),
             Verdict::Removed(advice) => Step::Wait(WaitReason::Removed(advice)),
             // The agreement belongs to the old token.
@@ -356,10 +342,9 @@ impl Joiner {
     /// JOIN-2.
     fn may_join(&self, cluster: u64) -> bool {
         match &self.directory {
-            Directory::Retired {
-                cluster: retired_from,
-                ..
-            } => *retired_from == cluster || planted!(MovesForeignData),
+            Directory::Retired { cluster: retired_from, .. } => {
+                *retired_from == cluster || planted!(MovesForeignData)
+            }
             Directory::Empty | Directory::Agreed(_) => true,
         }
     }
@@ -368,13 +353,7 @@ impl Joiner {
     fn approach_members(&mut self, probes: &[Probe]) -> Option<Step> {
         let (mut reason, mut candidates) = (None, Vec::new());
         for Probe { url, status, .. } in probes {
-            let Standing::Member {
-                cluster,
-                members,
-                has_leader,
-                ..
-            } = &status.standing
-            else {
+            let Standing::Member { cluster, members, has_leader, .. } = &status.standing else {
                 continue;
             };
             match &self.directory {
@@ -408,11 +387,8 @@ impl Joiner {
 
     fn have_all_agreed(&self, agreement: &Agreement, probes: &[Probe]) -> bool {
         let id = Some(agreement.forming.id());
-        let has_agreed = |token| {
-            probes
-                .iter()
-                .any(|probe| vote(&probe.status) == Some((token, id)))
-        };
+        let has_agreed =
+            |token| probes.iter().any(|probe| vote(&probe.status) == Some((token, id)));
         let mut tokens = agreement.forming.founders.iter().map(|founder| founder.id);
         tokens.all(|token| token == self.token || has_agreed(token)) || planted!(FormsInOnePhase)
     }
@@ -448,10 +424,7 @@ impl Joiner {
             let missing = missing.join(", ");
             return Err(WaitReason::SilentFounders { size, missing });
         }
-        if founders
-            .iter()
-            .any(|founder| token(founder) == Some(self.token))
-        {
+        if founders.iter().any(|founder| token(founder) == Some(self.token)) {
             Ok(founders)
         } else {
             Err(WaitReason::NotFounder { size })
@@ -468,16 +441,13 @@ impl Joiner {
         let settings = &self.settings;
         let (prefix, ordinal) = split_ordinal(&settings.name);
         // One server behind one name needs no ordinal.
-        let is_alone = probes
-            .iter()
-            .all(|probe| probe.status.name == settings.name);
+        let is_alone = probes.iter().all(|probe| probe.status.name == settings.name);
         if JoinSettings::is_dns_name(&settings.addresses)
             && (ordinal.is_some() || settings.size > 1 || !is_alone)
         {
             let label = format!("{prefix}{seat}");
-            let statuses = [local_status]
-                .into_iter()
-                .chain(probes.iter().map(|probe| &probe.status));
+            let statuses =
+                [local_status].into_iter().chain(probes.iter().map(|probe| &probe.status));
             let mut namesakes: Vec<_> = statuses.filter(|status| status.name == label).collect();
             // Of two servers of one name, all others must choose the same one, and one with data
             // goes first.
@@ -488,13 +458,8 @@ impl Joiner {
         let response = probes.iter().find(|probe| probe.entry == Some(seat));
         // Not every network lets a server reach itself under its address.
         let is_local = host(address).split('.').next() == Some(&settings.name)
-            || settings
-                .peer_urls
-                .iter()
-                .any(|url| url.rsplit("//").next() == Some(address));
-        let status = response
-            .map(|probe| &probe.status)
-            .or(is_local.then_some(local_status));
+            || settings.peer_urls.iter().any(|url| url.rsplit("//").next() == Some(address));
+        let status = response.map(|probe| &probe.status).or(is_local.then_some(local_status));
         status.ok_or_else(|| address.to_owned())
     }
 
@@ -514,10 +479,7 @@ impl Joiner {
         };
         let mut members: Vec<_> = founders.iter().map(member).collect();
         members.sort_by_key(|member| member.id);
-        let forming = Forming {
-            founders: members,
-            restore,
-        };
+        let forming = Forming { founders: members, restore };
         let Directory::Agreed(agreement) = &self.directory else {
             // Another founder must first give up its agreement, and will then have a new token.
             let token = self.token;
@@ -543,9 +505,7 @@ impl Joiner {
 
 /// Whether each of the founders has agreed to this forming, or would compute it.
 fn is_open(forming: &Forming, founders: &[ServerStatus]) -> bool {
-    let have_all_agreed = founders
-        .iter()
-        .all(|one| vote(one).is_some_and(|vote| vote.1.is_some()));
+    let have_all_agreed = founders.iter().all(|one| vote(one).is_some_and(|vote| vote.1.is_some()));
     founders.iter().all(|status| {
         let Some((token, agreed)) = vote(status) else {
             return false;

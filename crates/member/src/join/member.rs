@@ -52,21 +52,13 @@ pub fn note_status(
     let mut urls = theirs.peer_urls.clone();
     // Its own URLs may have a name that DNS does not know yet.
     urls.extend(
-        url.filter(|url| !urls.iter().any(|known_url| known_url == url))
-            .map(str::to_owned),
+        url.filter(|url| !urls.iter().any(|known_url| known_url == url)).map(str::to_owned),
     );
     handshake.locate(peer, urls);
     // A known peer reports the removal in the handshake, which also compares the lineages. But all
     // known peers may have been replaced.
     let is_known = view.state_machine.state().members().contains_key(&peer);
-    !is_known
-        && matches!(
-            theirs.standing,
-            Standing::Member {
-                has_removed_caller: true,
-                ..
-            }
-        )
+    !is_known && matches!(theirs.standing, Standing::Member { has_removed_caller: true, .. })
 }
 
 /// Decides about an application. The state must have been confirmed by a linearizable read.
@@ -78,20 +70,12 @@ pub fn consider(
     view: MemberView<'_>,
     application: &Application,
 ) -> Result<Verdict, Box<Operation>> {
-    let Application {
-        cluster,
-        token,
-        name,
-        peer_urls,
-        is_replica,
-    } = application;
+    let Application { cluster, token, name, peer_urls, is_replica } = application;
     let membership = view.state_machine.membership();
     let admit = |member| {
         // The ids of directories are secrets of the members.
-        let public = |member: &MemberInfo| MemberInfo {
-            storage: Default::default(),
-            ..member.clone()
-        };
+        let public =
+            |member: &MemberInfo| MemberInfo { storage: Default::default(), ..member.clone() };
         let members = membership.members().values().map(public).collect();
         Ok(Verdict::Admitted { member, members })
     };
@@ -102,9 +86,7 @@ pub fn consider(
         !member.has_started() && member.peer_urls.iter().any(|url| peer_urls.contains(url))
     };
     if *cluster != handshake.ids().0 {
-        return Ok(Verdict::Refused(
-            "the address now belongs to another cluster".to_owned(),
-        ));
+        return Ok(Verdict::Refused("the address now belongs to another cluster".to_owned()));
     }
     match membership.members().get(token) {
         Some(member) if is_unused(member) => return admit(member.id),
@@ -112,23 +94,14 @@ pub fn consider(
         Some(_) | None => return Ok(Verdict::UsedToken),
     }
     // An operator has added a member with this address.
-    if let Some(added) = membership
-        .members()
-        .values()
-        .filter(is_added)
-        .find(|one| is_unused(one))
-    {
+    if let Some(added) = membership.members().values().filter(is_added).find(|one| is_unused(one)) {
         return admit(added.id);
     }
     // Checked here, too, so that a server that waits for days does not fill the log.
     let advice = match membership.check_join(name, *is_replica) {
         Ok(_) => {
             let (name, peer_urls) = (name.clone(), peer_urls.clone());
-            let change = MemberChange::Join {
-                is_replica: *is_replica,
-                name,
-                peer_urls,
-            };
+            let change = MemberChange::Join { is_replica: *is_replica, name, peer_urls };
             return Err(Box::new(Operation::Member { id: *token, change }));
         }
         Err(refusal @ Refusal::NameRemoved) => {
@@ -155,9 +128,7 @@ pub fn consider(
 /// The id of a server, if it runs as a member of this cluster.
 fn member_id(local_cluster: u64, status: &ServerStatus) -> Option<u64> {
     match status.standing {
-        Standing::Member {
-            cluster, member, ..
-        } => (cluster == local_cluster).then_some(member),
+        Standing::Member { cluster, member, .. } => (cluster == local_cluster).then_some(member),
         Standing::Empty { .. } | Standing::Retired => None,
     }
 }

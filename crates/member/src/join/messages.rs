@@ -91,11 +91,7 @@ impl ServerStatus {
         out.texts(self.peer_urls.iter());
         out.texts(self.known_urls.iter());
         match &self.standing {
-            Standing::Empty {
-                token,
-                size,
-                forming,
-            } => {
+            Standing::Empty { token, size, forming } => {
                 out.u8(0);
                 out.u64(*token);
                 out.u32(*size);
@@ -144,9 +140,7 @@ impl ServerStatus {
                 2 => Standing::Member {
                     cluster: read.u64()?,
                     member: read.u64()?,
-                    members: (0..read.count()?)
-                        .map(|_| read.u64())
-                        .collect::<Result<_, _>>()?,
+                    members: (0..read.count()?).map(|_| read.u64()).collect::<Result<_, _>>()?,
                     has_leader: read.bool()?,
                     has_removed_caller: read.bool()?,
                     log_end: (read.u64()?, read.u64()?),
@@ -220,10 +214,7 @@ impl Verdict {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut read = Read::new(bytes);
         Ok(match read.u8()? {
-            0 => Self::Admitted {
-                member: read.u64()?,
-                members: decode_members(&mut read)?,
-            },
+            0 => Self::Admitted { member: read.u64()?, members: decode_members(&mut read)? },
             1 => Self::UsedToken,
             2 => Self::Refused(read.string()?),
             3 => Self::Removed(read.string()?),
@@ -238,7 +229,5 @@ pub(super) fn encode_members(members: &[MemberInfo], out: &mut Vec<u8>) {
 }
 
 pub(super) fn decode_members(read: &mut Read) -> Result<Vec<MemberInfo>, DecodeError> {
-    (0..read.count()?)
-        .map(|_| MemberInfo::decode(read))
-        .collect()
+    (0..read.count()?).map(|_| MemberInfo::decode(read)).collect()
 }

@@ -67,10 +67,7 @@ pub enum WaitReason {
         "{activity} has not finished after {seconds} s. If this persists, check the disk and the \
          backup location"
     )]
-    SlowStep {
-        activity: &'static str,
-        seconds: u64,
-    },
+    SlowStep { activity: &'static str, seconds: u64 },
     #[error("the cluster has not admitted this server yet: {0}")]
     Refused(String),
     #[error("the cluster has not admitted this server yet: {0}")]

@@ -97,26 +97,15 @@ pub fn check_recovery(
     others: &[ServerStatus],
     other_secret: Option<&str>,
 ) -> Result<(), RecoveryRefusal> {
-    let Standing::Member {
-        cluster: local_cluster,
-        log_end: local_end,
-        member: local_id,
-        ..
-    } = local_status.standing
+    let Standing::Member { cluster: local_cluster, log_end: local_end, member: local_id, .. } =
+        local_status.standing
     else {
         panic!("only a member is recovered");
     };
     let mut newest = ((local_end, local_id), None);
     let mut other_history = None;
     for ServerStatus { name, standing, .. } in [local_status].into_iter().chain(others) {
-        let Standing::Member {
-            cluster,
-            has_leader,
-            log_end,
-            member,
-            ..
-        } = *standing
-        else {
+        let Standing::Member { cluster, has_leader, log_end, member, .. } = *standing else {
             continue;
         };
         match (cluster == local_cluster, has_leader) {
@@ -135,10 +124,7 @@ pub fn check_recovery(
     if let Some(url) = other_secret {
         return Err(RecoveryRefusal::OtherSecret(url.to_owned()));
     }
-    match (
-        other_history,
-        newest.1.filter(|_| !planted!(RecoversOlderLog)),
-    ) {
+    match (other_history, newest.1.filter(|_| !planted!(RecoversOlderLog))) {
         (Some(name), _) => Err(RecoveryRefusal::OtherHistory(name.clone())),
         (None, Some(name)) => Err(RecoveryRefusal::NewerLog(name.clone())),
         (None, None) => Ok(()),

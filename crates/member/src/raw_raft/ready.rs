@@ -61,11 +61,7 @@ impl RawRaft {
         }
         // RAFT-1.
         // Readys that needed no sync are durable once no earlier write is in flight.
-        let durable = if self.outstanding.is_empty() {
-            self.last_ready
-        } else {
-            ready
-        };
+        let durable = if self.outstanding.is_empty() { self.last_ready } else { ready };
         self.node.on_persist_ready(durable);
         self.note_role();
         done.out
@@ -83,9 +79,7 @@ impl RawRaft {
         let at_once = ready.take_messages();
         let in_order = ready.take_persisted_messages();
         let entries = ready.take_entries();
-        let sizes = entries
-            .iter()
-            .map(|entry| entry.data.len() + OVERHEAD_BYTES);
+        let sizes = entries.iter().map(|entry| entry.data.len() + OVERHEAD_BYTES);
         let bytes = sizes.sum();
         let hard = ready.hs().cloned();
         let must_sync = ready.must_sync();
@@ -113,10 +107,7 @@ impl RawRaft {
         let term_and_vote = hard.map_or(self.term_and_vote, |hard| (hard.term, hard.vote));
         let changes_term_or_vote = term_and_vote != self.term_and_vote;
         self.term_and_vote = term_and_vote;
-        assert!(
-            !changes_term_or_vote || must_sync,
-            "RAFT-3: a new term or vote is synced"
-        );
+        assert!(!changes_term_or_vote || must_sync, "RAFT-3: a new term or vote is synced");
         if must_sync {
             // From now on, messages that need the disk wait in this record.
             let out = Vec::new();
@@ -132,18 +123,10 @@ impl RawRaft {
             // this call.
             self.node.on_persist_ready(number);
         }
-        let committed: Vec<_> = committed
-            .into_iter()
-            .map(|entry| self.commit(entry))
-            .collect();
+        let committed: Vec<_> = committed.into_iter().map(|entry| self.commit(entry)).collect();
         let out = self.release(at_once, in_order);
         self.widen_windows();
-        Some(ReadyOutput {
-            persist,
-            committed,
-            reads,
-            out,
-        })
+        Some(ReadyOutput { persist, committed, reads, out })
     }
 
     /// Makes new entries readable through [`crate::storage::RaftStorage`].
@@ -160,17 +143,11 @@ impl RawRaft {
             first.index > self.node.raft.raft_log.applied,
             "an applied entry is never replaced"
         );
-        assert!(
-            last.term <= self.term(),
-            "an entry is of this term or an earlier one"
-        );
+        assert!(last.term <= self.term(), "an entry is of this term or an earlier one");
         for entry in entries {
             self.node.mut_store().append(entry.clone(), None);
         }
-        assert!(
-            self.node.store().last() == last.index,
-            "RAFT-2: the last entry is readable"
-        );
+        assert!(self.node.store().last() == last.index, "RAFT-2: the last entry is readable");
     }
 
     /// Whether the current term and vote are on disk.
@@ -235,11 +212,8 @@ impl RawRaft {
     /// The committed entries up to `index` that are not durable here, and so were in no Ready.
     /// A later Ready has them again.
     pub(crate) fn unsynced_up_to(&mut self, index: u64) -> Vec<Committed> {
-        let last = if planted!(AppliesUncommitted) {
-            u64::MAX
-        } else {
-            index.min(self.committed())
-        };
+        let last =
+            if planted!(AppliesUncommitted) { u64::MAX } else { index.min(self.committed()) };
         let entries = self.node.store().entries_after(self.delivered);
         // After a crash, this member would vote with the configuration before a lost entry.
         let entries = entries

@@ -60,11 +60,7 @@ impl RawRaft {
         if !is_contest || self.installing || self.is_lone_voter() || planted!(SplitsVotes) {
             return Ok(false);
         }
-        let local_rank = (
-            self.last_term(),
-            self.last_index(),
-            Reverse(self.node.raft.id),
-        );
+        let local_rank = (self.last_term(), self.last_index(), Reverse(self.node.raft.id));
         if local_rank < (message.log_term, message.index, Reverse(message.from)) {
             self.node.raft.become_follower(self.term(), 0);
             self.note_role();

@@ -92,9 +92,7 @@ impl DiskUpkeep {
             }
             SearchResult::Insufficient => {
                 self.next_check_ms = now.0 + RETRY_MS;
-                let goal = search
-                    .fallback_goal
-                    .filter(|goal| search.footprint <= *goal);
+                let goal = search.fallback_goal.filter(|goal| search.footprint <= *goal);
                 self.search = goal.map(|goal| Search::new(state, usage.segment_bytes, goal));
             }
         }
@@ -111,11 +109,8 @@ fn maybe_begin_search(state: &ReplicatedState, disk: DiskSize, usage: DiskUse) -
     let headroom = min_headroom + 2 * interval + usage.segment_bytes;
     // Tenants are refused before the last eighth of the disk, so history must give way earlier.
     let max_footprint = disk.total_bytes.saturating_sub(headroom);
-    let extra_headroom = if state.tenant_count() > 0 {
-        (disk.total_bytes / 4).min(max_footprint / 2)
-    } else {
-        0
-    };
+    let extra_headroom =
+        if state.tenant_count() > 0 { (disk.total_bytes / 4).min(max_footprint / 2) } else { 0 };
     if disk.free_bytes >= headroom + extra_headroom {
         return None;
     }
@@ -128,11 +123,7 @@ fn maybe_begin_search(state: &ReplicatedState, disk: DiskSize, usage: DiskUse) -
         return None;
     }
     let goal = max_footprint.saturating_sub(usage.segment_bytes);
-    let mut search = Search::new(
-        state,
-        usage.segment_bytes,
-        goal.saturating_sub(extra_headroom),
-    );
+    let mut search = Search::new(state, usage.segment_bytes, goal.saturating_sub(extra_headroom));
     search.fallback_goal = if usage.is_low_on_space {
         disk.total_bytes.checked_sub(min_headroom)
     } else {
@@ -144,13 +135,10 @@ fn maybe_begin_search(state: &ReplicatedState, disk: DiskSize, usage: DiskUse) -
 impl Search {
     fn new(state: &ReplicatedState, segment_bytes: u64, goal: u64) -> Self {
         let segments = state.bytes_by_segment();
-        let footprints = segments
-            .values()
-            .map(|bytes| footprint(*bytes, segment_bytes));
+        let footprints = segments.values().map(|bytes| footprint(*bytes, segment_bytes));
         let stores = state.stores(StoreId::DEFAULT);
-        let cursors = stores
-            .filter(|(_, store)| can_compact(state, store))
-            .filter_map(|(id, store)| {
+        let cursors =
+            stores.filter(|(_, store)| can_compact(state, store)).filter_map(|(id, store)| {
                 let first = store.changes(store.oldest().next()).next()?;
                 Some(Cursor::at(first, id, store.revision(), store.live_bytes()))
             });
@@ -221,9 +209,5 @@ impl Cursor {
 
 /// A segment is reclaimed only if less than half of it is live (`reclaim`).
 fn footprint(value_bytes: u64, segment_bytes: u64) -> u64 {
-    if value_bytes < segment_bytes / 2 {
-        value_bytes
-    } else {
-        segment_bytes
-    }
+    if value_bytes < segment_bytes / 2 { value_bytes } else { segment_bytes }
 }

@@ -48,9 +48,8 @@ impl MemoryUpkeep {
         leads: bool,
     ) -> Vec<EarlyCompaction> {
         // Fast writes can fill the memory again before the time for a compaction is over.
-        let is_applied = self
-            .proposed_at
-            .is_some_and(|oldest| oldest < state.default_store().oldest());
+        let is_applied =
+            self.proposed_at.is_some_and(|oldest| oldest < state.default_store().oldest());
         if now.0 < self.next_check_ms && !is_applied {
             return Vec::new();
         }
@@ -76,11 +75,7 @@ impl MemoryUpkeep {
         // History that cannot be compacted displaces other history. It raises the alarm only if the
         // state exceeds its memory by a quarter, so that suspending a tenant does not stop others.
         keys_bytes += pinned_bytes.saturating_sub(state_bytes / 8 * 3);
-        let margin = if self.usage.is_full {
-            max_keys_bytes / 10
-        } else {
-            0
-        };
+        let margin = if self.usage.is_full { max_keys_bytes / 10 } else { 0 };
         self.usage = MemoryUse {
             keys_bytes,
             max_keys_bytes,

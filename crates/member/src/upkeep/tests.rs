@@ -11,10 +11,7 @@ fn upkeep(retention: Duration, keep_at_least: u64) -> StoreUpkeep {
     let limits = StateLimits {
         quota_bytes: None,
         history_bytes: u64::MAX,
-        compaction: AutoCompaction::Periodic {
-            retention,
-            keep_at_least,
-        },
+        compaction: AutoCompaction::Periodic { retention, keep_at_least },
     };
     StoreUpkeep::new(1, limits, Monotonic(0))
 }
@@ -60,24 +57,10 @@ fn default_compaction_keeps_one_hour_and_at_least_1000_revisions() {
 fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
     let mut upkeep = upkeep(MINUTE, 0);
     let mut state = ReplicatedState::default();
-    let (alarm, low_on_space) = (
-        upkeep.local_alarm,
-        Space {
-            is_low_on_space: true,
-            ..Space::default()
-        },
-    );
-    let raised = |raise| {
-        Some(Operation::Alarm {
-            alarm,
-            raise,
-            by: AlarmBy::Member,
-        })
-    };
-    assert_eq!(
-        upkeep.alarm(at(0), state.default_store(), low_on_space, true),
-        raised(true)
-    );
+    let (alarm, low_on_space) =
+        (upkeep.local_alarm, Space { is_low_on_space: true, ..Space::default() });
+    let raised = |raise| Some(Operation::Alarm { alarm, raise, by: AlarmBy::Member });
+    assert_eq!(upkeep.alarm(at(0), state.default_store(), low_on_space, true), raised(true));
     assert_eq!(
         upkeep.alarm(at(0), state.default_store(), low_on_space, true),
         None,
@@ -89,47 +72,15 @@ fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
         "it was lost"
     );
     apply(&mut state, raised(true));
-    assert_eq!(
-        upkeep.alarm(at(2), state.default_store(), low_on_space, true),
-        None
-    );
-    apply(
-        &mut state,
-        Some(Operation::Alarm {
-            alarm,
-            raise: false,
-            by: AlarmBy::Client,
-        }),
-    );
-    assert_eq!(
-        upkeep.alarm(at(3), state.default_store(), low_on_space, true),
-        None
-    );
-    let refused = Space {
-        refused_for_disk: true,
-        ..low_on_space
-    };
-    assert_eq!(
-        upkeep.alarm(at(4), state.default_store(), refused, true),
-        raised(true)
-    );
+    assert_eq!(upkeep.alarm(at(2), state.default_store(), low_on_space, true), None);
+    apply(&mut state, Some(Operation::Alarm { alarm, raise: false, by: AlarmBy::Client }));
+    assert_eq!(upkeep.alarm(at(3), state.default_store(), low_on_space, true), None);
+    let refused = Space { refused_for_disk: true, ..low_on_space };
+    assert_eq!(upkeep.alarm(at(4), state.default_store(), refused, true), raised(true));
     apply(&mut state, raised(true));
-    assert_eq!(
-        upkeep.alarm(at(5), state.default_store(), Space::default(), true),
-        raised(false)
-    );
-    apply(
-        &mut state,
-        Some(Operation::Alarm {
-            alarm,
-            raise: true,
-            by: AlarmBy::Client,
-        }),
-    );
-    assert_eq!(
-        upkeep.alarm(at(6), state.default_store(), Space::default(), true),
-        None
-    );
+    assert_eq!(upkeep.alarm(at(5), state.default_store(), Space::default(), true), raised(false));
+    apply(&mut state, Some(Operation::Alarm { alarm, raise: true, by: AlarmBy::Client }));
+    assert_eq!(upkeep.alarm(at(6), state.default_store(), Space::default(), true), None);
 }
 
 fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
@@ -161,31 +112,17 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
 // UPKEEP-2.
 #[test]
 fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
-    let member = |id| quorate_store::MemberInfo {
-        id,
-        ..Default::default()
-    };
-    let (mut upkeep, mut state) = (
-        upkeep(MINUTE, 0),
-        ReplicatedState::with_members([1, 2].map(member)),
-    );
-    let full = Space {
-        is_low_on_space: true,
-        ..Space::default()
-    };
+    let member = |id| quorate_store::MemberInfo { id, ..Default::default() };
+    let (mut upkeep, mut state) =
+        (upkeep(MINUTE, 0), ReplicatedState::with_members([1, 2].map(member)));
+    let full = Space { is_low_on_space: true, ..Space::default() };
     let raise = no_space(1, true, AlarmBy::Member);
-    assert_eq!(
-        upkeep.alarm(at(0), state.default_store(), full, true),
-        raise
-    );
+    assert_eq!(upkeep.alarm(at(0), state.default_store(), full, true), raise);
     apply(&mut state, raise.clone());
     assert_eq!(upkeep.alarm(at(1), state.default_store(), full, true), None);
     apply(&mut state, no_space(1, false, AlarmBy::Member));
     apply(&mut state, put("key", 5));
-    assert_eq!(
-        upkeep.alarm(at(2), state.default_store(), full, true),
-        raise
-    );
+    assert_eq!(upkeep.alarm(at(2), state.default_store(), full, true), raise);
 }
 
 // UPKEEP-5, ADMISSION-3.
@@ -206,10 +143,7 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
             let revision = state.default_store().revision().to_wire();
             apply(&mut state, Some(Operation::Compact { revision }));
         }
-        assert_eq!(
-            upkeep.alarm(at(minute), state.default_store(), Space::default(), true),
-            None
-        );
+        assert_eq!(upkeep.alarm(at(minute), state.default_store(), Space::default(), true), None);
     }
     assert!(state.default_store().live_bytes() > 100 * 100_000);
     assert_eq!(admit(&state, &upkeep.limits), Some(0), "it waits in vain");
@@ -230,10 +164,7 @@ fn values_that_share_their_place_in_the_log_count_fully_for_the_share_of_the_dis
         let mut pools = Pools::default();
         let total_bytes = disk_factor * store.live_bytes();
         // The files take no space.
-        pools.resources.disk = Some(DiskSize {
-            free_bytes: total_bytes,
-            total_bytes,
-        });
+        pools.resources.disk = Some(DiskSize { free_bytes: total_bytes, total_bytes });
         pools.usage.stored_bytes = stored_factor * store.live_bytes();
         pools.admit(store, operation, 0).err()
     };
@@ -241,29 +172,18 @@ fn values_that_share_their_place_in_the_log_count_fully_for_the_share_of_the_dis
     assert_eq!(admit(&write, 1, 0), Some(NoRoom::ShareUsed));
     assert_eq!(admit(&write, 10, 100), Some(NoRoom::ShareUsed));
     assert_eq!(admit(&write, 100, 1_000), None, "it is a small tenant");
-    assert_eq!(
-        admit(&Operation::Compact { revision: 2 }, 1, 100),
-        None,
-        "ADMISSION-2"
-    );
+    assert_eq!(admit(&Operation::Compact { revision: 2 }, 1, 100), None, "ADMISSION-2");
 }
 
 #[test]
 fn a_tenant_cannot_pin_a_long_history_with_a_corrupt_alarm() {
     let state = logged([1; 1_000].into_iter());
     let store = state.default_store();
-    let alarm = Alarm {
-        member: 1,
-        kind: AlarmKind::Corrupt,
-    };
+    let alarm = Alarm { member: 1, kind: AlarmKind::Corrupt };
     let mut pools = Pools::default();
     pools.resources.state_bytes = Some(100 * store.history_memory_bytes());
     for (tenants, raise, is_admitted) in [(1, true, true), (100, true, false), (100, false, true)] {
-        let operation = Operation::Alarm {
-            alarm,
-            raise,
-            by: AlarmBy::Client,
-        };
+        let operation = Operation::Alarm { alarm, raise, by: AlarmBy::Client };
         pools.tenants = tenants;
         assert_eq!(pools.admit(store, &operation, 0).is_ok(), is_admitted);
     }
@@ -275,10 +195,7 @@ const SEGMENT_BYTES: u64 = 100_000;
 fn logged(keys: impl Iterator<Item = u64>) -> ReplicatedState {
     let mut state = ReplicatedState::default();
     for (number, key) in (0..).zip(keys) {
-        let position = LogPosition {
-            segment: 1 + number / 1_000,
-            ..LogPosition::default()
-        };
+        let position = LogPosition { segment: 1 + number / 1_000, ..LogPosition::default() };
         apply_at(&mut state, put(&key.to_string(), 100), position);
     }
     state
@@ -290,10 +207,7 @@ fn compaction_for_disk(
     segments: u64,
     is_low_on_space: bool,
 ) -> Option<u64> {
-    let disk = DiskSize {
-        free_bytes: 0,
-        total_bytes: segments * SEGMENT_BYTES,
-    };
+    let disk = DiskSize { free_bytes: 0, total_bytes: segments * SEGMENT_BYTES };
     let usage = DiskUse {
         segment_bytes: SEGMENT_BYTES,
         checkpoint_interval: SEGMENT_BYTES,
@@ -302,9 +216,7 @@ fn compaction_for_disk(
     let mut upkeep = DiskUpkeep::default();
     let mut compactions =
         (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), state, disk, usage));
-    compactions
-        .next()
-        .map(|compaction| compaction.revision.get())
+    compactions.next().map(|compaction| compaction.revision.get())
 }
 
 #[test]
@@ -323,16 +235,10 @@ fn upkeep_6_the_largest_store_loses_its_history_first_and_before_tenants_are_ref
     let create = quorate_store::tenant::Change::Create(Tenant::new(1, "a"));
     apply(&mut state, Some(Operation::Tenant(create)));
     for number in 0..80_000 {
-        let position = LogPosition {
-            segment: 3 + number / 1_000,
-            ..LogPosition::default()
-        };
+        let position = LogPosition { segment: 3 + number / 1_000, ..LogPosition::default() };
         apply_in(&mut state, StoreId(1), put("0", 100), position);
     }
-    let disk = DiskSize {
-        free_bytes: 18 * SEGMENT_BYTES,
-        total_bytes: 100 * SEGMENT_BYTES,
-    };
+    let disk = DiskSize { free_bytes: 18 * SEGMENT_BYTES, total_bytes: 100 * SEGMENT_BYTES };
     let usage = DiskUse {
         segment_bytes: SEGMENT_BYTES,
         checkpoint_interval: SEGMENT_BYTES,
@@ -340,11 +246,7 @@ fn upkeep_6_the_largest_store_loses_its_history_first_and_before_tenants_are_ref
     };
     let mut upkeep = DiskUpkeep::default();
     let compactions = (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), &state, disk, usage));
-    assert!(
-        compactions
-            .map(|compaction| compaction.store)
-            .eq([StoreId(1)])
-    );
+    assert!(compactions.map(|compaction| compaction.store).eq([StoreId(1)]));
 }
 
 #[test]
@@ -356,10 +258,7 @@ fn upkeep_9_a_tenant_loses_its_history_before_it_is_refused_but_not_in_vain() {
             let create = quorate_store::tenant::Change::Create(Tenant::new(1, "a"));
             apply(&mut state, Some(Operation::Tenant(create)));
             let (id, position) = (StoreId(1), LogPosition::default());
-            let disk = DiskSize {
-                free_bytes,
-                total_bytes: 4_000_000,
-            };
+            let disk = DiskSize { free_bytes, total_bytes: 4_000_000 };
             let mut pools = Pools::default();
             pools.resources.disk = Some(disk);
             let refused = (0..2_000).find(|number| {
@@ -431,17 +330,10 @@ fn write_within_memory(
 fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
     let (mut state, mut upkeep) = (ReplicatedState::default(), MemoryUpkeep::default());
     for keys in [1, 100, 500] {
-        write_within_memory(
-            &mut state,
-            &mut upkeep,
-            (0..50_000).map(|number| number % keys),
-        );
+        write_within_memory(&mut state, &mut upkeep, (0..50_000).map(|number| number % keys));
         let bytes = state.default_store().live_memory_bytes()
             + state.default_store().history_memory_bytes();
-        assert!(
-            (STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes),
-            "{bytes}"
-        );
+        assert!((STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes), "{bytes}");
         assert!(!upkeep.usage.is_full);
     }
 }
@@ -455,10 +347,7 @@ fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
     for (minute, end, is_full) in [(10_000, "1020", true), (10_001, "1100", false)] {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
-        apply(
-            &mut state,
-            Some(Operation::DeleteRange(DeleteRange { range, prev_kv })),
-        );
+        apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));
         upkeep.decide(at(minute), &state, (STATE_BYTES, STATE_BYTES), true);
         assert_eq!(upkeep.usage.is_full, is_full);
     }

@@ -89,21 +89,14 @@ fn three_keys() -> (StateMachine, ColdLog) {
 /// One operation for each way to read a value.
 fn reading_operations() -> Vec<Operation> {
     let keys = || KeyRange::from_parts("/a".into(), "/d".into());
-    let txn = |compare, success| Txn {
-        compare,
-        success,
-        failure: Vec::new(),
-    };
+    let txn = |compare, success| Txn { compare, success, failure: Vec::new() };
     let after_a_write = |op| Operation::Txn(Box::new(txn(vec![], vec![Op::Put(put("/x")), op])));
     let compare = Compare {
         range: keys(),
         relation: Relation::Equal,
         operand: Operand::Value(Bytes::from_static(VALUE)),
     };
-    let delete = DeleteRange {
-        range: keys(),
-        prev_kv: true,
-    };
+    let delete = DeleteRange { range: keys(), prev_kv: true };
     let mut by_value = Range::all(keys());
     (by_value.sort.target, by_value.limit) = (SortTarget::Value, 1);
     vec![
@@ -116,10 +109,7 @@ fn reading_operations() -> Vec<Operation> {
         after_a_write(Op::Txn(Box::new(txn(vec![compare], vec![])))),
         Operation::Tree(tree::Request {
             path: tree::Path::parse("/a".into()).expect("a path"),
-            op: tree::Op::Delete {
-                dir: false,
-                recursive: false,
-            },
+            op: tree::Op::Delete { dir: false, recursive: false },
         }),
     ]
 }

@@ -10,11 +10,7 @@ pub(crate) fn consensus(voters: u64) -> Consensus {
 }
 
 pub(crate) fn consensus_with(voters: u64, settings: Settings) -> Consensus {
-    let hard = HardState {
-        term: 1,
-        vote: 0,
-        commit: 1,
-    };
+    let hard = HardState { term: 1, vote: 0, commit: 1 };
     Consensus::new(Boot::after(&genesis(voters), hard, settings)).expect("it starts")
 }
 

@@ -46,9 +46,7 @@ impl Leader {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut effects = Vec::new();
-            self.consensus
-                .step(self.now, input, &mut effects)
-                .expect("no halt");
+            self.consensus.step(self.now, input, &mut effects).expect("no halt");
             for effect in effects {
                 if let Effect::Persist(persist) = effect {
                     let indexes = persist.entries.iter().map(|entry| entry.index);
@@ -57,11 +55,7 @@ impl Leader {
                     self.syncs.push_back((due, Persisted { ready, at }));
                 } else if let Effect::Apply(batch) = effect {
                     let values = DiskValues(MemoryDisk::default());
-                    let notice = self
-                        .state_machine
-                        .apply(&batch, &values)
-                        .expect("no halt")
-                        .notice;
+                    let notice = self.state_machine.apply(&batch, &values).expect("no halt").notice;
                     self.max_changes = self.max_changes.max(notice.changes);
                     inputs.push_back(Input::Applied(notice));
                 }
@@ -86,11 +80,7 @@ impl Leader {
     fn write(&mut self, operations: impl Iterator<Item = Operation>) {
         let proposals = operations.map(|operation| {
             self.counter += 1;
-            let id = RequestId {
-                member: 1,
-                incarnation: 1,
-                counter: self.counter,
-            };
+            let id = RequestId { member: 1, incarnation: 1, counter: self.counter };
             Proposal::requested_by(&Requester::Member, id, self.now.wall, &operation)
         });
         let proposals = proposals.collect();
@@ -103,9 +93,7 @@ impl Leader {
         let ttl_s = TTL_MS as i64 / 1_000;
         self.write((1..=count).flat_map(|id| {
             let keys = (0..keys_each).map(move |key| put(format!("{id}/{key}"), id));
-            [Operation::LeaseGrant { id, ttl_s }]
-                .into_iter()
-                .chain(keys)
+            [Operation::LeaseGrant { id, ttl_s }].into_iter().chain(keys)
         }));
         assert_eq!(self.leases(), count as usize);
         self.max_changes = 0;
@@ -162,15 +150,9 @@ fn expire_v2_keys(count: u64, late_ms: u64) {
     }));
     let revision = leader.state_machine.default_store().revision().get();
     leader.run(TTL_MS - SYNC_MS - 1);
-    assert_eq!(
-        leader.state_machine.default_store().revision().get(),
-        revision
-    );
+    assert_eq!(leader.state_machine.default_store().revision().get(), revision);
     leader.run(late_ms);
-    assert_eq!(
-        leader.state_machine.default_store().revision().get(),
-        revision + count
-    );
+    assert_eq!(leader.state_machine.default_store().revision().get(), revision + count);
 }
 
 #[test]
@@ -189,10 +171,7 @@ fn lease_with_more_keys_than_a_round_expires_at_one_revision() {
     let revision = leader.state_machine.default_store().revision();
     leader.run(TTL_MS + LATE_MS);
     assert_eq!((leader.leases(), leader.max_changes), (0, 100_000));
-    assert_eq!(
-        leader.state_machine.default_store().revision(),
-        revision.next()
-    );
+    assert_eq!(leader.state_machine.default_store().revision(), revision.next());
 }
 
 #[test]
@@ -210,21 +189,14 @@ fn batch_of_renewals_protects_its_leases_while_it_is_in_flight() {
     leader.grant(1_500, 0);
     leader.run(TTL_MS - 1);
     assert_eq!(
-        leader
-            .consensus
-            .renew(leader.now, quorate_store::StoreId::DEFAULT, 1),
+        leader.consensus.renew(leader.now, quorate_store::StoreId::DEFAULT, 1),
         Renewal::ByLog
     );
     // Lease 1 is left out, and the last one does not exist.
     let ids = (2..=1_501).collect();
     leader.write([Operation::LeaseRenewBatch { ids }].into_iter());
     let renewed = Renewal::Done { ttl_s: 4 };
-    assert_eq!(
-        leader
-            .consensus
-            .renew(leader.now, quorate_store::StoreId::DEFAULT, 2),
-        renewed
-    );
+    assert_eq!(leader.consensus.renew(leader.now, quorate_store::StoreId::DEFAULT, 2), renewed);
     leader.run(TTL_MS - 1);
     assert_eq!(leader.leases(), 1_499);
 }

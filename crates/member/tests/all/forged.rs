@@ -49,45 +49,24 @@ impl Message<'_> {
 }
 
 fn heartbeat(time: u64, term: u64, commit: u64) -> Bytes {
-    let message = Message {
-        kind: HEARTBEAT,
-        time,
-        term,
-        after: (0, 0),
-        commit,
-        entry: None,
-    };
+    let message = Message { kind: HEARTBEAT, time, term, after: (0, 0), commit, entry: None };
     message.encode()
 }
 
 /// An entry of this term, after an entry of that index and term.
 fn append(term: u64, after: (u64, u64), entry: &[u8]) -> Bytes {
-    let message = Message {
-        kind: APPEND,
-        time: 0,
-        term,
-        after,
-        commit: 1,
-        entry: Some(entry),
-    };
+    let message = Message { kind: APPEND, time: 0, term, after, commit: 1, entry: Some(entry) };
     message.encode()
 }
 
 fn command(time: u64) -> Bytes {
-    let id = RequestId {
-        member: UNKNOWN,
-        incarnation: 1,
-        counter: 1,
-    };
+    let id = RequestId { member: UNKNOWN, incarnation: 1, counter: 1 };
     Proposal::new(id, UnixMs(0), &Operation::Tick).stamp(ClusterTime(time))
 }
 
 #[test]
 fn forged_numbers_reach_neither_raft_nor_the_disk() {
-    let now = Now {
-        monotonic: Monotonic(1),
-        ..Now::default()
-    };
+    let now = Now { monotonic: Monotonic(1), ..Now::default() };
     let mut consensus = crate::common::consensus(3);
     let mut receive = |frame| {
         let mut effects = Vec::new();
@@ -105,11 +84,7 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
         (u64::MAX, 2, 0),
     ] {
         let result = receive(heartbeat(time, term, commit));
-        assert_eq!(
-            result,
-            (1, false),
-            "time {time}, term {term}, commit {commit}"
-        );
+        assert_eq!(result, (1, false), "time {time}, term {term}, commit {commit}");
     }
     // After many elections, a member may lead that was offline while this one was added.
     assert_eq!(receive(heartbeat(0, 1_000_000, 1)), (1_000_000, true));
@@ -147,10 +122,7 @@ fn entries_that_no_member_could_apply_do_not_reach_the_log() {
         assert_eq!(result, (1, 1), "{what}");
     }
     let mut consensus = crate::common::consensus(3);
-    assert_eq!(
-        receive(&mut consensus, append(2, (1, 1), &command(5))),
-        (2, 2)
-    );
+    assert_eq!(receive(&mut consensus, append(2, (1, 1), &command(5))), (2, 2));
     let stepped_back = append(3, (2, 2), &command(4));
     assert_eq!(receive(&mut consensus, stepped_back), (2, 2));
     // A leader with a different log gets an answer, whatever it stamped.
@@ -173,9 +145,7 @@ fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
     let mut consensus = crate::common::consensus(3);
     let mut step = |input| {
         let mut effects = Vec::new();
-        consensus
-            .step(Now::default(), input, &mut effects)
-            .expect("valid input");
+        consensus.step(Now::default(), input, &mut effects).expect("valid input");
         effects
     };
     let (from, frame) = (2, append(2, (1, 1), &command(5)));
@@ -185,23 +155,10 @@ fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
             step(Input::Persisted(Persisted { ready, at }));
         }
     }
-    let commit = Message {
-        kind: APPEND,
-        time: 0,
-        term: 2,
-        after: (2, 2),
-        commit: 2,
-        entry: None,
-    };
+    let commit = Message { kind: APPEND, time: 0, term: 2, after: (2, 2), commit: 2, entry: None };
     let responses = [(); 2].map(|()| {
-        let effects = step(Input::Peer {
-            from,
-            frame: commit.encode(),
-        });
-        effects
-            .iter()
-            .filter(|effect| matches!(effect, Effect::Send { .. }))
-            .count()
+        let effects = step(Input::Peer { from, frame: commit.encode() });
+        effects.iter().filter(|effect| matches!(effect, Effect::Send { .. })).count()
     });
     assert_eq!(responses, [0, 1]);
 }

@@ -11,25 +11,15 @@ const MAX_UNKNOWN_PEERS: u64 = 8;
 
 /// Runs `test` on member 1 of a new cluster of three.
 fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
-    let member = |id| MemberInfo {
-        id,
-        ..MemberInfo::default()
-    };
-    let identity = Identity {
-        directory: DirectoryId([7; 16]),
-        cluster: 9,
-        member: 1,
-        incarnation: 1,
-    };
+    let member = |id| MemberInfo { id, ..MemberInfo::default() };
+    let identity =
+        Identity { directory: DirectoryId([7; 16]), cluster: 9, member: 1, incarnation: 1 };
     let view = MemberView {
         state_machine: &StateMachine::genesis([1, 2, 3].map(member)),
         consensus: &consensus(3),
         now: Now::default(),
     };
-    test(
-        &mut Handshake::new(&identity, 1, Vec::new(), MAX_UNKNOWN_PEERS as usize),
-        view,
-    );
+    test(&mut Handshake::new(&identity, 1, Vec::new(), MAX_UNKNOWN_PEERS as usize), view);
 }
 
 #[test]
@@ -37,13 +27,8 @@ fn newest_unknown_peers_replace_the_oldest() {
     with_new_member(|handshake, view| {
         let end = 100 * MAX_UNKNOWN_PEERS;
         for member in 4..end {
-            let hello = Hello {
-                member,
-                ..handshake.dial(view, 1).hello
-            };
-            handshake
-                .accept(view, &hello, Vec::new())
-                .expect("there is no leader");
+            let hello = Hello { member, ..handshake.dial(view, 1).hello };
+            handshake.accept(view, &hello, Vec::new()).expect("there is no leader");
         }
         let peers = handshake.peers(view).into_iter().map(|(id, _)| id);
         assert!(peers.eq([2, 3].into_iter().chain(end - MAX_UNKNOWN_PEERS..end)));
@@ -58,14 +43,8 @@ fn unknown_peer_neither_learns_the_directory_nor_stops_the_member() {
         assert_ne!(member.hello.storage.directory, 0);
         assert_eq!(unknown.hello.storage.directory, 0);
         let status = PeerRefusal::OtherDirectory.status();
-        assert_eq!(
-            handshake.refused(view, &member, status, None),
-            Reaction::Stop
-        );
-        assert_eq!(
-            handshake.refused(view, &unknown, status, None),
-            Reaction::Retry
-        );
+        assert_eq!(handshake.refused(view, &member, status, None), Reaction::Stop);
+        assert_eq!(handshake.refused(view, &unknown, status, None), Reaction::Retry);
     });
 }
 

@@ -47,12 +47,9 @@ fn two_servers_of_one_name_cannot_complete_two_formings() {
     let [mut a, mut twin, mut b, mut c] =
         [("q-0", 1), ("q-0", 2), ("q-1", 3), ("q-2", 4)].map(|(name, seed)| server(name, seed));
     let first = [&a, &twin, &b, &c].map(Joiner::status);
-    for (server, others) in [
-        (&mut a, [2, 3]),
-        (&mut b, [0, 3]),
-        (&mut twin, [2, 3]),
-        (&mut c, [1, 2]),
-    ] {
+    for (server, others) in
+        [(&mut a, [2, 3]), (&mut b, [0, 3]), (&mut twin, [2, 3]), (&mut c, [1, 2])]
+    {
         let step = round(server, 0, &others.map(|index| &first[index]));
         assert!(matches!(step, Step::Record(Some(_))), "{step:?}");
     }
@@ -90,15 +87,8 @@ fn only_the_first_ordinals_form_a_cluster() {
         assert_eq!(step, Step::Wait(WaitReason::NotFounder { size: 3 }));
     }
     let (size, missing) = (3, "q-1".to_owned());
-    let step = round(
-        &mut server("q-0", 9),
-        0,
-        &[&founders[2], &server("q-3", 8).status()],
-    );
-    assert_eq!(
-        step,
-        Step::Wait(WaitReason::SilentFounders { size, missing })
-    );
+    let step = round(&mut server("q-0", 9), 0, &[&founders[2], &server("q-3", 8).status()]);
+    assert_eq!(step, Step::Wait(WaitReason::SilentFounders { size, missing }));
 }
 
 #[test]
@@ -119,15 +109,9 @@ fn a_server_probes_a_bounded_number_of_learned_addresses_and_forgets_them() {
 fn a_founder_listens_for_members_before_it_agrees() {
     let mut founder = server_with("q-0", 1, 1, 3_000);
     for now_ms in [500, 3_499] {
-        assert_eq!(
-            round(&mut founder, now_ms, &[]),
-            Step::Wait(WaitReason::Starting)
-        );
+        assert_eq!(round(&mut founder, now_ms, &[]), Step::Wait(WaitReason::Starting));
     }
-    assert!(matches!(
-        round(&mut founder, 3_500, &[]),
-        Step::Record(Some(_))
-    ));
+    assert!(matches!(round(&mut founder, 3_500, &[]), Step::Record(Some(_))));
 }
 
 #[test]
@@ -135,12 +119,6 @@ fn one_of_several_servers_without_ordinals_does_not_form_a_cluster_of_one() {
     let [mut alpha, beta] =
         [("alpha", 1), ("beta", 2)].map(|(name, seed)| server_with(name, seed, 1, 0));
     let alpha_status = alpha.status();
-    assert!(matches!(
-        round(&mut alpha, 0, &[&alpha_status, &beta.status()]),
-        Step::Wait(_)
-    ));
-    assert!(matches!(
-        round(&mut alpha, 1, &[&alpha_status]),
-        Step::Record(Some(_))
-    ));
+    assert!(matches!(round(&mut alpha, 0, &[&alpha_status, &beta.status()]), Step::Wait(_)));
+    assert!(matches!(round(&mut alpha, 1, &[&alpha_status]), Step::Record(Some(_))));
 }

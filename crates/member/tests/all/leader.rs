@@ -30,14 +30,8 @@ fn frames(consensus: &mut Consensus, now: Now, input: Input) -> Vec<(u64, Bytes)
             if let Effect::Send { member, frame } = effect {
                 frames.push((member, frame));
             } else if let Effect::Persist(persist) = effect {
-                let at = persist
-                    .entries
-                    .iter()
-                    .map(|entry| (entry.index, EntryAt::default()));
-                let persisted = Persisted {
-                    ready: persist.ready,
-                    at: at.collect(),
-                };
+                let at = persist.entries.iter().map(|entry| (entry.index, EntryAt::default()));
+                let persisted = Persisted { ready: persist.ready, at: at.collect() };
                 inputs.insert(0, Input::Persisted(persisted));
             }
         }
@@ -48,9 +42,7 @@ fn frames(consensus: &mut Consensus, now: Now, input: Input) -> Vec<(u64, Bytes)
 /// The same, but returns only the appends.
 fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
     let frames = frames(consensus, now, input).into_iter();
-    frames
-        .filter_map(|(to, frame)| describe_append(to, frame))
-        .collect()
+    frames.filter_map(|(to, frame)| describe_append(to, frame)).collect()
 }
 
 fn describe_append(to: u64, frame: Bytes) -> Option<String> {
@@ -134,11 +126,7 @@ fn leading(voters: u64) -> (Consensus, Now) {
 }
 
 fn elected((mut consensus, now): (Consensus, Now), voters: u64) -> (Consensus, Now) {
-    for (kind, index) in [
-        (PRE_VOTE_RESPONSE, 0),
-        (VOTE_RESPONSE, 0),
-        (APPEND_RESPONSE, 2),
-    ] {
+    for (kind, index) in [(PRE_VOTE_RESPONSE, 0), (VOTE_RESPONSE, 0), (APPEND_RESPONSE, 2)] {
         for from in 2..=voters {
             step(&mut consensus, now, response(from, kind, index));
         }
@@ -153,17 +141,9 @@ fn after(now: Now, ms: u64) -> Now {
 
 /// A write of a client of `member`.
 fn write(member: u64) -> Input {
-    let id = RequestId {
-        member,
-        incarnation: 1,
-        counter: 1,
-    };
-    let proposal = Proposal::requested_by(
-        &Requester::Member,
-        id,
-        Now::default().wall,
-        &Operation::Tick,
-    );
+    let id = RequestId { member, incarnation: 1, counter: 1 };
+    let proposal =
+        Proposal::requested_by(&Requester::Member, id, Now::default().wall, &Operation::Tick);
     if member == 1 {
         return Input::Propose(vec![proposal]);
     }
@@ -185,17 +165,8 @@ fn large_put(member: u64, counter: u64) -> Proposal {
         ignore_value: false,
         ignore_lease: false,
     };
-    let id = RequestId {
-        member,
-        incarnation: 1,
-        counter,
-    };
-    Proposal::requested_by(
-        &Requester::Member,
-        id,
-        Now::default().wall,
-        &Operation::Put(put),
-    )
+    let id = RequestId { member, incarnation: 1, counter };
+    Proposal::requested_by(&Requester::Member, id, Now::default().wall, &Operation::Put(put))
 }
 
 #[test]
@@ -243,9 +214,7 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
     consensus.install(&state, settings).expect("no halt");
     step(&mut consensus, now, response(2, HEARTBEAT, 0));
     let mut effects = Vec::new();
-    consensus
-        .step(now, write(1), &mut effects)
-        .expect("no halt");
+    consensus.step(now, write(1), &mut effects).expect("no halt");
     assert!(effects.iter().any(
         |effect| matches!(effect, Effect::Send { member: 2, frame } if frame[0] == FORWARD_FRAME)
     ));
@@ -274,11 +243,7 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
     let operation = Operation::Member { id: 4, change };
     // The queue has room for 63 of them.
     for counter in 1..200 {
-        let id = RequestId {
-            member: 2,
-            incarnation: 1,
-            counter,
-        };
+        let id = RequestId { member: 2, incarnation: 1, counter };
         let mut frame = vec![FORWARD_FRAME];
         frame.u64(2);
         frame.u32(1);
@@ -301,15 +266,8 @@ fn a_follower_that_acknowledges_nothing_gets_many_small_appends_but_few_large_on
         let mut appends = 0;
         for counter in 1..=count {
             let sent = step(&mut consensus, now, write(counter));
-            appends += sent
-                .iter()
-                .filter(|append| append.starts_with("to 2"))
-                .count();
-            step(
-                &mut consensus,
-                now,
-                response(3, APPEND_RESPONSE, 2 + counter),
-            );
+            appends += sent.iter().filter(|append| append.starts_with("to 2")).count();
+            step(&mut consensus, now, response(3, APPEND_RESPONSE, 2 + counter));
         }
         appends
     };
@@ -353,11 +311,7 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
     };
     step(&mut consensus, now, Input::Applied(notice.clone()));
     for counter in 1..=300 {
-        step(
-            &mut consensus,
-            now,
-            Input::Propose(vec![large_put(1, counter)]),
-        );
+        step(&mut consensus, now, Input::Propose(vec![large_put(1, counter)]));
         let last = consensus.last_index();
         step(&mut consensus, now, response(3, APPEND_RESPONSE, last));
     }
@@ -365,10 +319,7 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
     // A slow load is not a stall.
     for _ in 0..50 {
         now = after(now, 100);
-        let notice = Notice {
-            has_loaded_values: true,
-            ..notice.clone()
-        };
+        let notice = Notice { has_loaded_values: true, ..notice.clone() };
         step(&mut consensus, now, Input::Applied(notice));
         step(&mut consensus, now, response(3, HEARTBEAT_RESPONSE, 0));
         step(&mut consensus, now, Input::Tick);
@@ -378,9 +329,7 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
     for _ in 0..110 {
         now = after(now, 100);
         step(&mut consensus, now, response(3, HEARTBEAT_RESPONSE, 0));
-        consensus
-            .step(now, Input::Tick, &mut effects)
-            .expect("no halt");
+        consensus.step(now, Input::Tick, &mut effects).expect("no halt");
     }
     assert!(consensus.status().is_stalled);
     assert!(effects.iter().any(|effect| matches!(effect,
@@ -391,18 +340,9 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
 #[test]
 fn a_leader_that_cannot_read_its_log_for_a_follower_hands_over() {
     let (mut consensus, mut now) = leading(3);
-    step(
-        &mut consensus,
-        now,
-        Input::Propose(vec![large_put(1, 1), large_put(1, 2)]),
-    );
+    step(&mut consensus, now, Input::Propose(vec![large_put(1, 1), large_put(1, 2)]));
     step(&mut consensus, now, response(3, APPEND_RESPONSE, 4));
-    let notice = Notice {
-        index: 4,
-        term: 2,
-        digests: vec![0; 3],
-        ..Notice::default()
-    };
+    let notice = Notice { index: 4, term: 2, digests: vec![0; 3], ..Notice::default() };
     step(&mut consensus, now, Input::Applied(notice));
     step(&mut consensus, now, Input::Unreachable { member: 2 });
     let mut successors = Vec::new();
@@ -416,10 +356,7 @@ fn a_leader_that_cannot_read_its_log_for_a_follower_hands_over() {
         successors.extend(transfers.map(|(to, _)| to));
     }
     assert_eq!((successors, consensus.fetch_wait_ms()), (vec![3], 11_000));
-    assert!(
-        !consensus.status().is_stalled,
-        "it still serves its clients"
-    );
+    assert!(!consensus.status().is_stalled, "it still serves its clients");
     let (first, entries) = (3, None);
     step(&mut consensus, now, Input::Fetched { first, entries });
     assert_eq!(consensus.fetch_wait_ms(), 0);
@@ -493,13 +430,7 @@ fn a_shrink_waits_for_a_fresh_entry_also_without_the_strict_check() {
     settings.strict_reconfig = false;
     let consensus = crate::common::consensus_with(3, settings);
     let (mut consensus, now) = elected(after_timeout(consensus), 3);
-    let notice = Notice {
-        index: 2,
-        term: 2,
-        digests: vec![0],
-        size: Some(1),
-        ..Notice::default()
-    };
+    let notice = Notice { index: 2, term: 2, digests: vec![0], size: Some(1), ..Notice::default() };
     step(&mut consensus, now, Input::Applied(notice));
     let mut effects = Vec::new();
     let stepped = consensus.step(after(now, 100), Input::Tick, &mut effects);
@@ -533,11 +464,7 @@ fn a_silent_leader_is_given_up_after_eleven_ticks_although_they_jitter() {
     step(&mut consensus, start, response(2, HEARTBEAT, 0));
     for tick in 1..=11 {
         assert_eq!(consensus.status().leader, Some(2), "before tick {tick}");
-        step(
-            &mut consensus,
-            after(start, 100 * tick + tick % 2),
-            Input::Tick,
-        );
+        step(&mut consensus, after(start, 100 * tick + tick % 2), Input::Tick);
     }
     assert_eq!(consensus.status().leader, None);
 }

@@ -36,30 +36,17 @@ fn apply(state_machine: &mut StateMachine, change: Change) -> Vec<LeaseEvent> {
 #[test]
 fn the_leases_of_a_mirror_start_when_it_ends() {
     let mut state_machine = StateMachine::genesis([]);
-    let begin = Change::Begin {
-        source: 1,
-        complete_at: Revision::FIRST,
-        attempt: 0,
-    };
+    let begin = Change::Begin { source: 1, complete_at: Revision::FIRST, attempt: 0 };
     let leases = vec![(7, 60), (8, 5)];
     assert_eq!(apply(&mut state_machine, begin), []);
     assert_eq!(apply(&mut state_machine, Change::Leases(leases)), []);
     assert_eq!(state_machine.default_store().running_leases().count(), 0);
     let revision = Revision::FIRST;
     let v2 = V2Tree::default();
-    let end = Change::End {
-        revision,
-        v2,
-        attempt: 0,
-    };
+    let end = Change::End { revision, v2, attempt: 0 };
     let started = apply(&mut state_machine, end.clone());
     let granted = [(7, 60), (8, 5)]
-        .map(|(id, ttl_s)| {
-            [
-                LeaseEvent::Granted { id, ttl_s },
-                LeaseEvent::Renewed { id },
-            ]
-        })
+        .map(|(id, ttl_s)| [LeaseEvent::Granted { id, ttl_s }, LeaseEvent::Renewed { id }])
         .concat();
     assert_eq!(started, granted);
     assert_eq!(state_machine.default_store().running_leases().count(), 2);
@@ -74,20 +61,9 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
 fn the_leader_learns_that_copied_leases_are_paused_and_resumed() {
     let mut state_machine = StateMachine::genesis([]);
     let (revision, attempt, id) = (Revision::FIRST, 1, 7);
-    apply(
-        &mut state_machine,
-        Change::Begin {
-            source: 1,
-            complete_at: revision,
-            attempt,
-        },
-    );
+    apply(&mut state_machine, Change::Begin { source: 1, complete_at: revision, attempt });
     apply(&mut state_machine, Change::Leases(vec![(id, 60)]));
-    let end = Change::End {
-        revision,
-        v2: V2Tree::default(),
-        attempt,
-    };
+    let end = Change::End { revision, v2: V2Tree::default(), attempt };
     let ends = ClusterTime::NEVER;
     let paused = [
         LeaseEvent::Granted { id, ttl_s: 60 },
@@ -97,8 +73,5 @@ fn the_leader_learns_that_copied_leases_are_paused_and_resumed() {
     assert_eq!(apply(&mut state_machine, end.clone()), paused);
     apply(&mut state_machine, Change::Freeze);
     assert_eq!(apply(&mut state_machine, end), paused);
-    assert_eq!(
-        apply(&mut state_machine, Change::ResumeExpiry),
-        [LeaseEvent::Renewed { id }]
-    );
+    assert_eq!(apply(&mut state_machine, Change::ResumeExpiry), [LeaseEvent::Renewed { id }]);
 }

@@ -19,12 +19,7 @@ fn member() -> Member {
     let values = DiskValues(disk.clone());
     let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {});
     let mut opened = opened.unwrap();
-    let sizes = Sizes {
-        segment_bytes,
-        checkpoint_growth: 0,
-        reclaim_bytes: 0,
-        purge_changes: 100,
-    };
+    let sizes = Sizes { segment_bytes, checkpoint_growth: 0, reclaim_bytes: 0, purge_changes: 100 };
     let schedule = opened.schedule(1 << 20);
     Member::new(opened.boot(settings()), sizes, schedule).unwrap()
 }

@@ -64,10 +64,8 @@ fn delete_all(prev_kv: bool) -> Vec<Committed> {
 fn a_deletion_is_invisible_until_its_last_slice_and_has_the_same_result() {
     let results = [1, 7, usize::MAX].map(|max_keys| {
         let (mut state_machine, mut batch) = before_deletion();
-        let (digest, revision) = (
-            state_machine.state().digest(),
-            state_machine.default_store().revision(),
-        );
+        let (digest, revision) =
+            (state_machine.state().digest(), state_machine.default_store().revision());
         for slices in 1.. {
             let applied = apply(&mut state_machine, std::mem::take(&mut batch), max_keys);
             let store = state_machine.default_store();
@@ -89,10 +87,7 @@ fn large_previous_values_make_the_slices_of_a_deletion_shorter() {
     let slices = [false, true].map(|prev_kv| {
         let mut state_machine = StateMachine::default();
         // Each counts as 50 keys. Without a location, it is read from memory.
-        let large = |index| Committed {
-            location: None,
-            ..put_value(index, &[0; 49 * 2_048])
-        };
+        let large = |index| Committed { location: None, ..put_value(index, &[0; 49 * 2_048]) };
         apply(&mut state_machine, (1..=KEYS).map(large).collect(), 1);
         let mut batch = delete_all(prev_kv);
         batch[0].location = None;
@@ -120,11 +115,7 @@ fn a_value_is_read_from_memory_until_its_entry_is_in_the_log() {
     let (mut state_machine, empty_log) =
         (StateMachine::default(), DiskValues(MemoryDisk::default()));
     for location in [None, put(1).location] {
-        let applied = apply(
-            &mut state_machine,
-            vec![Committed { location, ..put(1) }],
-            1,
-        );
+        let applied = apply(&mut state_machine, vec![Committed { location, ..put(1) }], 1);
         let (store, is_synced) = (state_machine.default_store(), location.is_some());
         let value = store.live_version(b"1").unwrap().read(b"1", &empty_log);
         assert_eq!(value.ok().as_deref(), (!is_synced).then_some(VALUE));
@@ -145,20 +136,12 @@ fn only_the_reply_to_a_waiting_request_keeps_its_keys() {
     for (first, expected_keys) in [
         (id, KEYS),
         (RequestId { member: 1, ..id }, 0),
-        (
-            RequestId {
-                incarnation: 1,
-                ..id
-            },
-            0,
-        ),
+        (RequestId { incarnation: 1, ..id }, 0),
         (RequestId { counter: 1, ..id }, 0),
     ] {
         let (mut state_machine, _) = before_deletion();
-        let short_values = (1..=KEYS).map(|key| Committed {
-            index: KEYS + key,
-            ..put_value(key, b"v")
-        });
+        let short_values =
+            (1..=KEYS).map(|key| Committed { index: KEYS + key, ..put_value(key, b"v") });
         apply(&mut state_machine, short_values.collect(), 1);
         let mut batch = delete_all(true);
         batch[0].index += KEYS;

@@ -73,12 +73,7 @@ pub(super) async fn keep_alive(env: &Env, etcd: &Client) -> Infallible {
 /// Renews all leases. Those that have expired during the alarm cannot be renewed, but a new leader
 /// restarts their TTLs.
 pub(super) async fn revive(source: &Source) -> Result<(), Stop> {
-    for ids in source
-        .client
-        .lease_ids()
-        .await?
-        .chunks(source.env.limits.renewals)
-    {
+    for ids in source.client.lease_ids().await?.chunks(source.env.limits.renewals) {
         if renew(&source.env, &source.client, ids).await.is_none() {
             return restart(&source.client).await;
         }
@@ -94,37 +89,25 @@ async fn restart(etcd: &Client) -> Result<(), Stop> {
     } else {
         "restart its leader now to reset their TTLs"
     };
-    Err(Stop::Retry(format!(
-        "leases have expired in etcd: {action}"
-    )))
+    Err(Stop::Retry(format!("leases have expired in etcd: {action}")))
 }
 
 /// Renews leases on one stream. Returns when to renew each again; `None` after a failure.
 async fn renew(env: &Env, etcd: &Client, ids: &[i64]) -> Option<Vec<(i64, Duration)>> {
     let leases = env.timeout(RENEW_TIMEOUT, etcd.renew(ids)).await??;
     let ttl = |ttl_s: i64| Duration::from_secs(ttl_s.clamp(0, 3_600).unsigned_abs());
-    let due = leases
-        .iter()
-        .map(|lease| (lease.id, env.host.now() + ttl(lease.ttl) / 3));
+    let due = leases.iter().map(|lease| (lease.id, env.host.now() + ttl(lease.ttl) / 3));
     Some(due.collect())
 }
 
 /// Returns whether another member has become the leader.
 async fn move_leader(etcd: &Client) -> Result<bool, Stop> {
     let leader = etcd.request(StatusRequest {}, true).await?.leader;
-    let members = etcd
-        .request(MemberListRequest::default(), true)
-        .await?
-        .members;
-    for member in members
-        .iter()
-        .filter(|member| member.id != leader && !member.is_learner)
-    {
+    let members = etcd.request(MemberListRequest::default(), true).await?.members;
+    for member in members.iter().filter(|member| member.id != leader && !member.is_learner) {
         // Only the leader accepts the request.
         for _ in etcd.endpoints() {
-            let request = MoveLeaderRequest {
-                target_id: member.id,
-            };
+            let request = MoveLeaderRequest { target_id: member.id };
             if etcd.request(request, false).await.is_ok() {
                 return Ok(true);
             }

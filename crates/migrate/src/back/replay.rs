@@ -43,11 +43,7 @@ pub(super) async fn run(
         if response.canceled {
             return Err(Stop::retry("the new cluster closed the watch"));
         }
-        let kvs: Vec<_> = response
-            .events
-            .into_iter()
-            .filter_map(|event| event.kv)
-            .collect();
+        let kvs: Vec<_> = response.events.into_iter().filter_map(|event| event.kv).collect();
         if kvs.is_empty() && response.header.unwrap_or_default().revision > done {
             return Err(not_repeatable(done + 1));
         }
@@ -137,19 +133,13 @@ fn conditions(kv: &KeyValue) -> Vec<Compare> {
     };
     let revision = TargetUnion::ModRevision(kv.mod_revision);
     vec![
-        compare(
-            CompareTarget::Version,
-            result,
-            TargetUnion::Version(version),
-        ),
+        compare(CompareTarget::Version, result, TargetUnion::Version(version)),
         compare(CompareTarget::Mod, CompareResult::Less, revision),
     ]
 }
 
 fn operation(kv: &KeyValue) -> Op {
-    let KeyValue {
-        key, value, lease, ..
-    } = kv.clone();
+    let KeyValue { key, value, lease, .. } = kv.clone();
     match kv.version {
         0 => Op::RequestDeleteRange(DeleteRangeRequest::of(key)),
         _ => Op::RequestPut(PutRequest::of(key, value, lease)),
@@ -159,16 +149,11 @@ fn operation(kv: &KeyValue) -> Op {
 /// Nests operations as deeply as their number requires.
 fn transaction(ops: Vec<Op>, max_ops: usize) -> TxnRequest {
     if ops.len() > max_ops {
-        let nested = ops
-            .chunks(max_ops)
-            .map(|ops| transaction(ops.to_vec(), max_ops));
+        let nested = ops.chunks(max_ops).map(|ops| transaction(ops.to_vec(), max_ops));
         return transaction(nested.map(Op::RequestTxn).collect(), max_ops);
     }
     let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
-    TxnRequest {
-        success: ops.collect(),
-        ..TxnRequest::default()
-    }
+    TxnRequest { success: ops.collect(), ..TxnRequest::default() }
 }
 
 /// One operation for many deletions that cover a whole range: their names may not fit a request.

@@ -24,11 +24,7 @@ pub(super) struct Transfer<'a> {
 
 impl<'a> Transfer<'a> {
     pub(super) fn new(pair: Pair<'a>) -> Self {
-        Self {
-            pair,
-            needs_snapshot: Cell::new(false),
-            copied_users: Cell::new(None),
-        }
+        Self { pair, needs_snapshot: Cell::new(false), copied_users: Cell::new(None) }
     }
 
     /// Copies what is missing. Then follows the tenant for ever or, for a cut-over, until little is
@@ -63,8 +59,7 @@ impl<'a> Transfer<'a> {
                  copy the rest",
             ),
         };
-        self.needs_snapshot
-            .set(matches!(result, Err(Stop::CopyAgain)));
+        self.needs_snapshot.set(matches!(result, Err(Stop::CopyAgain)));
         result
     }
 
@@ -99,10 +94,8 @@ impl<'a> Transfer<'a> {
     /// (MOVE-2).
     pub(super) async fn verify(&self) -> Result<(), Stop> {
         let (source, target, _) = self.pair.parts();
-        let mut leases = [
-            source.leases(true, None).await?,
-            target.status_with_leases().await?.leases,
-        ];
+        let mut leases =
+            [source.leases(true, None).await?, target.status_with_leases().await?.leases];
         for leases in &mut leases {
             leases.sort_by_key(|lease| lease.id);
         }

@@ -19,10 +19,7 @@ const GUEST: &str = "/v2/auth/roles/guest";
 const ENABLE: &str = "/v2/auth/enable";
 
 fn as_root(source: &Source) -> Api<'_> {
-    Api {
-        client: &source.client,
-        user: Some(("root", PASSWORD)),
-    }
+    Api { client: &source.client, user: Some(("root", PASSWORD)) }
 }
 
 /// Whether [`begin`] has changed etcd, and [`end`] has not finished since.
@@ -87,9 +84,7 @@ pub(crate) async fn end(source: &Source) -> Result<(), Stop> {
         return Ok(());
     }
     for path in [ENABLE, ROOT, GUEST, MARKER] {
-        let response = as_root(source)
-            .send(Method::DELETE, path, String::new())
-            .await?;
+        let response = as_root(source).send(Method::DELETE, path, String::new()).await?;
         response.allow(&[StatusCode::CONFLICT, StatusCode::NOT_FOUND])?;
     }
     Ok(())

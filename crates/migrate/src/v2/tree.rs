@@ -40,21 +40,13 @@ impl Tree {
     ) -> Result<Self, Stop> {
         let get = async |path: &str, is_recursive: bool| {
             let path = utf8_percent_encode(path.trim_start_matches('/'), ESCAPED);
-            api.get(&format!(
-                "/v2/keys/{path}?quorum=true&recursive={is_recursive}"
-            ))
-            .await
+            api.get(&format!("/v2/keys/{path}?quorum=true&recursive={is_recursive}")).await
         };
         let (mut tree, root) = (Self::default(), get("", is_recursive).await?);
         tree.add(&root.json()?["node"]);
         tree.index = root.number("x-etcd-index", 10)?.cast_signed();
         let above = paths.iter().flat_map(|path| hidden_prefixes(path));
-        for path in paths
-            .iter()
-            .map(String::as_str)
-            .chain(above)
-            .collect::<BTreeSet<_>>()
-        {
+        for path in paths.iter().map(String::as_str).chain(above).collect::<BTreeSet<_>>() {
             let response = get(path, true).await?;
             if !response.is_missing_key() {
                 tree.add(&response.json()?["node"]);
@@ -79,22 +71,12 @@ impl Tree {
             is_dir: json["dir"] == true,
             value: text("value"),
             // A node that is due has no positive TTL.
-            ttl: json["ttl"]
-                .as_u64()
-                .unwrap_or(0)
-                .max(json["expiration"].is_string().into()),
+            ttl: json["ttl"].as_u64().unwrap_or(0).max(json["expiration"].is_string().into()),
         };
         if node.path.len() > 1 {
             let [created, modified] =
                 ["createdIndex", "modifiedIndex"].map(|name| json[name].as_i64().unwrap_or(0));
-            self.nodes.insert(
-                node.path.clone(),
-                Listed {
-                    created,
-                    modified,
-                    node,
-                },
-            );
+            self.nodes.insert(node.path.clone(), Listed { created, modified, node });
         }
         for child in json["nodes"].as_array().into_iter().flatten() {
             self.add(child);
@@ -106,8 +88,7 @@ impl Tree {
     }
 
     pub(super) fn contains(&self, path: &str) -> bool {
-        self.nodes
-            .contains_key(format!("/{}", path.trim_matches('/')).as_bytes())
+        self.nodes.contains_key(format!("/{}", path.trim_matches('/')).as_bytes())
     }
 
     /// The paths of the directories in the root.
@@ -141,35 +122,21 @@ impl Tree {
             .map(|path| V2Write {
                 revision: after + 1,
                 create_revision: 0,
-                node: Some(V2Node {
-                    path: path.clone(),
-                    ..V2Node::default()
-                }),
+                node: Some(V2Node { path: path.clone(), ..V2Node::default() }),
             })
             .collect();
-        for (path, new) in self
-            .nodes
-            .iter()
-            .filter(|(_, new)| new.modified <= self.index)
-        {
+        for (path, new) in self.nodes.iter().filter(|(_, new)| new.modified <= self.index) {
             // The index of a directory does not show that its TTL has changed.
             if !copy.has(path, new) || new.node.is_dir && new.node.ttl > 0 {
                 writes.push(V2Write {
-                    revision: if new.modified > after {
-                        new.modified
-                    } else {
-                        self.index
-                    },
+                    revision: if new.modified > after { new.modified } else { self.index },
                     create_revision: new.created,
                     node: Some(new.node.clone()),
                 });
             }
         }
         writes.sort_by_cached_key(|write| {
-            (
-                write.revision,
-                write.node.as_ref().map(|node| node.path.clone()),
-            )
+            (write.revision, write.node.as_ref().map(|node| node.path.clone()))
         });
         writes
     }
@@ -213,28 +180,16 @@ impl Tree {
 
     /// The shortest TTL of a node and the directories above it.
     fn ttl_s(&self, path: &[u8]) -> Option<u64> {
-        let nodes = ancestors(path)
-            .chain([path])
-            .filter_map(|path| self.nodes.get(path));
-        nodes
-            .map(|listed| listed.node.ttl)
-            .filter(|ttl_s| *ttl_s > 0)
-            .min()
+        let nodes = ancestors(path).chain([path]).filter_map(|path| self.nodes.get(path));
+        nodes.map(|listed| listed.node.ttl).filter(|ttl_s| *ttl_s > 0).min()
     }
 }
 
 /// The path, and the directories above it, if their names begin with `_`.
 pub(super) fn hidden_prefixes(path: &str) -> impl Iterator<Item = &str> {
-    let ends = path
-        .match_indices('/')
-        .map(|(at, _)| at)
-        .chain([path.len()]);
-    let is_hidden = |prefix: &&str| {
-        prefix
-            .rsplit('/')
-            .next()
-            .is_some_and(|name| name.starts_with('_'))
-    };
+    let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
+    let is_hidden =
+        |prefix: &&str| prefix.rsplit('/').next().is_some_and(|name| name.starts_with('_'));
     ends.map(|end| &path[..end]).filter(is_hidden)
 }
 
@@ -246,10 +201,7 @@ mod tests {
 
     /// Nodes are paths with their index and TTL. The path of a directory ends with `/`.
     fn tree(index: i64, nodes: &[(&str, i64, u64)]) -> Tree {
-        let mut tree = Tree {
-            index,
-            ..Tree::default()
-        };
+        let mut tree = Tree { index, ..Tree::default() };
         for (path, index, ttl) in nodes {
             tree.add(&json!({
                 "key": path.trim_end_matches('/'), "dir": path.ends_with('/'), "ttl": ttl,
@@ -261,39 +213,18 @@ mod tests {
 
     fn changes(source: &Tree, copy: &Tree) -> String {
         let writes = source.changes(copy, copy.index).into_iter().map(|write| {
-            let (verb, node) = (
-                if write.create_revision == 0 {
-                    "delete"
-                } else {
-                    "set"
-                },
-                write.node,
-            );
-            format!(
-                "{} {verb} {}",
-                write.revision,
-                node.expect("a node").path.escape_ascii()
-            )
+            let (verb, node) =
+                (if write.create_revision == 0 { "delete" } else { "set" }, write.node);
+            format!("{} {verb} {}", write.revision, node.expect("a node").path.escape_ascii())
         });
         writes.collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn a_directory_that_was_replaced_is_deleted_first() {
-        let copy = tree(
-            9,
-            &[
-                ("/a/", 3, 0),
-                ("/a/b", 3, 0),
-                ("/c/", 4, 0),
-                ("/d", 5, 0),
-                ("/e", 6, 0),
-            ],
-        );
-        let source = tree(
-            20,
-            &[("/a/", 13, 0), ("/c", 15, 0), ("/d/", 10, 0), ("/e", 6, 0)],
-        );
+        let copy =
+            tree(9, &[("/a/", 3, 0), ("/a/b", 3, 0), ("/c/", 4, 0), ("/d", 5, 0), ("/e", 6, 0)]);
+        let source = tree(20, &[("/a/", 13, 0), ("/c", 15, 0), ("/d/", 10, 0), ("/e", 6, 0)]);
         assert_eq!(
             changes(&source, &copy),
             "10 delete /a, 10 delete /c, 10 set /d, 13 set /a, 15 set /c"
@@ -303,35 +234,16 @@ mod tests {
     #[test]
     fn changes_without_an_index_of_their_own_take_the_last_one() {
         let copy = tree(9, &[("/a/", 3, 60), ("/b/", 4, 60)]);
-        let source = tree(
-            20,
-            &[
-                ("/a/", 3, 90),
-                ("/b/", 4, 0),
-                ("/_named-late", 5, 0),
-                ("/_newer", 21, 0),
-            ],
-        );
-        assert_eq!(
-            changes(&source, &copy),
-            "20 set /_named-late, 20 set /a, 20 set /b"
-        );
+        let source =
+            tree(20, &[("/a/", 3, 90), ("/b/", 4, 0), ("/_named-late", 5, 0), ("/_newer", 21, 0)]);
+        assert_eq!(changes(&source, &copy), "20 set /_named-late, 20 set /a, 20 set /b");
     }
 
     #[test]
     fn only_expiry_excuses_a_difference() {
         let empty = Tree::default();
-        let (due, timed) = (
-            tree(9, &[("/a/", 3, 1), ("/a/b", 4, 0)]),
-            tree(9, &[("/a", 3, 60)]),
-        );
-        assert_eq!(
-            (
-                due.first_missing(&empty),
-                timed.first_extra(&empty, 0..=9, 60)
-            ),
-            (None, None)
-        );
+        let (due, timed) = (tree(9, &[("/a/", 3, 1), ("/a/b", 4, 0)]), tree(9, &[("/a", 3, 60)]));
+        assert_eq!((due.first_missing(&empty), timed.first_extra(&empty, 0..=9, 60)), (None, None));
         assert!(timed.first_missing(&empty).is_some());
         assert!(timed.first_extra(&empty, 0..=9, 59).is_some());
         let permanent = tree(9, &[("/a", 3, 0)]);

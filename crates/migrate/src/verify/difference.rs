@@ -82,9 +82,7 @@ fn of_lists<'a>(
         }
     }
     let unequal = pairs.into_iter().filter(|(_, [old, new])| old != new);
-    unequal
-        .map(|(id, pair)| of_version(&id, pair, show_values))
-        .collect()
+    unequal.map(|(id, pair)| of_version(&id, pair, show_values)).collect()
 }
 
 /// Describes a version that is known to differ.
@@ -101,25 +99,15 @@ pub(super) fn of_version(
         [_, None] => "missing in the copy".to_owned(),
         [None, _] => "only in the copy".to_owned(),
     };
-    Difference {
-        subject: quote(key),
-        detail: format!("at revision {revision}: {problem}"),
-    }
+    Difference { subject: quote(key), detail: format!("at revision {revision}: {problem}") }
 }
 
 fn unequal_fields(old: &KeyValue, new: &KeyValue, show_values: bool) -> Vec<String> {
     let mut fields = Vec::new();
     if old.value != new.value {
-        let [old, new] = [&old.value, &new.value].map(|value| {
-            if show_values {
-                quote(value)
-            } else {
-                format!("{} bytes", value.len())
-            }
-        });
-        fields.push(format!(
-            "the value differs ({old} in etcd, {new} in the copy)"
-        ));
+        let [old, new] = [&old.value, &new.value]
+            .map(|value| if show_values { quote(value) } else { format!("{} bytes", value.len()) });
+        fields.push(format!("the value differs ({old} in etcd, {new} in the copy)"));
     }
     for (name, old, new) in [
         ("create_revision", old.create_revision, new.create_revision),

@@ -22,12 +22,7 @@ const CAPACITIES: [[&str; 4]; 3] = [
         "the data",
         "--quota-backend-bytes",
     ],
-    [
-        "quorate_history_bytes",
-        "quorate_history_max_bytes",
-        "the history",
-        "--history-memory-bytes",
-    ],
+    ["quorate_history_bytes", "quorate_history_max_bytes", "the history", "--history-memory-bytes"],
     [
         "quorate_keys_memory_bytes",
         "quorate_keys_memory_bytes_bound",
@@ -141,10 +136,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(started_at: Duration) -> Self {
-        Self {
-            started_at,
-            ..Self::default()
-        }
+        Self { started_at, ..Self::default() }
     }
 
     /// Counts a comparison, and returns the new count.
@@ -236,11 +228,7 @@ impl Report {
         if self.beyond_limits.lines.is_empty() {
             let is_checked =
                 self.passes > 0 && !self.is_interrupted && self.max_request_bytes.is_some();
-            let state = if is_checked {
-                "none exceeded"
-            } else {
-                "not all keys were checked"
-            };
+            let state = if is_checked { "none exceeded" } else { "not all keys were checked" };
             lines.push(format!("Limits: {state}"));
         }
         lines.extend(self.details());
@@ -255,10 +243,7 @@ impl Report {
         let mut lines = vec![
             format!("Copy: revision {revision}, {behind} behind; passes over all keys: {passes}"),
             format!("Peak usage per member: memory {memory}, disk {disk}"),
-            format!(
-                "etcd: database {etcd}, read for comparisons {}",
-                size(self.read_bytes)
-            ),
+            format!("etcd: database {etcd}, read for comparisons {}", size(self.read_bytes)),
         ];
         if self.snapshots > 0 {
             lines.push(format!(
@@ -268,11 +253,7 @@ impl Report {
         }
         let alarms = self.etcd.iter().flat_map(|etcd| &etcd.errors);
         lines.extend(alarms.map(|alarm| format!("etcd reports: {alarm}")));
-        lines.extend(
-            self.last_error
-                .iter()
-                .map(|error| format!("Last error: {error}")),
-        );
+        lines.extend(self.last_error.iter().map(|error| format!("Last error: {error}")));
         lines.push("Not tested: client writes, leases, failover, users and v2 keys".to_owned());
         lines
     }
@@ -290,10 +271,7 @@ impl Report {
         out.counter("quorate_verify_read_bytes_total", self.read_bytes);
         out.gauge("quorate_verify_interrupted", u64::from(self.is_interrupted));
         out.gauge("quorate_verify_revisions_behind", self.behind);
-        out.gauge(
-            "quorate_verify_limit_findings",
-            self.beyond_limits.lines.len(),
-        );
+        out.gauge("quorate_verify_limit_findings", self.beyond_limits.lines.len());
         out.into_string()
     }
 }

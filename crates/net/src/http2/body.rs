@@ -139,11 +139,7 @@ impl HttpBody for BodyReceiver {
             End::OverBudget => Poll::Ready(Some(Err(OverBudget.into()))),
             End::Pending => {
                 let waker = context.waker();
-                if !pipe
-                    .reader
-                    .as_ref()
-                    .is_some_and(|known| known.will_wake(waker))
-                {
+                if !pipe.reader.as_ref().is_some_and(|known| known.will_wake(waker)) {
                     pipe.reader = Some(waker.clone());
                 }
                 Poll::Pending

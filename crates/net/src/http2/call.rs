@@ -89,9 +89,9 @@ impl Encoded {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Message(message) => message.len(),
-            Self::Head(_, sending) => sending
-                .as_ref()
-                .map_or(0, |sending| sending.body.size_hint().lower() as usize),
+            Self::Head(_, sending) => {
+                sending.as_ref().map_or(0, |sending| sending.body.size_hint().lower() as usize)
+            }
         }
     }
 }
@@ -103,12 +103,7 @@ impl Call {
         waker: Arc<CallWaker>,
         body: Option<BodySender>,
     ) -> Self {
-        Self {
-            work: Work::Answering(answering),
-            is_grpc,
-            waker,
-            body,
-        }
+        Self { work: Work::Answering(answering), is_grpc, waker, body }
     }
 
     /// See [`Continuous`].

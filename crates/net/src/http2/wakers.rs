@@ -74,9 +74,7 @@ impl CallWaker {
 
 impl Woken {
     fn lock(&self) -> MutexGuard<'_, (Vec<u32>, Option<Waker>)> {
-        self.0
-            .lock()
-            .expect("nothing panics while it holds the streams")
+        self.0.lock().expect("nothing panics while it holds the streams")
     }
 }
 

@@ -78,13 +78,7 @@ fn count_panics(test: impl AsyncFnOnce(u16)) -> u64 {
         };
         let listener = Listener::bind(&[url], false).unwrap().remove(0);
         let number = listener.urls()[0].port;
-        let port = Port::new(
-            Role::Client,
-            Faulty,
-            Tls::anonymous(),
-            counters.clone(),
-            100,
-        );
+        let port = Port::new(Role::Client, Faulty, Tls::anonymous(), counters.clone(), 100);
         let (_stop, stopping) = watch::channel(false);
         let threads = Arc::new(ClientThreads::default());
         tokio::spawn(crate::accept(listener, port, threads, stopping));

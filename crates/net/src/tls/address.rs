@@ -46,10 +46,7 @@ pub(super) async fn check(subjects: &Subjects, from: IpAddr) -> Result<(), Addre
     if has_address(names, from).await {
         return Ok(());
     }
-    Err(AddressError::OtherNames {
-        names: names.clone(),
-        from: from.to_string(),
-    })
+    Err(AddressError::OtherNames { names: names.clone(), from: from.to_string() })
 }
 
 /// Whether one of the names belongs to the address, by the hosts file or by the DNS.
@@ -87,9 +84,7 @@ async fn has_address(names: &[String], address: IpAddr) -> bool {
 
 /// The names of an address in a hosts file.
 fn hosts_of(file: &str, address: IpAddr) -> impl Iterator<Item = &str> {
-    let lines = file
-        .lines()
-        .map(|line| line.split('#').next().unwrap_or(""));
+    let lines = file.lines().map(|line| line.split('#').next().unwrap_or(""));
     let lines = lines.map(str::split_whitespace);
     let named = lines.filter_map(move |mut words| {
         let named: IpAddr = words.next()?.parse().ok()?;
@@ -136,12 +131,7 @@ mod tests {
     #[test]
     fn a_wildcard_matches_any_subdomain() {
         let names = ["*.b.example", "C.example"].map(str::to_owned);
-        for host in [
-            "a.b.example",
-            "x.a.b.example.",
-            "M2.B.Example",
-            "c.example.",
-        ] {
+        for host in ["a.b.example", "x.a.b.example.", "M2.B.Example", "c.example."] {
             assert!(names_host(&names, host), "{host}");
         }
         for host in ["b.example", "ab.example", "xb.example", "d.c.example", ""] {

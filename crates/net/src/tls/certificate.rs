@@ -160,10 +160,7 @@ pub struct InvalidTenantUri;
 
 impl ClientCertificate {
     pub(super) fn of(der: &CertificateDer<'_>) -> Self {
-        Self {
-            common_name: common_name(der).into(),
-            tenant: tenant(der),
-        }
+        Self { common_name: common_name(der).into(), tenant: tenant(der) }
     }
 }
 
@@ -179,16 +176,10 @@ fn tenant(der: &CertificateDer<'_>) -> Result<Option<u64>, InvalidTenantUri> {
         parts.any(|part| part.eq_ignore_ascii_case(URI_SCHEME))
     };
     let certificate = read(der);
-    let Some(Ok(extension)) = certificate
-        .as_ref()
-        .map(|parsed| parsed.subject_alternative_name())
+    let Some(Ok(extension)) = certificate.as_ref().map(|parsed| parsed.subject_alternative_name())
     else {
         // The names cannot be parsed. Fail closed if the raw bytes look like a tenant URI.
-        return if mentions_scheme(der) {
-            Err(InvalidTenantUri)
-        } else {
-            Ok(None)
-        };
+        return if mentions_scheme(der) { Err(InvalidTenantUri) } else { Ok(None) };
     };
     let names = extension.iter().flat_map(|list| &list.value.general_names);
     let mut ids = names.filter_map(|name| match name {
@@ -235,10 +226,7 @@ mod tests {
 
     #[test]
     fn names_and_serial_number_of_a_certificate_are_read() {
-        let der = certificate(
-            &["a.example", "*.b.example", "10.1.2.3", "::1"],
-            Some("root"),
-        );
+        let der = certificate(&["a.example", "*.b.example", "10.1.2.3", "::1"], Some("root"));
         assert_eq!(common_name(&der), "root");
         let subjects = subjects(&der);
         assert_eq!(subjects.names, ["a.example", "*.b.example"]);

@@ -64,10 +64,9 @@ impl Endpoint {
         let generated = generated.map(|(cert, key)| (Some(cert), Some(key)));
         let identity = match &generated {
             Some((cert, key)) => [(flag("auto-tls"), cert), (flag("auto-tls"), key)],
-            None => [
-                (flag("cert-file"), &transport.cert_file),
-                (flag("key-file"), &transport.key_file),
-            ],
+            None => {
+                [(flag("cert-file"), &transport.cert_file), (flag("key-file"), &transport.key_file)]
+            }
         };
         let other_identity = [
             (flag("client-cert-file"), &transport.client_cert_file),
@@ -153,10 +152,7 @@ impl Endpoint {
         let hosts = urls.map(Url::server_name);
         let wrong = hosts.filter(|host| !certificate::is_for(cert, host));
         let wrong: BTreeSet<_> = wrong.collect();
-        let certificate::Subjects {
-            mut names,
-            addresses,
-        } = certificate::subjects(cert);
+        let certificate::Subjects { mut names, addresses } = certificate::subjects(cert);
         names.extend(addresses.iter().map(ToString::to_string));
         (!wrong.is_empty()).then(|| {
             let FlagFile { flag, path } = identity.first_file();
@@ -164,11 +160,7 @@ impl Endpoint {
                 "--{flag}: {} is valid for {}, but this member advertises {}: clients and peers \
                  will reject the certificate",
                 path.display(),
-                if names.is_empty() {
-                    "no host".to_owned()
-                } else {
-                    names.join(", ")
-                },
+                if names.is_empty() { "no host".to_owned() } else { names.join(", ") },
                 wrong.into_iter().collect::<Vec<_>>().join(", ")
             )
         })
@@ -197,9 +189,7 @@ impl Endpoint {
         } else if !reloaders.is_empty() {
             // The file of the system is opened only when a handshake needs it.
             let (endpoint, name) = (self.clone(), "system CA bundle".to_owned());
-            reloaders.push(Reloader::start(name, move || {
-                endpoint.refresh(authorities)
-            })?);
+            reloaders.push(Reloader::start(name, move || endpoint.refresh(authorities))?);
         }
         Ok(reloaders)
     }
@@ -233,16 +223,11 @@ impl Endpoint {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state
-            .lock()
-            .expect("nothing panics while it reads the files")
+        self.state.lock().expect("nothing panics while it reads the files")
     }
 
     fn make_server(&self, state: &mut State) -> Result<ServerConfig, TlsError> {
-        let identity = state
-            .identity
-            .as_ref()
-            .expect("a port with TLS has a certificate");
+        let identity = state.identity.as_ref().expect("a port with TLS has a certificate");
         let identity = SingleCertAndKey::from(CertifiedKey::clone(identity.value()));
         let builder = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&self.versions)?;
@@ -297,10 +282,7 @@ impl Endpoint {
         let authorities = state.authorities.as_ref().expect("it was read just now");
         Ok(Rules {
             authorities: authorities.value().clone(),
-            revoked: state
-                .revoked
-                .as_ref()
-                .map(|revoked| revoked.value().clone()),
+            revoked: state.revoked.as_ref().map(|revoked| revoked.value().clone()),
             allowed_cns: self.transport.allowed_cns.clone(),
             allowed_hostnames: self.transport.allowed_hostnames.clone(),
         })
@@ -337,15 +319,9 @@ fn provider(settings: &Settings) -> CryptoProvider {
     }
     let all = std::mem::take(&mut provider.cipher_suites);
     // As in Go, the TLS 1.3 suites are not configurable.
-    provider.cipher_suites = all
-        .iter()
-        .filter(|suite| suite.tls13().is_some())
-        .copied()
-        .collect();
+    provider.cipher_suites = all.iter().filter(|suite| suite.tls13().is_some()).copied().collect();
     for chosen in &settings.cipher_suites {
-        let suite = all
-            .iter()
-            .find(|suite| suite.tls13().is_none() && iana(suite) == *chosen);
+        let suite = all.iter().find(|suite| suite.tls13().is_none() && iana(suite) == *chosen);
         provider.cipher_suites.extend(suite.copied());
     }
     provider
@@ -364,10 +340,7 @@ mod tests {
     #[test]
     fn every_configurable_cipher_suite_is_available() {
         for name in SUITES {
-            let settings = Settings {
-                cipher_suites: vec![name.to_owned()],
-                ..Settings::default()
-            };
+            let settings = Settings { cipher_suites: vec![name.to_owned()], ..Settings::default() };
             let names: Vec<_> = provider(&settings).cipher_suites.iter().map(iana).collect();
             assert_eq!(names.last().map(String::as_str), Some(name));
             assert_eq!(names.len(), 4, "{names:?}");
@@ -377,11 +350,7 @@ mod tests {
     #[test]
     fn enabled_versions_range_from_the_minimum_to_the_maximum() {
         let spoken = |min_version, max_version| {
-            let settings = Settings {
-                min_version,
-                max_version,
-                ..Settings::default()
-            };
+            let settings = Settings { min_version, max_version, ..Settings::default() };
             versions(&settings).len()
         };
         use TlsVersion::{Tls12, Tls13};

@@ -51,11 +51,7 @@ impl FlagFile {
 
     fn describe(&self, expires_at_s: i64) -> CertificateFile {
         let Self { flag, path } = self.clone();
-        CertificateFile {
-            flag,
-            path,
-            expires_at_s,
-        }
+        CertificateFile { flag, path, expires_at_s }
     }
 
     pub(super) fn bytes(&self) -> Result<Vec<u8>, TlsError> {
@@ -113,13 +109,7 @@ impl<T> Reloading<T> {
         // Take the stamps first, so that a change during the read is noticed by the next check.
         let stamps = stamps(&files);
         let value = Arc::new(read(&files)?);
-        Ok(Self {
-            files,
-            read,
-            value,
-            stamps,
-            error: None,
-        })
+        Ok(Self { files, read, value, stamps, error: None })
     }
 
     pub(super) fn value(&self) -> &Arc<T> {
@@ -162,10 +152,7 @@ impl<T> Reloading<T> {
 
     /// The paths, for the log.
     pub(super) fn names(&self) -> String {
-        let names = self
-            .files
-            .iter()
-            .map(|file| file.path.display().to_string());
+        let names = self.files.iter().map(|file| file.path.display().to_string());
         names.collect::<Vec<_>>().join(", ")
     }
 }

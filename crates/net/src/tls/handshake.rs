@@ -101,9 +101,7 @@ impl From<HandshakeError> for io::Error {
 
 /// Whether a connection has failed because the server has another join secret.
 pub fn is_other_secret(error: &io::Error) -> bool {
-    let cause = error
-        .get_ref()
-        .and_then(|cause| cause.downcast_ref::<HandshakeError>());
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<HandshakeError>());
     matches!(cause, Some(HandshakeError::Secret(SecretError::Mismatch)))
 }
 
@@ -174,11 +172,7 @@ pub(super) enum Accepts<'a> {
 }
 
 /// A connection after its handshake, and the socket that it has left.
-type Established = (
-    server::TlsStream<Socket>,
-    std::net::TcpStream,
-    Option<ClientCertificate>,
-);
+type Established = (server::TlsStream<Socket>, std::net::TcpStream, Option<ClientCertificate>);
 
 /// Accepts a connection. Runs on the thread for handshakes.
 pub(super) async fn accept(

@@ -58,10 +58,7 @@ impl Authority {
         if parsed.public_key().subject_public_key.data != pair.der_bytes() {
             return Err(named(key, format!("key does not match {}", cert.display())));
         }
-        let now_s = SystemTime::now()
-            .duration_since(UNIX_EPOCH)?
-            .as_secs()
-            .cast_signed();
+        let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().cast_signed();
         let days = (parsed.validity().not_after.timestamp() - now_s).div_euclid(24 * 3_600);
         if days < 0 {
             let error = "the CA has expired, so its certificates will be rejected. Renew it, \
@@ -76,13 +73,7 @@ impl Authority {
             )
         });
         let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| named(cert, error))?;
-        Ok((
-            Self {
-                issuer,
-                certificate,
-            },
-            warning,
-        ))
+        Ok((Self { issuer, certificate }, warning))
     }
 
     /// Creates an authority, and writes its files.
@@ -98,10 +89,7 @@ impl Authority {
         write_new(key, 0o600, &pair.serialize_pem())?;
         write_new(cert, 0o644, &certificate)?;
         let issuer = Issuer::new(params, pair);
-        Ok(Self {
-            issuer,
-            certificate,
-        })
+        Ok(Self { issuer, certificate })
     }
 
     /// Its own certificate, in PEM.
@@ -153,9 +141,7 @@ impl Authority {
 fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, common_name);
+    params.distinguished_name.push(DnType::CommonName, common_name);
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let now = rcgen::date_time_ymd(1970, 1, 1) + now;
     // The clocks of other machines may be behind.

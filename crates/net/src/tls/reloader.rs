@@ -44,14 +44,8 @@ impl Reloader {
     /// others need while it accesses a file.
     pub(super) fn start(files: String, refresh: impl Fn() + Send + 'static) -> io::Result<Self> {
         let (requests, pending_requests) = sync_channel(1);
-        let progress = Arc::new(Progress {
-            files,
-            ..Progress::default()
-        });
-        let reloader = Self {
-            requests,
-            progress: progress.clone(),
-        };
+        let progress = Arc::new(Progress { files, ..Progress::default() });
+        let reloader = Self { requests, progress: progress.clone() };
         let run = move || {
             for () in pending_requests {
                 let number = progress.started_checks.fetch_add(1, SeqCst) + 1;

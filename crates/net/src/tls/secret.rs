@@ -186,10 +186,7 @@ impl Proof {
     /// Fails once the connection is revoked, so that no buffered input is read from the socket.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.is_revoked.load(Relaxed) {
-            Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                SecretError::Removed,
-            ))
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, SecretError::Removed))
         } else {
             Ok(())
         }
@@ -214,9 +211,7 @@ fn flag_file(path: &Path) -> FlagFile {
 
 /// Reads one secret from each line that is not blank. Errors name only the line (JOINSECRET-4).
 fn read(files: &[FlagFile]) -> Result<Vec<Authority>, TlsError> {
-    let [file] = files else {
-        unreachable!("the secrets are in one file")
-    };
+    let [file] = files else { unreachable!("the secrets are in one file") };
     let invalid = |reason: &str| file.invalid(format!("{reason}; {CREATE_ADVICE}"));
     let text = String::from_utf8(file.bytes()?).map_err(|_| invalid("not a text file"))?;
     let lines = (1..).zip(text.lines().map(str::trim));

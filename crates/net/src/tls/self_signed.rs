@@ -27,10 +27,7 @@ pub(super) fn ensure(
     urls: &[ListenUrl],
     years: u64,
 ) -> Result<(PathBuf, PathBuf), TlsError> {
-    let failed = |reason: String| TlsError::SelfSigned {
-        directory: directory.to_owned(),
-        reason,
-    };
+    let failed = |reason: String| TlsError::SelfSigned { directory: directory.to_owned(), reason };
     let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
     if cert.exists() && key.exists() {
         return Ok((cert, key));
@@ -64,9 +61,7 @@ fn make(urls: &[ListenUrl], years: u64) -> Result<(String, String), rcgen::Error
     params.not_before = now;
     params.not_after = now + YEAR * u32::try_from(years.min(MAX_YEARS)).unwrap_or(1);
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, "etcd");
+    params.distinguished_name.push(DnType::OrganizationName, "etcd");
     // The certificate is also an authority, so that clients can use it as their trusted CA.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![
@@ -75,10 +70,8 @@ fn make(urls: &[ListenUrl], years: u64) -> Result<(String, String), rcgen::Error
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
     ];
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }

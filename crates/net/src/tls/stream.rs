@@ -26,10 +26,7 @@ pub struct Socket {
 
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        Self {
-            stream: Some(stream),
-            proof: None,
-        }
+        Self { stream: Some(stream), proof: None }
     }
 
     /// Leaves this thread's reactor.

@@ -32,11 +32,7 @@ impl Authority {
         let pem = params.self_signed(&key).unwrap().pem();
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("ca.pem"), &pem).unwrap();
-        Self {
-            issuer: Issuer::new(params, key),
-            pem,
-            directory,
-        }
+        Self { issuer: Issuer::new(params, key), pem, directory }
     }
 
     /// Another certificate of this authority, with the same key, between the starts of two years.
@@ -107,10 +103,7 @@ fn called(name: &str) -> DistinguishedName {
 }
 
 fn settings(peers: Transport) -> Settings {
-    Settings {
-        peers,
-        ..Settings::default()
-    }
+    Settings { peers, ..Settings::default() }
 }
 
 fn member(peers: Transport) -> Arc<Tls> {
@@ -129,9 +122,7 @@ async fn handshake(
     let port = listener.local_addr().unwrap().port();
     let serve = async {
         let (stream, from) = listener.accept().await.unwrap();
-        let accepted = server
-            .accept(stream, from, Role::Peer, false, (), async {})
-            .await;
+        let accepted = server.accept(stream, from, Role::Peer, false, (), async {}).await;
         let mut accepted = accepted.map_err(|error| error.to_string())?;
         let mut word = [0; 5];
         // If the client rejects the server's certificate, the error appears here.
@@ -183,10 +174,8 @@ async fn untrusted_certificates_are_refused_on_either_side() {
     };
     let untrusted = member(trusting(theirs.sign("m2", &["127.0.0.1"], 2)));
     assert_refused(&server, &untrusted, "UnknownIssuer").await;
-    let nobody = member(Transport {
-        trusted_ca_file: Some(ours.path("ca.pem")),
-        ..Transport::default()
-    });
+    let nobody =
+        member(Transport { trusted_ca_file: Some(ours.path("ca.pem")), ..Transport::default() });
     assert_refused(&server, &nobody, "peer sent no certificates").await;
 
     let client = member(ours.sign("m3", &["127.0.0.1"], 3));
@@ -197,10 +186,7 @@ async fn untrusted_certificates_are_refused_on_either_side() {
     let misnamed = member(ours.sign("m5", &["127.0.0.2"], 5));
     let (_, connected) = handshake(&misnamed, &client).await;
     let error = connected.expect_err("not for this host").to_string();
-    assert!(
-        error.contains("not valid for name \"127.0.0.1\""),
-        "{error}"
-    );
+    assert!(error.contains("not valid for name \"127.0.0.1\""), "{error}");
 }
 
 /// TLS-3
@@ -277,10 +263,7 @@ async fn a_certificate_must_have_an_allowed_name() {
         member(ours.sign("m2", &["127.0.0.1", "etcd.example"], 2)),
         member(ours.sign("m3", &["127.0.0.1", "web.example"], 3)),
     );
-    for server in [
-        allowing(&["x", "m2"], &[]),
-        allowing(&[], &["y", "etcd.example"]),
-    ] {
+    for server in [allowing(&["x", "m2"], &[]), allowing(&[], &["y", "etcd.example"])] {
         assert_eq!(handshake(&server, &good).await.0, Ok("m2".to_owned()));
         assert_refused(&server, &bad, "ApplicationVerificationFailure").await;
     }
@@ -291,17 +274,10 @@ async fn a_peer_is_refused_if_its_certificate_lacks_its_address() {
     let ours = Authority::new("ours");
     let transport = ours.sign("m1", &["127.0.0.1"], 1);
     let server = member(transport.clone());
-    let lax = member(Transport {
-        skip_client_san: true,
-        ..transport
-    });
+    let lax = member(Transport { skip_client_san: true, ..transport });
     let elsewhere = member(ours.sign("m2", &["10.9.8.7"], 2));
-    assert_refused(
-        &server,
-        &elsewhere,
-        "x509: certificate is valid for 10.9.8.7, not 127.0.0.1",
-    )
-    .await;
+    assert_refused(&server, &elsewhere, "x509: certificate is valid for 10.9.8.7, not 127.0.0.1")
+        .await;
     assert_eq!(handshake(&lax, &elsewhere).await.0, Ok("m2".to_owned()));
     let by_name = member(ours.sign("m3", &["10.9.8.7", "localhost"], 3));
     assert_eq!(handshake(&server, &by_name).await.0, Ok("m3".to_owned()));
@@ -410,10 +386,7 @@ async fn members_with_self_signed_certificates_connect() {
     let start = |name: &str| {
         let url = Url::parse("https://127.0.0.1:2380").expect("a URL");
         let urls = [ListenUrl::from_url(url).expect("an address")];
-        let settings = settings(Transport {
-            auto: true,
-            ..Transport::default()
-        });
+        let settings = settings(Transport { auto: true, ..Transport::default() });
         Tls::load(&settings, &directory.path().join(name), [&[], &urls]).expect("loaded")
     };
     let (one, two) = (start("one"), start("two"));
@@ -453,10 +426,7 @@ async fn a_cleartext_request_to_a_tls_port_gets_status_400() {
     let address = listener.local_addr().unwrap();
     let serve = async {
         let (stream, from) = listener.accept().await.unwrap();
-        server
-            .accept(stream, from, Role::Peer, false, (), async {})
-            .await
-            .map(drop)
+        server.accept(stream, from, Role::Peer, false, (), async {}).await.map(drop)
     };
     let connect = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -478,27 +448,19 @@ async fn a_stalled_handshake_does_not_block_others() {
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let client = member(ours.sign("m2", &["127.0.0.1"], 2));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let mut slow = TcpStream::connect(listener.local_addr().unwrap())
-        .await
-        .unwrap();
+    let mut slow = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     slow.write_all(&[0x16, 3, 1]).await.unwrap();
     let (stream, from) = listener.accept().await.unwrap();
     let stalled = {
         let server = server.clone();
         tokio::spawn(async move {
-            server
-                .accept(stream, from, Role::Peer, false, (), async {})
-                .await
-                .map(drop)
+            server.accept(stream, from, Role::Peer, false, (), async {}).await.map(drop)
         })
     };
     assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
     assert!(!stalled.is_finished());
     drop(slow);
-    assert!(matches!(
-        stalled.await.unwrap(),
-        Err(HandshakeError::Failed(_))
-    ));
+    assert!(matches!(stalled.await.unwrap(), Err(HandshakeError::Failed(_))));
 }
 
 #[test]
@@ -510,40 +472,22 @@ fn errors_for_invalid_files_name_the_flag_and_the_file() {
     std::fs::write(ours.path("empty"), "").unwrap();
     for (transport, sentence) in [
         (
-            Transport {
-                cert_file: missing("/nowhere/c"),
-                ..good.clone()
-            },
+            Transport { cert_file: missing("/nowhere/c"), ..good.clone() },
             "--peer-cert-file: /nowhere/c: no such file or directory",
         ),
         (
-            Transport {
-                key_file: good.cert_file.clone(),
-                ..good.clone()
-            },
+            Transport { key_file: good.cert_file.clone(), ..good.clone() },
             "m1.crt: no unencrypted PEM private key found",
         ),
         (
-            Transport {
-                key_file: other.key_file.clone(),
-                ..good.clone()
-            },
+            Transport { key_file: other.key_file.clone(), ..good.clone() },
             "--peer-key-file and --peer-cert-file: tls: private key does not match public key",
         ),
         (
-            Transport {
-                trusted_ca_file: Some(ours.path("empty")),
-                ..good.clone()
-            },
+            Transport { trusted_ca_file: Some(ours.path("empty")), ..good.clone() },
             "empty: no PEM certificate found",
         ),
-        (
-            Transport {
-                crl_file: Some(ours.path("empty")),
-                ..good.clone()
-            },
-            "--peer-crl-file: ",
-        ),
+        (Transport { crl_file: Some(ours.path("empty")), ..good.clone() }, "--peer-crl-file: "),
     ] {
         let error = Tls::check(&settings(transport)).expect_err("refused");
         assert!(error.to_string().contains(sentence), "{error}");
@@ -593,10 +537,7 @@ fn a_certificate_that_lacks_the_advertised_host_is_reported() {
     };
     let tls = Tls::load(&settings, Path::new(""), [&[], &[]]).unwrap();
     let url = |host| vec![Url::parse(&format!("https://{host}:1")).unwrap()];
-    assert_eq!(
-        tls.wrong_hosts(&url("m1.example"), &url("10.0.0.3")),
-        [""; 0]
-    );
+    assert_eq!(tls.wrong_hosts(&url("m1.example"), &url("10.0.0.3")), [""; 0]);
     let warnings = tls.wrong_hosts(&url("10.0.0.1"), &url("10.0.0.2"));
     let path = authority.path("m3.crt");
     let expected = format!(

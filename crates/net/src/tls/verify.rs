@@ -36,12 +36,7 @@ pub(super) struct Rules {
 impl Rules {
     /// Accepts any certificate that the authorities have signed.
     pub(super) fn new(authorities: Arc<Authorities>) -> Self {
-        Self {
-            authorities,
-            revoked: None,
-            allowed_cns: Vec::new(),
-            allowed_hostnames: Vec::new(),
-        }
+        Self { authorities, revoked: None, allowed_cns: Vec::new(), allowed_hostnames: Vec::new() }
     }
 
     /// Whether the certificate itself is in the file of authorities, and valid now.
@@ -143,11 +138,7 @@ impl ClientVerifier {
         let roots = roots(rules.authorities.iter());
         let chain = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
         let provider = provider.clone();
-        Ok(Arc::new(Self {
-            chain,
-            provider,
-            rules,
-        }))
+        Ok(Arc::new(Self { chain, provider, rules }))
     }
 }
 
@@ -217,18 +208,12 @@ impl ServerVerifier {
         if rules.authorities.is_empty() {
             return Err(VerifierBuilderError::NoRootAnchors);
         }
-        Ok(Arc::new(Self {
-            rules: Some(rules),
-            provider: provider.clone(),
-        }))
+        Ok(Arc::new(Self { rules: Some(rules), provider: provider.clone() }))
     }
 
     /// Accepts any certificate, as etcd does with `--peer-auto-tls`.
     pub(super) fn any(provider: &Arc<CryptoProvider>) -> Arc<Self> {
-        Arc::new(Self {
-            rules: None,
-            provider: provider.clone(),
-        })
+        Arc::new(Self { rules: None, provider: provider.clone() })
     }
 }
 
@@ -254,9 +239,7 @@ impl ServerCertVerifier for ServerVerifier {
                 let provider = self.provider.clone();
                 let webpki = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
                 let webpki = webpki.expect("there is an authority");
-                webpki
-                    .verify_server_cert(cert, chain, name, ocsp, now)
-                    .map(drop)
+                webpki.verify_server_cert(cert, chain, name, ocsp, now).map(drop)
             })?;
         }
         rules.check(cert, chain)?;

@@ -132,17 +132,11 @@ fn event(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
 }
 
 fn problem(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
-    ClusterEvent {
-        is_problem: true,
-        ..event(topic, member_id, text)
-    }
+    ClusterEvent { is_problem: true, ..event(topic, member_id, text) }
 }
 
 fn unique(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
-    ClusterEvent {
-        is_unique: true,
-        ..event(topic, member_id, text)
-    }
+    ClusterEvent { is_unique: true, ..event(topic, member_id, text) }
 }
 
 fn start(member: u64, storage: StorageId) -> ClusterEvent {
@@ -228,11 +222,7 @@ fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
         found.push(problem("repair", local_id, &text));
     }
     if now.states_received > last.states_received {
-        found.push(event(
-            "repair",
-            local_id,
-            "received a state snapshot from another member",
-        ));
+        found.push(event("repair", local_id, "received a state snapshot from another member"));
     }
     if last.quarantine.is_some() && now.quarantine.is_none() {
         found.push(event("repair", local_id, "resumed serving clients"));
@@ -271,10 +261,7 @@ mod tests {
     use super::*;
 
     fn storage(incarnation: u64) -> StorageId {
-        StorageId {
-            directory: 7,
-            incarnation,
-        }
+        StorageId { directory: 7, incarnation }
     }
 
     fn member(id: u64, incarnation: u64) -> MemberInfo {
@@ -324,10 +311,7 @@ mod tests {
         }
     }
 
-    const ALARM: Alarm = Alarm {
-        member: 2,
-        kind: AlarmKind::NoSpace,
-    };
+    const ALARM: Alarm = Alarm { member: 2, kind: AlarmKind::NoSpace };
 
     #[test]
     fn events_1_changes_before_the_start_are_not_reported() {
@@ -351,16 +335,9 @@ mod tests {
         observer.expect(link(true), &[]);
         observer.expect(link(false), &["m2 became unreachable!"]);
         observer.expect(link(true), &["m2 is reachable again"]);
-        let changed = MemberInfo {
-            role: Role::Replica,
-            peer_urls: vec!["http://b".into()],
-            ..member(2, 5)
-        };
-        let expected = [
-            "m2 became a replica",
-            "m2 moved to http://b",
-            "m2 restarted (start #5)",
-        ];
+        let changed =
+            MemberInfo { role: Role::Replica, peer_urls: vec!["http://b".into()], ..member(2, 5) };
+        let expected = ["m2 became a replica", "m2 moved to http://b", "m2 restarted (start #5)"];
         observer.expect(|now| drop(now.members.insert(2, changed)), &expected);
         let expected = ["m2 was removed from the cluster"];
         observer.expect(|now| drop(now.members.remove(&2)), &expected);
@@ -380,10 +357,8 @@ mod tests {
         let reason = Quarantine::Differs { index: 9 };
         let text = format!("m1 stopped serving clients: {}!", describe(reason));
         observer.expect(|now| now.quarantine = Some(reason), &[&text]);
-        let expected = [
-            "m1 received a state snapshot from another member",
-            "m1 resumed serving clients",
-        ];
+        let expected =
+            ["m1 received a state snapshot from another member", "m1 resumed serving clients"];
         let rebuild = |now: &mut Observation| (now.quarantine, now.states_received) = (None, 1);
         observer.expect(rebuild, &expected);
     }

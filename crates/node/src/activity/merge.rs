@@ -41,9 +41,7 @@ pub(super) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<C
         }
     }
     let newest = merged.into_iter().rev().take(limit);
-    newest
-        .map(|(event, observers)| with_names(event, observers, members))
-        .collect()
+    newest.map(|(event, observers)| with_names(event, observers, members)).collect()
 }
 
 fn with_names(
@@ -53,10 +51,7 @@ fn with_names(
 ) -> ClusterEvent {
     observers.sort_unstable();
     observers.dedup();
-    event.seen_by = observers
-        .iter()
-        .map(|at| members[*at].name.clone())
-        .collect::<Vec<_>>();
+    event.seen_by = observers.iter().map(|at| members[*at].name.clone()).collect::<Vec<_>>();
     // A member has no name yet when it is added. One that was removed keeps that of the event.
     if let Some(member) = members.iter().find(|member| member.id == event.member_id) {
         event.member_name.clone_from(&member.name);

@@ -95,9 +95,7 @@ mod tests {
 
     fn histogram(counts: [u64; 3]) -> Vec<Bucket> {
         let buckets = [1_000, 2_000, 0].into_iter().zip(counts);
-        buckets
-            .map(|(bound_us, count)| Bucket { bound_us, count })
-            .collect()
+        buckets.map(|(bound_us, count)| Bucket { bound_us, count }).collect()
     }
 
     #[test]
@@ -117,11 +115,7 @@ mod tests {
         for uptime_ms in (0..=24 * 3_600_000).step_by(300) {
             let uptime = Duration::from_millis(uptime_ms);
             if samples.is_due(uptime) {
-                let totals = Totals {
-                    uptime,
-                    requests: uptime_ms / 100,
-                    ..Totals::default()
-                };
+                let totals = Totals { uptime, requests: uptime_ms / 100, ..Totals::default() };
                 samples.add(UnixMs(uptime_ms), totals);
             }
         }

@@ -26,21 +26,15 @@ impl RotatedFile {
         let file = open(&path)?;
         // Do not follow links: `/dev/stdout` may point to a regular file, and must not be renamed.
         let is_regular = path.symlink_metadata()?.is_file();
-        Ok(Self {
-            path,
-            max_bytes: max_bytes.filter(|_| is_regular),
-            file,
-        })
+        Ok(Self { path, max_bytes: max_bytes.filter(|_| is_regular), file })
     }
 
     /// Appends complete lines, and rotates the file between two of them if it is full.
     pub(super) fn append(&mut self, lines: &[u8]) -> Result<(), WriteError> {
         let mut rest = lines;
         while !rest.is_empty() {
-            self.step(&mut rest).map_err(|source| WriteError {
-                written_bytes: lines.len() - rest.len(),
-                source,
-            })?;
+            self.step(&mut rest)
+                .map_err(|source| WriteError { written_bytes: lines.len() - rest.len(), source })?;
         }
         Ok(())
     }

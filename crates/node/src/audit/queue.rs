@@ -113,9 +113,8 @@ impl Queue {
         let waiting = self.changed.wait_while(self.waiting.lock(), is_idle);
         let waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         // Let more lines accumulate, so that one system call writes them all.
-        let waited = self
-            .changed
-            .wait_timeout_while(waiting, BATCH_INTERVAL, |state| !state.is_closed);
+        let waited =
+            self.changed.wait_timeout_while(waiting, BATCH_INTERVAL, |state| !state.is_closed);
         let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
         // Swapping reuses both buffers, and lets the caller write without holding the lock.
         std::mem::swap(&mut waiting.batch, batch);
@@ -214,10 +213,7 @@ mod tests {
             queue.push(next_line.as_bytes());
             output.extend_from_slice(&bytes[..written_bytes]);
             let source = io::ErrorKind::StorageFull.into();
-            Err(WriteError {
-                written_bytes,
-                source,
-            })
+            Err(WriteError { written_bytes, source })
         });
         assert_eq!(lines(&output), ["a", "gap 3", "e"]);
         assert_eq!((queue.written_lines.get(), queue.lost_lines.get()), (2, 3));

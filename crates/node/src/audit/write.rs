@@ -38,11 +38,7 @@ pub(crate) struct Write {
 
 impl Write {
     pub(crate) fn new(client: Client, operation: Operation) -> Self {
-        Self {
-            client,
-            operation,
-            lease_keys: LeaseKeys::default(),
-        }
+        Self { client, operation, lease_keys: LeaseKeys::default() }
     }
 
     /// Returns the line, unless the write has none or `prefixes` exclude all its keys. `outcome` is
@@ -157,13 +153,7 @@ struct Keys<'a> {
 
 impl<'a> Keys<'a> {
     fn new(line: &'a mut Line, prefixes: &'a [String]) -> Self {
-        Self {
-            line,
-            prefixes,
-            examined: 0,
-            listed: 0,
-            omitted: 0,
-        }
+        Self { line, prefixes, examined: 0, listed: 0, omitted: 0 }
     }
 
     fn put(&mut self, put: &Put) {
@@ -193,11 +183,7 @@ impl<'a> Keys<'a> {
 
     /// Adds the writes of the branches that were executed.
     fn executed(&mut self, txn: &Txn, reply: &TxnReply) {
-        let branch = if reply.succeeded {
-            &txn.success
-        } else {
-            &txn.failure
-        };
+        let branch = if reply.succeeded { &txn.success } else { &txn.failure };
         for (op, (_, reply)) in branch.iter().zip(&reply.responses) {
             match (op, reply) {
                 (Op::Put(put), _) => self.put(put),
@@ -236,10 +222,8 @@ impl<'a> Keys<'a> {
             | tree::Op::CompareAndSwap { .. } => "put",
         };
         // Require the slash: `/ab` is not below `/a`.
-        let is_below = |key: &[u8]| {
-            key.strip_prefix(path)
-                .is_some_and(|rest| rest.starts_with(b"/"))
-        };
+        let is_below =
+            |key: &[u8]| key.strip_prefix(path).is_some_and(|rest| rest.starts_with(b"/"));
         if self.begin(op, path, is_below) {
             if let tree::Op::Delete { recursive, .. } = request.op
                 && recursive
@@ -327,10 +311,7 @@ mod tests {
 
     fn txn_reply(succeeded: bool, replies: impl IntoIterator<Item = Reply>) -> Reply {
         let responses = replies.into_iter().map(|reply| (Revision::ZERO, reply));
-        Reply::Txn(TxnReply {
-            succeeded,
-            responses: responses.collect(),
-        })
+        Reply::Txn(TxnReply { succeeded, responses: responses.collect() })
     }
 
     /// The line of a write that was applied with `reply`, or has timed out.
@@ -338,10 +319,7 @@ mod tests {
         let write = Write::new(Client::new("grpc", &Requester::Anonymous), operation);
         let prefixes: Vec<_> = prefixes.iter().map(ToString::to_string).collect();
         let verdict = (reply.as_ref()).map_or(Verdict::Unknown("timeout"), |_| Verdict::Done);
-        let outcome = reply.map(|reply| Outcome {
-            revision: Revision::new(7),
-            result: Ok(reply),
-        });
+        let outcome = reply.map(|reply| Outcome { revision: Revision::new(7), result: Ok(reply) });
         let line = String::from_utf8(write.line(&prefixes, outcome.as_ref(), verdict)?).unwrap();
         assert!(!line.contains("secret"), "AUDITLOG-1: {line}");
         assert!(line.len() < MAX_LINE_BYTES + 13 * MAX_FIELD_BYTES);
@@ -362,10 +340,7 @@ mod tests {
         for text in (0..128).map(|byte| format!("/a{}", char::from(byte))) {
             assert_eq!(listed(text.as_bytes())[0]["key"], text);
         }
-        assert_eq!(
-            listed(&[b'a'; MAX_FIELD_BYTES + 1])[0]["key_bytes"],
-            MAX_FIELD_BYTES + 1
-        );
+        assert_eq!(listed(&[b'a'; MAX_FIELD_BYTES + 1])[0]["key_bytes"], MAX_FIELD_BYTES + 1);
         let binary = json!([{"op": "put", "key_base64": "L/8K"}]);
         assert_eq!(listed(b"/\xff\n"), binary);
         let cut = "€".repeat(MAX_FIELD_BYTES / 3);
@@ -393,10 +368,7 @@ mod tests {
         let outer = txn([Op::Put(put("a")), Op::Txn(Box::new(inner))], []);
         let logged = |reply| line(&[], Operation::Txn(Box::new(outer.clone())), reply).unwrap();
         let done = Reply::Put { prev: None };
-        let applied = logged(Some(txn_reply(
-            true,
-            [done.clone(), txn_reply(false, [done])],
-        )));
+        let applied = logged(Some(txn_reply(true, [done.clone(), txn_reply(false, [done])])));
         assert_eq!(names(&applied), ["a", "c"]);
         assert_eq!(applied["revision"], 7);
         for (reply, outcome) in [(Some(txn_reply(false, [])), "refused"), (None, "unknown")] {

@@ -92,9 +92,7 @@ impl Jwt {
         if claims["tenant"] != tenant_claim(tenant) {
             return None;
         }
-        let name = claims["username"]
-            .as_str()
-            .filter(|name| !name.is_empty())?;
+        let name = claims["username"].as_str().filter(|name| !name.is_empty())?;
         Some((name.into(), claims["revision"].as_u64()?))
     }
 }
@@ -113,10 +111,7 @@ fn read(file: &Path) -> Result<Vec<u8>, KeyError> {
 }
 
 fn wrong(file: &Path, reason: impl ToString) -> KeyError {
-    KeyError {
-        file: file.to_owned(),
-        reason: reason.to_string(),
-    }
+    KeyError { file: file.to_owned(), reason: reason.to_string() }
 }
 
 type Read<T> = Result<T, Box<dyn std::error::Error>>;
@@ -214,18 +209,7 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         assert!(is_valid(&of_tenant, (5, 0)) && !is_valid(&of_tenant, (6, 0)));
         assert!(!is_valid(&of_tenant, (0, 0)) && !is_valid(&hmac_token, (5, 0)));
         assert!(!is_valid(&of_tenant, (5, 1)));
-        let wrong = Jwt::load(&keys(
-            es,
-            Some(public),
-            Some(directory.path().join("none")),
-            60,
-        ));
-        assert!(
-            wrong
-                .err()
-                .unwrap()
-                .to_string()
-                .starts_with("--auth-token: ")
-        );
+        let wrong = Jwt::load(&keys(es, Some(public), Some(directory.path().join("none")), 60));
+        assert!(wrong.err().unwrap().to_string().starts_with("--auth-token: "));
     }
 }

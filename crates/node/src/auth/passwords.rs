@@ -89,17 +89,13 @@ impl Passwords {
         }));
         let hash = hashed.await.ok().and_then(Result::ok).ok_or(TooLong)?;
         // Seed the cache, so that the user's first login on this member skips bcrypt.
-        self.queue
-            .lock()
-            .finish(self.fingerprint(user, &hash, password), true);
+        self.queue.lock().finish(self.fingerprint(user, &hash, password), true);
         Ok(hash)
     }
 
     /// Whether comparing a password with `hash` would take too long.
     pub fn is_expensive(&self, hash: &str) -> bool {
-        let cost = hash
-            .parse::<bcrypt::HashParts>()
-            .map(|parts| parts.get_cost());
+        let cost = hash.parse::<bcrypt::HashParts>().map(|parts| parts.get_cost());
         cost.is_ok_and(|cost| cost > self.max_cost)
     }
 
@@ -226,11 +222,7 @@ mod tests {
         assert_eq!(verify(Some(&new), "new").await, (true, 6));
         assert_eq!(verify(Some(&new), "new").await, (true, 6));
         let local_hash = passwords.hash("al", "own").await.unwrap();
-        assert_eq!(
-            verify(Some(&local_hash), "own").await,
-            (true, 6),
-            "it was set here"
-        );
+        assert_eq!(verify(Some(&local_hash), "own").await, (true, 6), "it was set here");
         assert!(passwords.hash("al", &"x".repeat(73)).await.is_err());
     }
 }

@@ -72,11 +72,7 @@ impl Queue {
         if self.waiting.len() >= MAX_WAITING {
             self.refuse_half();
         }
-        if self
-            .turns
-            .iter()
-            .all(|(tenant, _)| *tenant != attempt.tenant)
-        {
+        if self.turns.iter().all(|(tenant, _)| *tenant != attempt.tenant) {
             self.turns.push_back((attempt.tenant, false));
         }
         let (result, receiver) = tokio::sync::watch::channel(None);
@@ -91,14 +87,9 @@ impl Queue {
         let all_ranks: Vec<_> = self.ranks().collect();
         let position = loop {
             let (tenant, takes_oldest) = self.turns.pop_front()?;
-            let mut ranks = all_ranks
-                .iter()
-                .filter(|rank| self.waiting[rank.3.0].attempt.tenant == tenant);
-            let rank = if takes_oldest {
-                ranks.next()
-            } else {
-                ranks.min()
-            };
+            let mut ranks =
+                all_ranks.iter().filter(|rank| self.waiting[rank.3.0].attempt.tenant == tenant);
+            let rank = if takes_oldest { ranks.next() } else { ranks.min() };
             // A tenant with no waiting attempts drops out of the rotation until its next `add`.
             if let Some(&(.., Reverse(position))) = rank {
                 self.turns.push_back((tenant, !takes_oldest));
@@ -174,9 +165,7 @@ mod tests {
     #[test]
     fn a_flood_of_one_tenant_from_many_addresses_delays_no_other() {
         let mut queue = Queue::default();
-        let _own: Vec<_> = (0..40)
-            .map(|number| add(&mut queue, "root", 1, number))
-            .collect();
+        let _own: Vec<_> = (0..40).map(|number| add(&mut queue, "root", 1, number)).collect();
         let flood = |number: u16| add(&mut queue, "x", 200 + (number % 50) as u8, number);
         let _flood: Vec<_> = (0..4_000).map(flood).collect();
         for _ in 0..40 {
@@ -187,9 +176,8 @@ mod tests {
     #[test]
     fn a_right_password_is_not_overtaken_for_ever_by_guesses_for_the_same_user() {
         let mut queue = Queue::default();
-        let mut guesses: Vec<_> = (0..12)
-            .map(|number| add(&mut queue, "root", 1, number))
-            .collect();
+        let mut guesses: Vec<_> =
+            (0..12).map(|number| add(&mut queue, "root", 1, number)).collect();
         let _right = add(&mut queue, "root", 1, 9_999);
         let turns = (100..1_000).position(|number| {
             guesses.extend([1, 200].map(|address| add(&mut queue, "root", address, number)));
@@ -209,10 +197,7 @@ mod tests {
         let mut flood: Vec<_> = (0..2_000).map(|n| add(&mut queue, "al", 1, n)).collect();
         let refused = flood.iter().filter(|result| result.has_changed().is_err());
         assert_eq!(refused.count(), 2_000 - queue.waiting.len());
-        let _right = [
-            add(&mut queue, "bo", 1, 2_001),
-            add(&mut queue, "al", 2, 2_002),
-        ];
+        let _right = [add(&mut queue, "bo", 1, 2_001), add(&mut queue, "al", 2, 2_002)];
         // Further attempts of the flood displace only each other.
         flood.extend((3_000..5_000).map(|n| add(&mut queue, "al", 1, n)));
         assert_eq!(next(&mut queue), "2002", "another address");

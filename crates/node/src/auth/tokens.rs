@@ -42,23 +42,13 @@ struct Token {
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
-        let known = Known {
-            tokens: HashMap::new(),
-            tidied: Instant::now(),
-        };
-        Self {
-            ttl,
-            max_tokens: MAX_TOKENS,
-            known: Mutex::new(known),
-        }
+        let known = Known { tokens: HashMap::new(), tidied: Instant::now() };
+        Self { ttl, max_tokens: MAX_TOKENS, known: Mutex::new(known) }
     }
 
     /// An empty set with the same TTL, and a tenant's limit.
     pub(super) fn for_tenant(&self) -> Self {
-        Self {
-            max_tokens: MAX_TENANT_TOKENS,
-            ..Self::new(self.ttl)
-        }
+        Self { max_tokens: MAX_TENANT_TOKENS, ..Self::new(self.ttl) }
     }
 
     pub(super) fn add(&self, login: &Login) {
@@ -72,17 +62,11 @@ impl SimpleTokens {
             let evicted = self.max_tokens / EVICTED_ONE_IN;
             let mut times: Vec<_> = known.tokens.values().map(|token| token.used).collect();
             let (_, last_evicted, _) = times.select_nth_unstable(evicted - 1);
-            let oldest = known
-                .tokens
-                .extract_if(|_, token| token.used <= *last_evicted);
+            let oldest = known.tokens.extract_if(|_, token| token.used <= *last_evicted);
             // Many tokens can share the cutoff time, so cap the count too.
             oldest.take(evicted).for_each(drop);
         }
-        let token = Token {
-            user: login.user.clone(),
-            revision: login.revision,
-            used: now,
-        };
+        let token = Token { user: login.user.clone(), revision: login.revision, used: now };
         known.tokens.insert(login.token.clone(), token);
     }
 
@@ -111,11 +95,7 @@ mod tests {
     use super::*;
 
     fn login(token: Arc<str>) -> Login {
-        Login {
-            user: "al".into(),
-            token,
-            revision: 7,
-        }
+        Login { user: "al".into(), token, revision: 7 }
     }
 
     #[test]

@@ -37,9 +37,7 @@ pub(super) fn take_full_copy(
 ) -> Result<u64, BackupError> {
     let began = Instant::now();
     // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
-    let tick = backups
-        .proposer
-        .propose(&Requester::Member, Operation::Tick);
+    let tick = backups.proposer.propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(member_error)?;
     // Under one lock, so that the position, the digest and the walk describe the same state.
     let mut state_machine = backups.state.write(unlocked);
@@ -92,13 +90,11 @@ fn read_state(
     let mut has_more = true;
     while has_more {
         let mut frame = Vec::new();
-        let read = backups
-            .reader
-            .read_blocking(unlocked, |state_machine, values| {
-                // This runs again if a value was not in memory.
-                frame.clear();
-                sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
-            });
+        let read = backups.reader.read_blocking(unlocked, |state_machine, values| {
+            // This runs again if a value was not in memory.
+            frame.clear();
+            sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
+        });
         has_more = read.map_err(member_error)?;
         // Only the leader writes the backup, and a long copy can outlast its term.
         if backups.role(unlocked) != MemberRole::Leader {

@@ -149,11 +149,8 @@ impl BackupDriver {
     fn open(&self) -> Result<Repository, BackupError> {
         // Any member may become the leader, and must then read the end of the backup.
         let cluster = self.backups.cluster.clone();
-        let may_compress = move || {
-            cluster
-                .member
-                .with(|member| member.consensus().all_read(COMPRESSION_FORMAT))
-        };
+        let may_compress =
+            move || cluster.member.with(|member| member.consensus().all_read(COMPRESSION_FORMAT));
         self.location.create_compressed(may_compress)
     }
 

@@ -178,10 +178,7 @@ fn work(
 
 fn measure(disk: &FsDisk) -> Option<DiskSize> {
     let free_bytes = disk.free_bytes().ok()??;
-    Some(DiskSize {
-        free_bytes,
-        total_bytes: free_bytes + disk.used_bytes().ok()?,
-    })
+    Some(DiskSize { free_bytes, total_bytes: free_bytes + disk.used_bytes().ok()? })
 }
 
 impl Drop for Files {

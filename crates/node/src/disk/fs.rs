@@ -72,10 +72,7 @@ impl FsDisk {
             has_logged_move: AtomicBool::new(false),
             skips_syncs: AtomicBool::new(false),
         };
-        Ok(Self {
-            shared: Arc::new(shared),
-            stats: None,
-        })
+        Ok(Self { shared: Arc::new(shared), stats: None })
     }
 
     /// The same directory through a handle that measures its writes and syncs.
@@ -87,10 +84,7 @@ impl FsDisk {
 
     /// The same directory through a handle that measures nothing.
     pub fn untimed(&self) -> Self {
-        Self {
-            shared: Arc::clone(&self.shared),
-            stats: None,
-        }
+        Self { shared: Arc::clone(&self.shared), stats: None }
     }
 
     /// The directory's path when it was opened.
@@ -136,17 +130,13 @@ impl FsDisk {
     /// Logs once if its path no longer leads to the directory: the operator needs to know before
     /// the next start.
     pub fn note_if_moved(&self) {
-        let Shared {
-            path, directory, ..
-        } = &*self.shared;
+        let Shared { path, directory, .. } = &*self.shared;
         let id = |found: io::Result<std::fs::Metadata>| {
             found.map(|metadata| (metadata.dev(), metadata.ino())).ok()
         };
         let leads_here = |path: &Path| id(std::fs::metadata(path)) == id(directory.metadata());
         // A deletion is reported by `sync` instead.
-        let is_deleted = directory
-            .metadata()
-            .is_ok_and(|metadata| metadata.nlink() == 0);
+        let is_deleted = directory.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
         let has_logged = &self.shared.has_logged_move;
         if leads_here(path) || is_deleted || has_logged.swap(true, Ordering::Relaxed) {
             return;
@@ -223,12 +213,7 @@ enum Use {
 
 impl OpenFile {
     fn new(name: &str, file: File) -> Self {
-        Self {
-            name: name.to_owned(),
-            file: Arc::new(file),
-            is_dirty: false,
-            hole_bytes: 0,
-        }
+        Self { name: name.to_owned(), file: Arc::new(file), is_dirty: false, hole_bytes: 0 }
     }
 }
 
@@ -264,10 +249,7 @@ fn read_aligned(file: &File, offset: u64, into: &mut [u8]) -> Option<usize> {
 }
 
 fn is_read_only(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
-    )
+    matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
 }
 
 impl Disk for FsDisk {
@@ -290,9 +272,7 @@ impl Disk for FsDisk {
     }
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
-        let file = self
-            .file(name, Use::Reading)
-            .map_err(|error| refused("open", name, &error))?;
+        let file = self.file(name, Use::Reading).map_err(|error| refused("open", name, &error))?;
         let mut done = 0;
         while done < into.len() {
             match file.read_at(&mut into[done..], offset + done as u64) {
@@ -300,12 +280,10 @@ impl Disk for FsDisk {
                 Ok(count) => done += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
-                    return self
-                        .read_uncached(name, offset, into)
-                        .ok_or_else(|| DiskError {
-                            kind: DiskErrorKind::Unreadable,
-                            ..refused("read", name, &error)
-                        });
+                    return self.read_uncached(name, offset, into).ok_or_else(|| DiskError {
+                        kind: DiskErrorKind::Unreadable,
+                        ..refused("read", name, &error)
+                    });
                 }
                 Err(error) => return Err(refused("read", name, &error)),
             }
@@ -347,8 +325,7 @@ impl Disk for FsDisk {
     }
 
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        self.extend(name, bytes)
-            .map_err(|error| refused("allocate", name, &error))
+        self.extend(name, bytes).map_err(|error| refused("allocate", name, &error))
     }
 
     fn sync(&self, name: &str) -> Result<(), DiskError> {
@@ -410,12 +387,7 @@ fn refused(operation: &'static str, name: &str, error: &io::Error) -> DiskError 
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskErrorKind::Full,
         _ => DiskErrorKind::Other,
     };
-    DiskError {
-        kind,
-        operation,
-        file: name.to_owned(),
-        reason: error.to_string(),
-    }
+    DiskError { kind, operation, file: name.to_owned(), reason: error.to_string() }
 }
 
 #[cfg(test)]

@@ -89,10 +89,7 @@ mod tests {
         let disk = || FsDisk::open(directory.path()).unwrap();
         let first = DirLock::take(&disk()).unwrap();
         let error = DirLock::take(&disk()).unwrap_err();
-        assert!(
-            error.to_string().contains("is in use by another process"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("is in use by another process"), "{error}");
         drop(first);
         DirLock::take(&disk()).unwrap();
     }

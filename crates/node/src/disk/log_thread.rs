@@ -76,10 +76,7 @@ impl LogThread {
         };
         let thread = Builder::new().name("quorate-log".into()).spawn(run);
         let thread = thread.expect("a process that starts gets its first few threads");
-        Self {
-            queue,
-            thread: Some(thread),
-        }
+        Self { queue, thread: Some(thread) }
     }
 
     /// Makes all queued requests durable, writes the idle mark and ends the thread.
@@ -163,9 +160,7 @@ mod tests {
     use super::*;
     use crate::unlocked::Unlocked;
 
-    const CONFIG: Config = Config {
-        segment_bytes: 16 << 10,
-    };
+    const CONFIG: Config = Config { segment_bytes: 16 << 10 };
 
     fn room() -> ReserveOptions {
         ReserveOptions {
@@ -178,12 +173,7 @@ mod tests {
 
     fn entry(index: u64) -> Entry {
         let data = Bytes::from(format!("value of {index} ").repeat(20));
-        Entry {
-            index,
-            term: 1,
-            kind: EntryKind::Normal,
-            data,
-        }
+        Entry { index, term: 1, kind: EntryKind::Normal, data }
     }
 
     /// An empty log and its segments.
@@ -208,27 +198,14 @@ mod tests {
 
     fn position_for(queue: &LogQueue, applied: u64) -> Receiver<Position> {
         let (response, position) = channel();
-        queue.request(LogRequest::PositionFor {
-            applied,
-            recent_bytes: 0,
-            response,
-        });
+        queue.request(LogRequest::PositionFor { applied, recent_bytes: 0, response });
         position
     }
 
     fn persist(ready: u64) -> Persist {
         let entries = (ready * 3 - 2..=ready * 3).map(entry).collect();
-        let hard = (ready == 1).then_some(HardState {
-            term: 1,
-            vote: 1,
-            commit: 0,
-        });
-        Persist {
-            ready,
-            hard,
-            entries,
-            commit: ready * 3 - 3,
-        }
+        let hard = (ready == 1).then_some(HardState { term: 1, vote: 1, commit: 0 });
+        Persist { ready, hard, entries, commit: ready * 3 - 3 }
     }
 
     #[test]
@@ -247,10 +224,7 @@ mod tests {
             queue.request(LogRequest::Persist(persist(ready)));
         }
         let position = position_for(&queue, 300).recv().unwrap();
-        assert!(
-            position.segment() > 3,
-            "100 kB went into segments of 16 KiB"
-        );
+        assert!(position.segment() > 3, "100 kB went into segments of 16 KiB");
         thread.stop().unwrap();
         let done: Vec<Persisted> = reports.iter().flatten().collect();
         assert_eq!(
@@ -263,32 +237,16 @@ mod tests {
         for (index, at) in done.iter().flat_map(|done| &done.at) {
             let data = entry(*index).data;
             let len = u32::try_from(data.len()).unwrap();
-            let value = ValueAt {
-                segment: at.segment,
-                offset: at.offset,
-                len,
-                crc: 0,
-            };
+            let value = ValueAt { segment: at.segment, offset: at.offset, len, crc: 0 };
             assert_eq!(reader.bytes(value), Ok(&data[..]));
         }
 
         let report = verify(&disk).unwrap();
         assert!(report.is_sound() && report.torn.is_none(), "{report}");
         let (_, recovered) = Journal::open(disk, identity.directory, CONFIG, None).unwrap();
-        let found: Vec<Entry> = recovered
-            .entries
-            .into_iter()
-            .map(|(entry, _)| entry)
-            .collect();
+        let found: Vec<Entry> = recovered.entries.into_iter().map(|(entry, _)| entry).collect();
         assert_eq!(found, (1..=300).map(entry).collect::<Vec<_>>());
-        assert_eq!(
-            recovered.hard,
-            HardState {
-                term: 1,
-                vote: 1,
-                commit: 297
-            }
-        );
+        assert_eq!(recovered.hard, HardState { term: 1, vote: 1, commit: 297 });
     }
 
     #[test]
@@ -313,12 +271,7 @@ mod tests {
         let path = |number| directory.path().join(segment_name(number));
         for number in 1..=last {
             let is_live = number == 2 || number == last;
-            let value = ValueAt {
-                segment: number,
-                offset: 0,
-                len: 1,
-                crc: 0,
-            };
+            let value = ValueAt { segment: number, offset: 0, len: 1, crc: 0 };
             let is_mapped = segments.reader(Unlocked::for_test()).bytes(value).is_ok();
             assert_eq!(is_mapped, is_live, "segment {number}");
             let is_in_maps = quorate_os::is_mapped(&path(number));
@@ -354,22 +307,11 @@ mod tests {
         });
         let data = Bytes::from(vec![0; 20 << 10]);
         let entries = vec![Entry { data, ..entry(1) }];
-        queue.request(LogRequest::Persist(Persist {
-            ready: 1,
-            hard: None,
-            entries,
-            commit: 0,
-        }));
+        queue.request(LogRequest::Persist(Persist { ready: 1, hard: None, entries, commit: 0 }));
         let failure = reports.recv().unwrap().unwrap_err();
         assert!(matches!(failure, LogError::TooLarge { .. }), "{failure}");
         assert!(position_for(&queue, 1).recv().is_err());
-        assert!(matches!(
-            thread.stop().unwrap_err(),
-            LogError::TooLarge { .. }
-        ));
-        assert!(
-            reports.recv().is_err(),
-            "nothing is reported after the failure"
-        );
+        assert!(matches!(thread.stop().unwrap_err(), LogError::TooLarge { .. }));
+        assert!(reports.recv().is_err(), "nothing is reported after the failure");
     }
 }

@@ -86,11 +86,7 @@ impl Group {
         };
         // Only the lowest bit of each byte reports residency.
         let add_page = |pages: u64, flag: &u8| (pages << 1) | u64::from(flag & 1);
-        let pages = if status == 0 {
-            flags.iter().rfold(0, add_page)
-        } else {
-            u64::MAX
-        };
+        let pages = if status == 0 { flags.iter().rfold(0, add_page) } else { u64::MAX };
         self.pages.store(pages, Ordering::Relaxed);
         // Stored last, so that a reader that sees the new expiry also sees the new pages.
         self.expires_ms.store(now_ms + TRUST_MS, Ordering::Release);

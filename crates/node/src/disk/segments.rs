@@ -80,11 +80,8 @@ impl Segments {
     /// If a system call fails.
     pub fn open(disk: &FsDisk) -> Result<Arc<Self>, DiskError> {
         sigbus::install();
-        let segments = Self {
-            disk: disk.untimed(),
-            opened: Instant::now(),
-            table: RwLock::default(),
-        };
+        let segments =
+            Self { disk: disk.untimed(), opened: Instant::now(), table: RwLock::default() };
         for number in disk.list()?.iter().filter_map(|name| segment_number(name)) {
             segments.map(number);
         }
@@ -115,10 +112,7 @@ impl Segments {
         unlocked: &'a mut Unlocked,
         fetched: &'a Fetched,
     ) -> Reader<'a> {
-        Reader {
-            fetched: Some(fetched),
-            ..self.reader(unlocked)
-        }
+        Reader { fetched: Some(fetched), ..self.reader(unlocked) }
     }
 
     /// Reads the spans that a non-blocking reader needs from the disk. Unreadable bytes are missing
@@ -288,8 +282,7 @@ impl Segments {
 
 impl Table {
     fn find(&self, number: u32) -> Result<usize, usize> {
-        self.mappings
-            .binary_search_by_key(&number, |mapping| mapping.number)
+        self.mappings.binary_search_by_key(&number, |mapping| mapping.number)
     }
 }
 
@@ -405,12 +398,7 @@ mod tests {
     }
 
     fn span(segment: u32, offset: u32, len: u32) -> ValueAt {
-        ValueAt {
-            crc: 0,
-            segment,
-            offset,
-            len,
-        }
+        ValueAt { crc: 0, segment, offset, len }
     }
 
     fn write(path: &Path, bytes: &[u8], offset: u64) {
@@ -422,12 +410,7 @@ mod tests {
     #[test]
     fn mapping_shows_later_writes_and_ends_with_the_file() {
         let (_directory, path, segments) = directory_with(1025);
-        assert_eq!(
-            segments
-                .reader(Unlocked::for_test())
-                .bytes(span(1025, 0, 3)),
-            Ok(&[0; 3][..])
-        );
+        assert_eq!(segments.reader(Unlocked::for_test()).bytes(span(1025, 0, 3)), Ok(&[0; 3][..]));
         write(&path, b"value", 5000);
         std::fs::remove_file(&path).unwrap();
         let reader = segments.reader(Unlocked::for_test());
@@ -457,10 +440,7 @@ mod tests {
             drop(reader);
         });
         assert_ne!(quorate_os::is_mapped(&path), Some(true));
-        let gone = segments
-            .reader(Unlocked::for_test())
-            .bytes(span(3, 5000, 5))
-            .is_err();
+        let gone = segments.reader(Unlocked::for_test()).bytes(span(3, 5000, 5)).is_err();
         assert!(gone);
     }
 
@@ -469,17 +449,9 @@ mod tests {
         let (_directory, path, segments) = directory_with(3);
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, [7; 16_384]).unwrap();
-        assert_eq!(
-            segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)),
-            Ok(&[0][..])
-        );
+        assert_eq!(segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)), Ok(&[0][..]));
         segments.ensure_mapped(3);
-        assert_eq!(
-            segments
-                .reader(Unlocked::for_test())
-                .bytes(span(3, 16_383, 1)),
-            Ok(&[7][..])
-        );
+        assert_eq!(segments.reader(Unlocked::for_test()).bytes(span(3, 16_383, 1)), Ok(&[7][..]));
     }
 
     fn segment_bytes() -> u64 {
@@ -515,10 +487,7 @@ mod tests {
             assert_eq!(reader.take_cold(), []);
             assert_eq!(reader.bytes(over_the_edge), Err(BytesError::NotResident));
             assert_eq!(reader.take_cold(), [over_the_edge]);
-            assert_eq!(
-                reader.bytes(span(1, 256 * page, 1)),
-                Err(BytesError::Missing)
-            );
+            assert_eq!(reader.bytes(span(1, 256 * page, 1)), Err(BytesError::Missing));
         }
         fetched.insert(over_the_edge, segments.fetch(&[over_the_edge]).remove(0));
         let expected = [vec![5; page_size()], vec![0]].concat();

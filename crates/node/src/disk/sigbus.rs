@@ -26,11 +26,7 @@ struct Slot {
 
 impl Slot {
     const fn free() -> Self {
-        Self {
-            start: AtomicUsize::new(0),
-            len: AtomicUsize::new(0),
-            number: AtomicU32::new(0),
-        }
+        Self { start: AtomicUsize::new(0), len: AtomicUsize::new(0), number: AtomicU32::new(0) }
     }
 }
 
@@ -41,9 +37,7 @@ pub(super) struct Watched(usize);
 /// Registers a mapping with the handler; `None` if there are too many.
 pub(super) fn watch(start: usize, len: usize, number: u32) -> Option<Watched> {
     let free = MAPPED.iter().position(|slot| {
-        let claimed = slot
-            .start
-            .compare_exchange(0, start, Ordering::Relaxed, Ordering::Relaxed);
+        let claimed = slot.start.compare_exchange(0, start, Ordering::Relaxed, Ordering::Relaxed);
         claimed.is_ok()
     })?;
     MAPPED[free].number.store(number, Ordering::Relaxed);
@@ -90,11 +84,7 @@ extern "C" fn report_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
     // address.
     let address = unsafe { (*info).si_addr().addr() };
     let (text, len) = message(address);
-    let mut stderr = libc::pollfd {
-        fd: libc::STDERR_FILENO,
-        events: libc::POLLOUT,
-        revents: 0,
-    };
+    let mut stderr = libc::pollfd { fd: libc::STDERR_FILENO, events: libc::POLLOUT, revents: 0 };
     #[allow(unsafe_code)]
     // SAFETY: `stderr` is one `pollfd`, and the text's bytes are valid. SA_RESETHAND has restored
     // the default action, so raising the signal again ends the process.

@@ -118,16 +118,13 @@ impl Applier for Applying<'_> {
 
     fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
         tracing::error!(%halt, "could not apply a log entry");
-        self.event_loop
-            .cluster
-            .with_member(|member, _| member.failed(halt))
+        self.event_loop.cluster.with_member(|member, _| member.failed(halt))
     }
 
     fn publish(&mut self, applied: &Applied) {
         let state = self.state_machine.as_ref().expect("DRIVER-1").state();
         let values = self.values.take().expect("DRIVER-1");
-        self.event_loop
-            .publish(state, &values, &applied.notice, self.stopwatch);
+        self.event_loop.publish(state, &values, &applied.notice, self.stopwatch);
         self.has_new_members = applied.notice.members.is_some();
     }
 

@@ -41,22 +41,13 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     pub(crate) fn new(reader: Arc<Reader>, disk: FsDisk, checkpoints: FsDisk) -> Self {
-        Self {
-            reader,
-            disk,
-            checkpoints,
-            threads: Vec::new(),
-        }
+        Self { reader, disk, checkpoints, threads: Vec::new() }
     }
 
     /// `pipe` is the job's connection, if it has one.
     pub(super) fn spawn(&mut self, job: Job<FsDisk>, pipe: Option<Pipe>) {
         let (work, has_pipe) = (job.work(), pipe.is_some());
-        let disk = if work == Work::Reclaim {
-            &self.disk
-        } else {
-            &self.checkpoints
-        };
+        let disk = if work == Work::Reclaim { &self.disk } else { &self.checkpoints };
         let (reader, disk, runtime) = (self.reader.clone(), disk.clone(), Handle::current());
         let run = move |thread: &mut Unlocked| {
             // Jobs spawn tasks and block on futures, both of which need a runtime context.
@@ -109,15 +100,7 @@ impl<'a> JobThread<'a> {
             Some(Pipe::Receive(frames)) => (None, Some(frames)),
             None => (None, None),
         };
-        Self {
-            reader,
-            thread,
-            disk,
-            spool,
-            frames,
-            bytes: 0,
-            repair: None,
-        }
+        Self { reader, thread, disk, spool, frames, bytes: 0, repair: None }
     }
 
     fn run(mut self, mut job: Job<FsDisk>) -> Finished {
@@ -142,11 +125,7 @@ impl<'a> JobThread<'a> {
             }
             if self.bytes > 0 && began > reported + PROGRESS_INTERVAL {
                 reported = began;
-                let verb = if work == Work::SendState {
-                    "sending"
-                } else {
-                    "receiving"
-                };
+                let verb = if work == Work::SendState { "sending" } else { "receiving" };
                 tracing::info!(bytes = self.bytes, "{verb} the state");
             }
         }
@@ -200,10 +179,8 @@ impl Worker for JobThread<'_> {
         // The job calls this until it gets a result. Only the first call starts the repair.
         let result = self.repair.take().unwrap_or_else(|| {
             let (key, revision, at) = (value.key.clone(), value.revision, value.at);
-            let (corrupt, repairer) = (
-                CorruptValue { key, revision, at },
-                self.reader.repairer.clone(),
-            );
+            let (corrupt, repairer) =
+                (CorruptValue { key, revision, at }, self.reader.repairer.clone());
             let (sender, result) = channel();
             // Do not block on the runtime: when the member stops, it waits for this thread.
             tokio::spawn(async move { sender.send(repairer.repair_value(&corrupt).await) });

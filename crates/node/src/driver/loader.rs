@@ -50,12 +50,7 @@ impl Loader {
     }
 
     pub(super) fn values<'a>(&'a self, reader: &'a Reader<'a>) -> SliceValues<'a> {
-        SliceValues {
-            loader: self,
-            reader,
-            fetched: self.fetched.lock(),
-            cold: RefCell::default(),
-        }
+        SliceValues { loader: self, reader, fetched: self.fetched.lock(), cold: RefCell::default() }
     }
 
     /// Loads spans, and then calls `wake`.
@@ -214,10 +209,7 @@ mod tests {
         let loader = Loader::default();
         loader.load(&segments, &spans);
         let fetched = loader.fetched.lock();
-        assert_eq!(
-            fetched.values().map(Vec::len).sum::<usize>(),
-            MAX_FETCHED_BYTES
-        );
+        assert_eq!(fetched.values().map(Vec::len).sum::<usize>(), MAX_FETCHED_BYTES);
         assert!(fetched[&missing].is_empty());
     }
 }

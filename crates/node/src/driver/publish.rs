@@ -34,9 +34,7 @@ impl EventLoop {
             stopwatch.resume(*id);
             // Read this before `follow` advances the scope's revision.
             let changes_from = scope.revision().next();
-            scope
-                .hubs
-                .publish(store, scope.follow(store), changed.has_history_gap);
+            scope.hubs.publish(store, scope.follow(store), changed.has_history_gap);
             if changed.expire_commands > 0 {
                 let changes = store.changes(changes_from);
                 let ended = changes.filter(|change| self.is_end_of_ttl(store, values, change));

@@ -21,11 +21,7 @@ struct Batch {
 impl Reads {
     pub(super) fn add(&mut self, reads: Vec<oneshot::Sender<()>>, deadline: Instant) -> ReadId {
         self.last += 1;
-        self.waiting.push_back(Batch {
-            id: self.last,
-            deadline,
-            reads,
-        });
+        self.waiting.push_back(Batch { id: self.last, deadline, reads });
         self.last
     }
 
@@ -42,10 +38,6 @@ impl Reads {
     /// Drops the reads that timed out, which makes their tasks fail.
     pub(super) fn expire(&mut self, now: Instant) {
         // All reads have the same timeout, so the queue is sorted by deadline.
-        while self
-            .waiting
-            .pop_front_if(|batch| batch.deadline <= now)
-            .is_some()
-        {}
+        while self.waiting.pop_front_if(|batch| batch.deadline <= now).is_some() {}
     }
 }

@@ -46,10 +46,7 @@ impl EventLoop {
             }
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.cluster, to),
-            Event::Resources {
-                memory,
-                compactions,
-            } => {
+            Event::Resources { memory, compactions } => {
                 self.space.shortages.publish(memory);
                 for compaction in &compactions {
                     self.space.shortages.report(compaction);
@@ -65,12 +62,7 @@ impl EventLoop {
             }
             Event::Reclaimed => tracing::info!("copied live values out of sparse segments"),
             Event::DialFailed { peer, url, reason } => {
-                tracing::warn!(
-                    peer = hex(peer),
-                    url,
-                    error = reason,
-                    "cannot connect to peer"
-                )
+                tracing::warn!(peer = hex(peer), url, error = reason, "cannot connect to peer")
             }
             Event::Disconnected { peer, reason } => {
                 tracing::warn!(peer = hex(peer), error = reason, "lost connection to peer");

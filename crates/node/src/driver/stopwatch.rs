@@ -51,19 +51,15 @@ impl Stopwatch {
         }
         let mut logged_bytes = BTreeMap::<_, u64>::new();
         for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
-            *logged_bytes
-                .entry(Command::store_of(&entry.data))
-                .or_default() += entry.data.len() as u64;
+            *logged_bytes.entry(Command::store_of(&entry.data)).or_default() +=
+                entry.data.len() as u64;
         }
         for (store, bytes) in logged_bytes {
             let Some((time, scope)) = self.times.remove(&store).zip(scopes.get(store)) else {
                 continue;
             };
             let lanes = &inbox.lock().waiters.lanes;
-            scope
-                .meter
-                .account
-                .with(|accounts, id| lanes.applied(accounts, id, bytes, time));
+            scope.meter.account.with(|accounts, id| lanes.applied(accounts, id, bytes, time));
         }
     }
 }

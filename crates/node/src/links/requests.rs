@@ -63,13 +63,7 @@ impl PeerRequests {
         pending.last += 1;
         let number = pending.last;
         pending.waiting.insert(number, sender);
-        (
-            PendingRequest {
-                requests: self,
-                number,
-            },
-            response,
-        )
+        (PendingRequest { requests: self, number }, response)
     }
 
     /// Passes an answer to the task that asked.

@@ -31,13 +31,7 @@ pub struct Call<M: Deref<Target = Metrics>> {
 impl<M: Deref<Target = Metrics>> Call<M> {
     pub fn begin(metrics: M, method: Method, span: Option<RequestSpan>) -> Self {
         metrics.calls.0[method.index()].started.increment();
-        Self {
-            metrics,
-            method,
-            span,
-            began: Instant::now(),
-            ended: false,
-        }
+        Self { metrics, method, span, began: Instant::now(), ended: false }
     }
 
     /// The same call, with metrics that outlive the handler.
@@ -83,11 +77,7 @@ impl<M: Deref<Target = Metrics>> Drop for Call<M> {
             return;
         }
         let is_panic = std::thread::panicking();
-        self.handled(if is_panic {
-            Code::Internal
-        } else {
-            Code::Cancelled
-        });
+        self.handled(if is_panic { Code::Internal } else { Code::Cancelled });
     }
 }
 
@@ -105,10 +95,7 @@ mod tests {
         drop(Call::begin(&metrics, put, None));
         let counts = &metrics.calls.0[put.index()];
         let handled: Vec<u64> = counts.handled.iter().map(Counter::get).collect();
-        assert_eq!(
-            (counts.started.get(), handled[..3].to_vec()),
-            (2, vec![1, 1, 0])
-        );
+        assert_eq!((counts.started.get(), handled[..3].to_vec()), (2, vec![1, 1, 0]));
         assert_eq!(handled.iter().sum::<u64>(), 2);
         assert_eq!(counts.times.each_ref().map(Histogram::count), [1, 1]);
     }

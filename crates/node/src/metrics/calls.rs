@@ -141,9 +141,7 @@ impl Calls {
 pub(crate) fn buckets<B: Bounds>(histograms: &[Histogram<B>]) -> Vec<Bucket> {
     // A bound of 0 marks the overflow bucket.
     let bounds = B::US.iter().copied().chain([0]);
-    let mut buckets: Vec<_> = bounds
-        .map(|bound_us| Bucket { bound_us, count: 0 })
-        .collect();
+    let mut buckets: Vec<_> = bounds.map(|bound_us| Bucket { bound_us, count: 0 }).collect();
     for histogram in histograms {
         for (bucket, count) in buckets.iter_mut().zip(histogram.counts()) {
             bucket.count += count;
@@ -158,11 +156,7 @@ fn labels(method: Method) -> [(&'static str, &'static str); 3] {
         ServerStream => "server_stream",
         BidiStream => "bidi_stream",
     };
-    [
-        ("grpc_method", method.name()),
-        ("grpc_service", method.service()),
-        ("grpc_type", kind),
-    ]
+    [("grpc_method", method.name()), ("grpc_service", method.service()), ("grpc_type", kind)]
 }
 
 /// The `type` of a method in `etcd_server_request_duration_seconds`, if it is one that etcd times.

@@ -71,13 +71,10 @@ impl RoundTrips {
     /// For each bucket, its upper bound in seconds and the number of round trips within it.
     pub fn cumulated(&self) -> impl Iterator<Item = (Option<f64>, u64)> {
         let mut count = 0;
-        self.buckets
-            .iter()
-            .enumerate()
-            .map(move |(bucket, within)| {
-                count += within;
-                ((bucket < BUCKETS).then(|| bound_s(bucket)), count)
-            })
+        self.buckets.iter().enumerate().map(move |(bucket, within)| {
+            count += within;
+            ((bucket < BUCKETS).then(|| bound_s(bucket)), count)
+        })
     }
 }
 
@@ -173,17 +170,11 @@ mod tests {
         for ms in [1, 3, 10_000] {
             times.record(Duration::from_millis(ms));
         }
-        assert_eq!(
-            (times.shortest_s, times.longest_s, times.last_s),
-            (0.001, 10.0, 10.0)
-        );
+        assert_eq!((times.shortest_s, times.longest_s, times.last_s), (0.001, 10.0, 10.0));
         assert!((times.average_s() - 3.334_666).abs() < 0.001);
         assert!((times.deviation_s() - 4.713).abs() < 0.001);
         // Upper bounds of 1.6 ms, 3.2 ms, and none.
-        assert_eq!(
-            (times.buckets[4], times.buckets[5], times.buckets[16]),
-            (1, 1, 1)
-        );
+        assert_eq!((times.buckets[4], times.buckets[5], times.buckets[16]), (1, 1, 1));
         assert!((bound_s(15) - 3.2768).abs() < 1e-9);
     }
 }

@@ -11,11 +11,7 @@ pub struct Outcomes {
 
 impl Outcomes {
     pub fn add(&self, is_success: bool) {
-        if is_success {
-            self.successes.increment()
-        } else {
-            self.failures.increment()
-        }
+        if is_success { self.successes.increment() } else { self.failures.increment() }
     }
 }
 

@@ -84,11 +84,7 @@ impl TreeCounts {
 
     /// Counts a read that reached the tree.
     pub fn read(&self, is_recursive: bool, is_success: bool) {
-        if is_recursive {
-            self.recursive_gets.add(is_success)
-        } else {
-            self.gets.add(is_success)
-        }
+        if is_recursive { self.recursive_gets.add(is_success) } else { self.gets.add(is_success) }
     }
 
     /// Counts a write that reached the tree.

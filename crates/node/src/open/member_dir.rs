@@ -44,11 +44,7 @@ impl Plan {
     /// member publishes its own once it runs.
     pub fn first_members(&self) -> impl Iterator<Item = MemberInfo> + '_ {
         self.members.iter().map(|member| MemberInfo {
-            name: if self.has_agreed_names {
-                member.name.clone()
-            } else {
-                String::new()
-            },
+            name: if self.has_agreed_names { member.name.clone() } else { String::new() },
             ..member.clone()
         })
     }
@@ -81,21 +77,13 @@ impl MemberDir {
                 flags: config.import_flags.clone(),
             });
         }
-        let made = std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(path);
-        made.map_err(|error| OpenError::Directory {
-            path: path.display().to_string(),
-            error,
-        })?;
+        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+        made.map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;
         let disk = FsDisk::open(path).map_err(LogError::from)?;
         let lock = DirLock::take(&disk)?;
         // Only under the lock, because this moves and deletes files.
-        data_dir::finish_interrupted(path).map_err(|error| OpenError::Directory {
-            path: path.display().to_string(),
-            error,
-        })?;
+        data_dir::finish_interrupted(path)
+            .map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;
         data_dir::check_finished(path)?;
         let mut identity = Identity::load(&disk).map_err(|error| match error {
             LogError::Corrupt(_) => OpenError::Identity(error, WipeAdvice::new(path)),
@@ -167,10 +155,7 @@ impl MemberDir {
         if free < needed {
             let (needed, free) = (needed >> 20, free >> 20);
             let reason = format!("{needed} MiB required, {free} MiB available");
-            return Err(OpenError::NoRoom(
-                config.data_dir.display().to_string(),
-                reason,
-            ));
+            return Err(OpenError::NoRoom(config.data_dir.display().to_string(), reason));
         }
         Ok(())
     }
@@ -242,7 +227,5 @@ fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, LogEr
     let fitting = disk.room_bytes()? / SEGMENTS_ON_DISK;
     let fitting = fitting.min(config.max_segment_bytes.into()).max(min);
     let fitting = u32::try_from(1_u64 << fitting.ilog2()).unwrap_or(usual);
-    Ok(JournalConfig {
-        segment_bytes: fitting.min(usual),
-    })
+    Ok(JournalConfig { segment_bytes: fitting.min(usual) })
 }

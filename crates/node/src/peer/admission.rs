@@ -33,9 +33,7 @@ pub(crate) struct Admission {
 
 impl Admission {
     pub(crate) fn handshake(&self) -> MutexGuard<'_, Handshake> {
-        self.handshake
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.handshake.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Lets the handshake make one decision, while the state and the `Member` do not change.
@@ -54,15 +52,8 @@ impl Admission {
     ) -> T {
         let (state_machine, handshake) = (&*self.state.read(unlocked), &self.handshake);
         self.cluster.with_member(|member, now| {
-            let view = MemberView {
-                state_machine,
-                consensus: member.consensus(),
-                now,
-            };
-            decide(
-                &mut handshake.lock().unwrap_or_else(PoisonError::into_inner),
-                view,
-            )
+            let view = MemberView { state_machine, consensus: member.consensus(), now };
+            decide(&mut handshake.lock().unwrap_or_else(PoisonError::into_inner), view)
         })
     }
 
@@ -74,8 +65,7 @@ impl Admission {
     ) -> Result<Hello, PeerRefusal> {
         let result = match theirs {
             Some(theirs) => {
-                self.decide(|handshake, view| handshake.accept(view, theirs, peer_urls))
-                    .await
+                self.decide(|handshake, view| handshake.accept(view, theirs, peer_urls)).await
             }
             None => Err(PeerRefusal::InvalidHello),
         };
@@ -100,9 +90,8 @@ impl Admission {
 
     pub(crate) async fn peer_urls(&self) -> Vec<String> {
         let id = self.process.member_id();
-        let local_member = self
-            .state
-            .view(|state_machine| state_machine.membership().members().get(&id).cloned());
+        let local_member =
+            self.state.view(|state_machine| state_machine.membership().members().get(&id).cloned());
         // With --join, addresses can change between starts, so the flags override the recorded
         // URLs.
         match local_member.await {

@@ -57,11 +57,7 @@ pub(crate) enum LinkError {
 }
 
 fn what_broke(error: &hyper::Error) -> &'static str {
-    if error.is_parse() {
-        "the response is not from a Quorate member"
-    } else {
-        "connection lost"
-    }
+    if error.is_parse() { "the response is not from a Quorate member" } else { "connection lost" }
 }
 
 /// The other members run etcd.
@@ -113,10 +109,7 @@ pub(crate) async fn has_leader(
         match open(tls, &url).await?.send_request(request).await?.status() {
             StatusCode::NO_CONTENT => Ok(true),
             StatusCode::SERVICE_UNAVAILABLE => Ok(false),
-            status => Err(LinkError::Refused {
-                status: status.as_u16(),
-                text: status.to_string(),
-            }),
+            status => Err(LinkError::Refused { status: status.as_u16(), text: status.to_string() }),
         }
     };
     // Add the time for which the peer waits in `confirm_leader`.
@@ -145,9 +138,7 @@ pub(super) async fn connect(
 ) -> Result<(Connected, Hello), LinkError> {
     let url = resolve(url).await?;
     let connecting = exchange_hellos(admission, tls, dial, &url, path);
-    tokio::time::timeout(CONNECT_TIMEOUT, connecting)
-        .await
-        .unwrap_or(Err(LinkError::TimedOut))
+    tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::TimedOut))
 }
 
 /// Parses a URL and looks up its host, which may take longer than the timeout for connecting.

@@ -67,15 +67,10 @@ impl Connection {
             result = writer.run() => result,
         };
         if self.purpose == Purpose::Link {
-            self.peers
-                .admission
-                .handshake()
-                .note_alive(peer.member, None);
+            self.peers.admission.handshake().note_alive(peer.member, None);
         }
-        let reason = result.map_or_else(
-            |error| error.to_string(),
-            |()| "connection closed by peer".into(),
-        );
+        let reason =
+            result.map_or_else(|error| error.to_string(), |()| "connection closed by peer".into());
         (self.peers.inbox).network(NetworkInput::Closed(self.id, reason));
     }
 

@@ -69,10 +69,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         cluster: number_64(CLUSTER)?,
         member: number_64(MEMBER)?,
         recipient: number_64(RECIPIENT)?,
-        storage: StorageId {
-            directory: number(DIRECTORY)?,
-            incarnation: number_64(INCARNATION)?,
-        },
+        storage: StorageId { directory: number(DIRECTORY)?, incarnation: number_64(INCARNATION)? },
         process: number_64(PROCESS).unwrap_or_default(),
         proof: number(PROOF).unwrap_or_default(),
         last_index: number_64(LAST_INDEX)?,
@@ -96,9 +93,7 @@ pub(super) fn write_urls(headers: &mut HeaderMap, urls: &[String]) {
 pub(super) fn read_urls(headers: &HeaderMap) -> Vec<String> {
     let text = headers.get(URLS).and_then(|value| value.to_str().ok());
     let urls = text.unwrap_or_default().split(',');
-    urls.filter(|url| !url.is_empty())
-        .map(str::to_owned)
-        .collect()
+    urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -109,10 +104,7 @@ mod tests {
         Hello {
             cluster: u64::MAX,
             member: 1,
-            storage: StorageId {
-                directory: u128::MAX,
-                incarnation: 7,
-            },
+            storage: StorageId { directory: u128::MAX, incarnation: 7 },
             process: 6,
             proof: 5,
             last_index: 10,

@@ -120,12 +120,7 @@ impl Peers {
         let Ok(sent) = read.u64() else {
             return;
         };
-        let Some(took) = self
-            .process
-            .started()
-            .1
-            .checked_sub(Duration::from_nanos(sent))
-        else {
+        let Some(took) = self.process.started().1.checked_sub(Duration::from_nanos(sent)) else {
             return;
         };
         let sent = quorate_member::Monotonic(sent / 1_000_000);
@@ -173,20 +168,11 @@ mod tests {
     #[test]
     fn drift_is_reported_only_if_the_round_trip_cannot_explain_it() {
         let drift = |theirs, took_ms| {
-            clock_drift(
-                UnixMs(theirs),
-                UnixMs(100_000),
-                Duration::from_millis(took_ms),
-            )
+            clock_drift(UnixMs(theirs), UnixMs(100_000), Duration::from_millis(took_ms))
         };
         assert_eq!(drift(102_000, 10), Some(2_005));
         assert_eq!(drift(98_000, 10), Some(-1_995));
-        for (theirs, took_ms) in [
-            (100_900, 10),
-            (99_100, 10),
-            (95_000, 9_000),
-            (95_000, 5_000),
-        ] {
+        for (theirs, took_ms) in [(100_900, 10), (99_100, 10), (95_000, 9_000), (95_000, 5_000)] {
             assert_eq!(drift(theirs, took_ms), None, "{theirs} {took_ms}");
         }
     }

@@ -44,11 +44,7 @@ pub(crate) enum Pipe {
 
 impl Sockets {
     pub(crate) fn new(peers: Arc<Peers>) -> Self {
-        Self {
-            peers,
-            last_id: 0,
-            open: BTreeMap::new(),
-        }
+        Self { peers, last_id: 0, open: BTreeMap::new() }
     }
 
     pub(crate) fn dial(&mut self, member: u64, url: String, purpose: Purpose) -> ConnectionId {
@@ -70,9 +66,8 @@ impl Sockets {
         purpose: Purpose,
         peer: Peer,
     ) -> NetworkInput {
-        let id = self.spawn(purpose, |connection, orders| {
-            connection.serve(connected, peer, orders)
-        });
+        let id =
+            self.spawn(purpose, |connection, orders| connection.serve(connected, peer, orders));
         NetworkInput::Accepted(id, purpose, peer)
     }
 
@@ -145,10 +140,7 @@ impl Sockets {
         F: Future<Output = ()> + Send + 'static,
     {
         self.last_id += 1;
-        let (id, traffic) = (
-            ConnectionId(self.last_id),
-            Arc::<TrafficCounters>::default(),
-        );
+        let (id, traffic) = (ConnectionId(self.last_id), Arc::<TrafficCounters>::default());
         let (orders, received_orders) = channel(MAX_ORDERS);
         let (sender, frames) = channel(QUEUED_FRAMES);
         let connection = Connection {

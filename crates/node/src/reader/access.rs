@@ -85,9 +85,7 @@ impl Reader {
     pub fn cost_limits(&self) -> CostLimits {
         let mut limits = self.limits;
         // A value that could be written must also be readable.
-        let max_bytes = limits
-            .response_bytes
-            .max(2 * self.process.config().max_request_bytes);
+        let max_bytes = limits.response_bytes.max(2 * self.process.config().max_request_bytes);
         limits.response_bytes = max_bytes.min(self.space.shortages.budget.unread_bytes());
         limits
     }
@@ -113,19 +111,13 @@ impl Reader {
     /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
     pub fn admit_reader(&self) -> Result<(), Unavailable> {
         self.admit()?;
-        if self.scope.is_incomplete() {
-            Err(Unavailable::Incomplete)
-        } else {
-            Ok(())
-        }
+        if self.scope.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     }
 
     /// Looks at the store, without its values. Does not wait, not even during a quarantine.
     pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        if let Some(result) = self
-            .state
-            .view(|state_machine| self.store_in(state_machine).map(look))
-            .await
+        if let Some(result) =
+            self.state.view(|state_machine| self.store_in(state_machine).map(look)).await
         {
             return result;
         }
@@ -135,9 +127,7 @@ impl Reader {
 
     /// Looks at the members, the jobs and all stores. Not public (HANDLE-1).
     pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
-        self.state
-            .view(|state_machine| look(state_machine.state()))
-            .await
+        self.state.view(|state_machine| look(state_machine.state())).await
     }
 
     /// [`Self::view`] for a `poll` function; `None` if the store is closed.
@@ -146,8 +136,7 @@ impl Reader {
         context: &mut Context<'_>,
         look: impl FnOnce(&Store) -> T,
     ) -> Option<T> {
-        self.store_in(&self.state.read(Unlocked::of(context)))
-            .map(look)
+        self.store_in(&self.state.read(Unlocked::of(context))).map(look)
     }
 
     /// The same, also while its tenant is suspended or has moved. Nothing of its keys may reach a
@@ -287,9 +276,8 @@ impl Reader {
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut waits = Waits::blocking();
-        Handle::current().block_on(poll_fn(|context| {
-            self.poll_machine(context, &mut waits, &mut attempt)
-        }))
+        Handle::current()
+            .block_on(poll_fn(|context| self.poll_machine(context, &mut waits, &mut attempt)))
     }
 
     /// [`Self::read`] for a task that keeps its state between polls.
@@ -326,9 +314,8 @@ impl Reader {
                 // After a failed repair, read once more and return that result instead of looping.
                 (Err(_), Some(corrupt)) if is_repaired => {
                     let repairer = self.repairer.clone();
-                    waits.repairing = Some(tokio::spawn(async move {
-                        repairer.repair_value(&corrupt).await
-                    }));
+                    waits.repairing =
+                        Some(tokio::spawn(async move { repairer.repair_value(&corrupt).await }));
                 }
                 (result, _) => return Poll::Ready(result),
             }
@@ -349,9 +336,7 @@ impl Reader {
             waits.poll(context, &self.state, |state_machine, values| {
                 let store = state_machine.state().get(store);
                 let version = store.and_then(|store| store.version_written_at(&key, revision));
-                let value = version
-                    .map(|version| version.read(&key, values))
-                    .transpose();
+                let value = version.map(|version| version.read(&key, values)).transpose();
                 value.map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
             })
         });
@@ -373,10 +358,7 @@ impl Reader {
         });
         // The store's next compaction gets a fresh grace period.
         for scope in scopes {
-            if scope
-                .find(state_machine.state())
-                .is_some_and(Store::is_purged)
-            {
+            if scope.find(state_machine.state()).is_some_and(Store::is_purged) {
                 scope.long_reads.purged();
             }
         }

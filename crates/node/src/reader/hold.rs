@@ -35,11 +35,7 @@ impl Reader {
                 let (index, term) = state_machine.applied();
                 // The index of the log would reveal how much other tenants write.
                 let index = self.scope.log_index(index, store.revision());
-                SnapshotHeader {
-                    applied: (index, term),
-                    time: state_machine.time(),
-                    head,
-                }
+                SnapshotHeader { applied: (index, term), time: state_machine.time(), head }
             });
             drop(state_machine);
             // Dropping `write` fails the request.

@@ -36,11 +36,9 @@ mod tests {
 
     #[test]
     fn a_step_has_at_least_one_key_and_ends_after_its_bytes() {
-        for (key_bytes, expected) in [
-            (1, 2_048),
-            (1 << 10, STEP_BYTES >> 10),
-            (100 * STEP_BYTES, 1),
-        ] {
+        for (key_bytes, expected) in
+            [(1, 2_048), (1 << 10, STEP_BYTES >> 10), (100 * STEP_BYTES, 1)]
+        {
             let (mut pace, key) = (Pace::default(), vec![0; key_bytes]);
             let admitted = (0..STEP_BYTES).take_while(|_| pace.admit(&key));
             assert_eq!(admitted.count(), expected);

@@ -79,9 +79,7 @@ impl<E: RangeEncoder> Pages<E> {
         let is_in_order = range.sort.target == SortTarget::Key && !range.sort.descending;
         if !is_in_order && !range.count_only {
             pages.sorted_keys = MemoryCharge::current();
-            pages
-                .sorted_keys
-                .set(pages.remaining_rows * size_of::<Key>() as u64);
+            pages.sorted_keys.set(pages.remaining_rows * size_of::<Key>() as u64);
             // The limit now selects other rows, but as many.
             let (pinned, summary) = (pages.pinned.clone(), &mut pages.summary);
             let (keys, bytes) = sorted::keys(pinned, range.clone(), encoder, summary.count).await?;

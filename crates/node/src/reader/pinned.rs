@@ -35,11 +35,7 @@ impl Reader {
     /// Pins a revision from within a read, which has found it to be readable in its store.
     pub fn pin_in(self: &Arc<Self>, _store: &Store, revision: Revision) -> Pinned {
         self.scope.long_reads.begin(revision);
-        Pinned {
-            reader: self.clone(),
-            revision,
-            state: self.state.state_number(),
-        }
+        Pinned { reader: self.clone(), revision, state: self.state.state_number() }
     }
 }
 

@@ -41,10 +41,7 @@ pub struct RangeLimits {
 
 impl Default for RangeLimits {
     fn default() -> Self {
-        Self {
-            keys: 4_096,
-            bytes: 1 << 20,
-        }
+        Self { keys: 4_096, bytes: 1 << 20 }
     }
 }
 
@@ -68,12 +65,7 @@ impl Reader {
         limits: RangeLimits,
         encoder: E,
     ) -> Result<RangeOutput<E>, ReadError> {
-        let read = RangeRead {
-            reader: self,
-            requester,
-            range,
-            encoder,
-        };
+        let read = RangeRead { reader: self, requester, range, encoder };
         let keys = limits.keys.min(SMALL_KEYS);
         match read.within(keys, limits.bytes, SMALL_BYTES).await? {
             Some(response) => Ok(RangeOutput::Buffered(response)),
@@ -120,10 +112,7 @@ impl Reader {
         };
         // Most transactions are small, and should not queue behind long reads.
         let limits = self.cost_limits();
-        let small = CostLimits {
-            response_bytes: SMALL_BYTES as u64,
-            ..limits
-        };
+        let small = CostLimits { response_bytes: SMALL_BYTES as u64, ..limits };
         let result = match self.read(within(small)).await {
             Ok(Err(Unavailable::ResponseTooLong(_))) => self.read_in_turn(within(limits)).await,
             result => result,
@@ -157,11 +146,7 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
             let Some(rows) = store.range_within(self.range, values, keys, bytes)? else {
                 return Ok(None);
             };
-            let max = if rows.rows.len() > 1 {
-                bytes
-            } else {
-                max_bytes
-            };
+            let max = if rows.rows.len() > 1 { bytes } else { max_bytes };
             let response = self.encoder.response(store.revision(), &rows, max, values);
             // After a miss, request all values together instead of one per retry.
             let prefetch = |row: &Row<'_>| row.version.prefetch(values);

@@ -31,16 +31,15 @@ impl Scan<'_> {
         &mut self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
-        self.reader
-            .read_blocking(self.thread, |state_machine, values| {
-                let store = self.reader.store_in(state_machine).ok_or(CLOSED)?;
-                // Nobody receives this error.
-                if self.caller.has_left() {
-                    return Err(store.refuse_compacted(0).into());
-                }
-                (self.check)(store)?;
-                attempt(store, values)
-            })
+        self.reader.read_blocking(self.thread, |state_machine, values| {
+            let store = self.reader.store_in(state_machine).ok_or(CLOSED)?;
+            // Nobody receives this error.
+            if self.caller.has_left() {
+                return Err(store.refuse_compacted(0).into());
+            }
+            (self.check)(store)?;
+            attempt(store, values)
+        })
     }
 
     /// Calls `read` for each item, in as many steps as needed, each with at most `max_items`.
@@ -101,12 +100,7 @@ impl Reader {
                         Err(store.refuse_compacted(last.to_wire()))
                     }
                 };
-                let mut scan = Scan {
-                    reader: &reader,
-                    thread,
-                    caller,
-                    check: &check,
-                };
+                let mut scan = Scan { reader: &reader, thread, caller, check: &check };
                 match work(&mut scan, last, first_version.0) {
                     Err(ReadError::Refused(Refusal::Compacted { .. })) if !caller.has_left() => {}
                     result => return result,

@@ -162,9 +162,7 @@ fn rank_values(
     };
     let chosen = RandomState::new().hash_one(rows.len()) as usize % rows.len();
     let mut pivot = Vec::new();
-    read_values(&mut rows[chosen..=chosen], &mut |_, value| {
-        pivot = value.to_vec()
-    })?;
+    read_values(&mut rows[chosen..=chosen], &mut |_, value| pivot = value.to_vec())?;
     read_values(rows, &mut |row, value| row.rank = compare(value, &pivot))
 }
 
@@ -204,9 +202,8 @@ mod tests {
     #[test]
     fn ranks_are_in_the_order_of_the_values() {
         let long = [b'm'; 200];
-        let tails: [&[u8]; 10] = [
-            b"", b"\0", b"\0\0", b"\0\0\0", b"a", b"a\0", b"aaa", b"aaaz", b"b", b"\xff",
-        ];
+        let tails: [&[u8]; 10] =
+            [b"", b"\0", b"\0\0", b"\0\0\0", b"a", b"a\0", b"aaa", b"aaaz", b"b", b"\xff"];
         let mut values: Vec<Vec<u8>> = [0, 1, 63, 64, 65, 130, 200]
             .iter()
             .flat_map(|len| tails.map(|tail| [&long[..*len], tail].concat()))

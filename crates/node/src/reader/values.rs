@@ -55,10 +55,7 @@ type Done<T, E> = (Result<T, E>, Option<CorruptValue>);
 impl Waits {
     /// For a thread that may block. Its reads need no permit, and no runtime that still runs.
     pub(super) fn blocking() -> Self {
-        Self {
-            may_block: true,
-            ..Self::default()
-        }
+        Self { may_block: true, ..Self::default() }
     }
 
     pub(super) fn poll<T, E>(
@@ -131,10 +128,7 @@ mod tests {
     fn cold() -> (tempfile::TempDir, State) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(quorate_log::segment_name(1));
-        std::fs::File::create(path)
-            .unwrap()
-            .set_len(1 << 20)
-            .unwrap();
+        std::fs::File::create(path).unwrap().set_len(1 << 20).unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
         let segments = Segments::open(&disk).unwrap();
         let state_machine = StateMachine::genesis([]);
@@ -151,21 +145,14 @@ mod tests {
     }
 
     fn at(offset: u32, len: u32) -> ValueAt {
-        ValueAt {
-            segment: 1,
-            offset,
-            len,
-            crc: 0,
-        }
+        ValueAt { segment: 1, offset, len, crc: 0 }
     }
 
     /// Reads these spans. Returns their total length and the number of attempts.
     fn read(state: &State, spans: &[ValueAt]) -> (Result<usize, BytesError>, usize) {
         let mut tries = 0;
         let mut waits = Waits::default();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let reading = poll_fn(|context| {
             waits.poll(context, state, |_, values| {
                 tries += 1;
@@ -203,9 +190,7 @@ mod tests {
                 read.inspect_err(|_| spans.iter().for_each(|at| values.prefetch(at)))
             })
         });
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let (result, _) = runtime.unwrap().block_on(reading);
         assert_eq!((result, tries), (Ok(()), 2));
     }
@@ -214,14 +199,10 @@ mod tests {
     async fn reads_take_no_more_threads_while_all_loads_hang() {
         let (_directory, state) = cold();
         let permits = &state.load_permits;
-        let hung = permits
-            .acquire_many(permits.available_permits() as u32)
-            .await;
+        let hung = permits.acquire_many(permits.available_permits() as u32).await;
         let mut reads: Vec<_> = (0..1_000).map(|_| Waits::default()).collect();
         let poll = |waits: &mut Waits, context: &mut Context<'_>| {
-            waits.poll(context, &state, |_, values| {
-                values.read(&at(0, 10)).map(drop)
-            })
+            waits.poll(context, &state, |_, values| values.read(&at(0, 10)).map(drop))
         };
         // A read that had got a thread would bring the page into memory for the later ones.
         for waits in &mut reads {
@@ -230,10 +211,7 @@ mod tests {
         }
         let mut job = Waits::blocking();
         let done = poll_fn(|context| Poll::Ready(poll(&mut job, context))).await;
-        assert!(
-            matches!(done, Poll::Ready((Ok(()), None))),
-            "a job needs no permit"
-        );
+        assert!(matches!(done, Poll::Ready((Ok(()), None))), "a job needs no permit");
         drop(hung);
         for mut waits in reads {
             assert_eq!(poll_fn(|context| poll(&mut waits, context)).await.0, Ok(()));

@@ -62,9 +62,7 @@ impl LongReads {
 
     /// Whether reads still need the compacted versions of the store (LONGREADS-1).
     pub(crate) fn delays_purge(&self, store: &Store, now: Duration) -> bool {
-        self.0
-            .lock()
-            .must_wait(store.oldest_unpurged(), store.oldest(), now)
+        self.0.lock().must_wait(store.oldest_unpurged(), store.oldest(), now)
     }
 
     /// Nothing is left to purge.
@@ -98,14 +96,8 @@ mod tests {
         let [one, two, three] = [1, 2, 3].map(Revision::new);
         let mut schedule = Schedule::default();
         schedule.reads.insert(two, 1);
-        assert!(
-            !schedule.must_wait(one, two, Duration::ZERO),
-            "not compacted"
-        );
-        assert!(
-            !schedule.must_wait(three, three, Duration::ZERO),
-            "already purged"
-        );
+        assert!(!schedule.must_wait(one, two, Duration::ZERO), "not compacted");
+        assert!(!schedule.must_wait(three, three, Duration::ZERO), "already purged");
         assert!(schedule.must_wait(one, three, GRACE_PERIOD));
         assert!(schedule.must_wait(one, three, GRACE_PERIOD * 3 / 2));
         for period in 2..200 {

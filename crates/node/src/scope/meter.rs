@@ -63,25 +63,17 @@ impl Meter {
     /// # Errors
     /// [`Unavailable::Exceeded`], [`Unavailable::BuffersFull`].
     pub fn connect(&self, needs_login: bool) -> Result<(), Unavailable> {
-        let account = if needs_login {
-            &self.anonymous
-        } else {
-            &self.account
-        };
+        let account = if needs_login { &self.anonymous } else { &self.account };
         // Requests within this process have no connection.
         let joined = CONNECTION.try_with(|open| open.join(account));
-        joined
-            .unwrap_or(Ok(()))
-            .map_err(|refusal| self.refuse(self.error(refusal)))
+        joined.unwrap_or(Ok(())).map_err(|refusal| self.refuse(self.error(refusal)))
     }
 
     /// Moves this task's connection out of the anonymous account: it may never send another request
     /// than this stream. If the tenant has no room for it, its next request fails.
     pub(crate) fn logged_in(&self) {
         let _ = CONNECTION.try_with(|open| {
-            let account = open
-                .account()
-                .filter(|account| account.id == self.anonymous.id);
+            let account = open.account().filter(|account| account.id == self.anonymous.id);
             account.map(|_| open.join(&self.account))
         });
     }
@@ -96,8 +88,7 @@ impl Meter {
         is_keep_alive: bool,
         bytes: usize,
     ) -> Result<MemoryCharge, Unavailable> {
-        self.account
-            .with(|accounts, id| accounts.count(id, |counts| counts.requests += 1));
+        self.account.with(|accounts, id| accounts.count(id, |counts| counts.requests += 1));
         // Retry the move out of the anonymous account, in case `logged_in` found no room.
         if CONNECTION.try_with(|open| open.user().is_some()) == Ok(true) {
             self.connect(false)?;
@@ -118,9 +109,7 @@ impl Meter {
     /// # Errors
     /// [`Unavailable::BuffersFull`].
     pub fn grow(&self, charge: &mut MemoryCharge, bytes: u64) -> Result<(), Unavailable> {
-        charge
-            .try_set(charge.bytes() + bytes)
-            .map_err(|refusal| self.refuse(self.error(refusal)))
+        charge.try_set(charge.bytes() + bytes).map_err(|refusal| self.refuse(self.error(refusal)))
     }
 
     /// Remembers an error for the operator, if a limit has caused it, and returns it.
@@ -137,8 +126,7 @@ impl Meter {
     fn count(&self, cause: Option<Cause>) {
         if let Some(cause) = cause {
             self.refusals.add(cause, Instant::now());
-            self.account
-                .with(|accounts, id| accounts.count(id, |counts| counts.refused += 1));
+            self.account.with(|accounts, id| accounts.count(id, |counts| counts.refused += 1));
         }
     }
 
@@ -156,10 +144,7 @@ impl Meter {
     }
 
     pub(crate) fn lane(&self, is_upkeep: bool) -> LaneId {
-        LaneId {
-            account: self.account.id,
-            is_upkeep,
-        }
+        LaneId { account: self.account.id, is_upkeep }
     }
 
     pub(super) fn usage(&self) -> Usage {
@@ -168,10 +153,8 @@ impl Meter {
 
     /// The recent refusals, and the connections that were closed in the last minute.
     pub(crate) fn report(&self, tenant: &Tenant, now: Instant) -> Vec<LimitRefusals> {
-        let (mut report, count) = (
-            self.refusals.report(tenant, now),
-            self.usage().last_minute.evicted,
-        );
+        let (mut report, count) =
+            (self.refusals.report(tenant, now), self.usage().last_minute.evicted);
         report.extend((count > 0).then(|| LimitRefusals {
             tenant: tenant.name.clone(),
             limit: "unread responses and unauthenticated connections, so some were closed".into(),

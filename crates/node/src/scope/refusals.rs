@@ -37,11 +37,8 @@ impl Cause {
         } else if error == Unavailable::ShareUsed {
             Some(Self::BuiltIn("its share of a nearly full disk or memory"))
         } else {
-            matches!(
-                error,
-                Unavailable::TooMuchWork | Unavailable::ResponseTooLong(_)
-            )
-            .then_some(Self::WORK)
+            matches!(error, Unavailable::TooMuchWork | Unavailable::ResponseTooLong(_))
+                .then_some(Self::WORK)
         }
     }
 
@@ -79,17 +76,11 @@ pub(crate) struct Refusals(Mutex<Vec<Entry>>);
 impl Refusals {
     pub(crate) fn add(&self, cause: Cause, now: Instant) {
         let mut entries = self.0.lock();
-        let position = entries
-            .iter()
-            .position(|entry| entry.cause.name() == cause.name());
+        let position = entries.iter().position(|entry| entry.cause.name() == cause.name());
         let earlier = position.map(|position| entries.swap_remove(position));
         // Restart the count if the limit has changed or the last rejection is too old.
         let earlier = earlier.filter(|entry| entry.cause == cause && now - entry.last < RETENTION);
-        entries.push(Entry {
-            cause,
-            count: earlier.map_or(0, |entry| entry.count) + 1,
-            last: now,
-        });
+        entries.push(Entry { cause, count: earlier.map_or(0, |entry| entry.count) + 1, last: now });
     }
 
     /// Omits the limits that the operator has changed since.

@@ -83,14 +83,12 @@ pub fn change(request: ChangeJobRequest) -> Result<Change, quorate_store::Refusa
                 total: progress.total,
             })
         }
-        WireAction::Prepare => Action::Prepare {
-            revision: revision?,
-            tenant: Box::new(settings(tenant?)?),
-        },
-        WireAction::Commit => Action::Commit {
-            revision: revision?,
-            bump_revision: request.bump_revision,
-        },
+        WireAction::Prepare => {
+            Action::Prepare { revision: revision?, tenant: Box::new(settings(tenant?)?) }
+        }
+        WireAction::Commit => {
+            Action::Commit { revision: revision?, bump_revision: request.bump_revision }
+        }
         WireAction::Cancel => Action::Cancel,
         WireAction::Serve => Action::Serve,
         WireAction::Abort => Action::Abort,
@@ -101,12 +99,10 @@ pub fn change(request: ChangeJobRequest) -> Result<Change, quorate_store::Refusa
 }
 
 fn kind(wire: i32) -> Result<Kind, Refusal> {
-    Ok(
-        match job::Kind::try_from(wire).or(Err(Refusal::Invalid("kind")))? {
-            job::Kind::Restore => Kind::Restore,
-            job::Kind::Clone => Kind::Clone,
-            job::Kind::MoveIn => Kind::MoveIn,
-            job::Kind::MoveOut => Kind::MoveOut,
-        },
-    )
+    Ok(match job::Kind::try_from(wire).or(Err(Refusal::Invalid("kind")))? {
+        job::Kind::Restore => Kind::Restore,
+        job::Kind::Clone => Kind::Clone,
+        job::Kind::MoveIn => Kind::MoveIn,
+        job::Kind::MoveOut => Kind::MoveOut,
+    })
 }

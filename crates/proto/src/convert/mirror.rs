@@ -37,16 +37,9 @@ pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> Statu
         has_users: mirror.is_some_and(|mirror| mirror.has_users),
         is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
         has_v2_nodes: store.has_v2_nodes(),
-        has_moved: store
-            .tenant()
-            .is_some_and(|tenant| matches!(tenant.phase, Phase::Moved(_))),
+        has_moved: store.tenant().is_some_and(|tenant| matches!(tenant.phase, Phase::Moved(_))),
         compacted: store.compacted(),
-        leases: leases()
-            .map(|lease| Lease {
-                id: lease.id,
-                ttl: lease.ttl_s,
-            })
-            .collect(),
+        leases: leases().map(|lease| Lease { id: lease.id, ttl: lease.ttl_s }).collect(),
     }
 }
 
@@ -68,16 +61,9 @@ pub fn begin(request: &BeginRequest) -> Result<Change, Refusal> {
 /// [`Refusal::Invalid`].
 pub fn end(request: EndRequest) -> Result<Change, Refusal> {
     let nodes = request.v2_nodes.into_iter().map(v2_node);
-    let v2 = V2Tree {
-        index: request.v2_index,
-        nodes: nodes.collect::<Result<_, _>>()?,
-    };
+    let v2 = V2Tree { index: request.v2_index, nodes: nodes.collect::<Result<_, _>>()? };
     let revision = revision(request.revision)?;
-    Ok(Change::End {
-        revision,
-        v2,
-        attempt: request.attempt,
-    })
+    Ok(Change::End { revision, v2, attempt: request.attempt })
 }
 
 /// A batch of v2 changes.

@@ -95,12 +95,7 @@ pub fn change(
     if action == Action::Delete {
         return Ok((id, Change::Delete { id }));
     }
-    let change = Change::Set {
-        id,
-        is_open,
-        is_suspended,
-        limits,
-    };
+    let change = Change::Set { id, is_open, is_suspended, limits };
     Ok((id, change))
 }
 
@@ -116,10 +111,7 @@ pub(super) fn settings(message: inspect::Tenant) -> Result<Tenant, Refusal> {
 fn limits(limits: &[TenantLimit]) -> Result<Vec<(Limit, u64)>, Refusal> {
     let parse = |TenantLimit { name, value }: &TenantLimit| {
         let limit = Limit::ALL.into_iter().find(|limit| limit.name() == name);
-        Ok((
-            limit.ok_or_else(|| Refusal::UnknownLimit(name.clone()))?,
-            *value,
-        ))
+        Ok((limit.ok_or_else(|| Refusal::UnknownLimit(name.clone()))?, *value))
     };
     limits.iter().map(parse).collect()
 }

@@ -66,9 +66,7 @@ pub(super) fn incidents<'a>(
             continue;
         }
         open.insert(id, groups.len());
-        let first = parent
-            .filter(|parent| !parent.began_earlier)
-            .unwrap_or(record);
+        let first = parent.filter(|parent| !parent.began_earlier).unwrap_or(record);
         groups.push(Group {
             cause,
             began: first.uninstall.unwrap_or(first.began),
@@ -101,11 +99,8 @@ fn cause_of<'a>(record: &'a Record, filter: &Filter) -> Option<Cause<'a>> {
 
 impl<'a> Parents<'a> {
     fn of(records: &'a [Record], filter: &'a Filter) -> Self {
-        let mut parents = Self {
-            filter,
-            by_cause: BTreeMap::new(),
-            releases_by_namespace: BTreeMap::new(),
-        };
+        let mut parents =
+            Self { filter, by_cause: BTreeMap::new(), releases_by_namespace: BTreeMap::new() };
         for record in records {
             let Some(cause) = cause_of(record, filter) else {
                 continue;

@@ -61,9 +61,7 @@ impl Record {
 /// The release whose revision a Secret stores, and the number of that revision.
 pub(super) fn release_secret(key: ObjectKey<'_>) -> Option<(Release, u64)> {
     let name = key.name.strip_prefix("sh.helm.release.v1.");
-    let (name, number) = name
-        .filter(|_| key.resource == "secrets")?
-        .rsplit_once(".v")?;
+    let (name, number) = name.filter(|_| key.resource == "secrets")?.rsplit_once(".v")?;
     Some(((key.namespace?.into(), name.into()), number.parse().ok()?))
 }
 

@@ -28,10 +28,8 @@ impl Recovery {
     /// # Errors
     /// [`TooLarge`].
     pub fn finish_with_blueprints(self) -> Result<(RecoverResponse, Vec<Blueprint>), TooLarge> {
-        let mut response = RecoverResponse {
-            gaps: self.relevant_gaps(),
-            ..RecoverResponse::default()
-        };
+        let mut response =
+            RecoverResponse { gaps: self.relevant_gaps(), ..RecoverResponse::default() };
         let (mut printed, mut blueprints) = (BTreeSet::new(), Vec::new());
         let keys = self.selected(&mut response);
         response.notes.extend(self.note_on_period(&keys));
@@ -102,10 +100,7 @@ impl Recovery {
     }
 
     fn notes_on_definitions(&self, printed: &BTreeSet<Bytes>) -> Vec<RecoveryNote> {
-        let keys: BTreeSet<_> = printed
-            .iter()
-            .filter_map(|key| self.definition_of(key))
-            .collect();
+        let keys: BTreeSet<_> = printed.iter().filter_map(|key| self.definition_of(key)).collect();
         let notes = keys.iter().filter_map(|key| {
             if printed.contains(key) {
                 let text = "kubectl will not recognize the new kind until this CRD is applied: \
@@ -120,21 +115,13 @@ impl Recovery {
 
     /// Names the releases whose last record is among the deleted objects.
     fn notes_on_releases(&self) -> Vec<RecoveryNote> {
-        let selected = self
-            .candidates
-            .iter()
-            .filter(|(_, candidate)| candidate.is_selected);
+        let selected = self.candidates.iter().filter(|(_, candidate)| candidate.is_selected);
         let notes = selected.filter_map(|(key, candidate)| {
-            self.selection
-                .parse(key)?
-                .name
-                .strip_prefix("sh.helm.release.")?;
+            self.selection.parse(key)?.name.strip_prefix("sh.helm.release.")?;
             let record = decode(candidate.value.as_ref()?)?.ok()?;
             let (namespace, name) = record.helm_release()?;
             if self.selection.query.release.is_some() {
-                return record
-                    .is_uninstalled()
-                    .then(|| note(key, BEGAN_EARLIER, true));
+                return record.is_uninstalled().then(|| note(key, BEGAN_EARLIER, true));
             }
             let text = format!(
                 "other objects in this Helm release, such as those outside its namespace, may also \
@@ -158,23 +145,14 @@ impl Recovery {
             }
         };
         let selection = &self.selection;
-        let missing = selection
-            .keys
-            .iter()
-            .filter(|key| !self.candidates.contains_key(*key));
+        let missing = selection.keys.iter().filter(|key| !self.candidates.contains_key(*key));
         let mut notes: Vec<_> = missing.map(|key| note(key, text, true)).collect();
         for pattern in &selection.query.objects {
-            let keys = self
-                .candidates
-                .keys()
-                .filter_map(|key| selection.parse(key));
+            let keys = self.candidates.keys().filter_map(|key| selection.parse(key));
             let keys = keys.filter(|key| pattern.matches(*key, &selection.scope));
             let resources: BTreeSet<_> = keys.map(|key| key.qualified_resource()).collect();
             let text = match resources.len() {
-                0 => format!(
-                    "{text}. Also check the resource type and -n {}",
-                    selection.scope
-                ),
+                0 => format!("{text}. Also check the resource type and -n {}", selection.scope),
                 1 => continue,
                 _ => format!("the resource type is ambiguous: use one of {resources:?}"),
             };
@@ -187,15 +165,8 @@ impl Recovery {
     /// RECOVER-4, for objects that are not selected.
     fn notes_on_dependents(&self) -> Vec<RecoveryNote> {
         let lists = self.cascade.lists(&self.selection, |key| {
-            let candidate = self
-                .candidates
-                .get(key)
-                .filter(|_| self.selection.contains(key))?;
-            Some(
-                candidate
-                    .ended
-                    .map_or(Revision::ZERO, |(revision, _)| revision),
-            )
+            let candidate = self.candidates.get(key).filter(|_| self.selection.contains(key))?;
+            Some(candidate.ended.map_or(Revision::ZERO, |(revision, _)| revision))
         });
         let notes = lists.iter().filter_map(|(key, list)| {
             let flag = self.selection.flag_for_dependents(key)?;
@@ -211,9 +182,7 @@ impl Recovery {
 
     /// RECOVER-4, for a moment within a deletion.
     fn notes_on_running_deletions(&self) -> Vec<RecoveryNote> {
-        let lists = self
-            .cascade
-            .lists(&self.selection, |key| self.terminating.get(key).copied());
+        let lists = self.cascade.lists(&self.selection, |key| self.terminating.get(key).copied());
         let needed = self
             .candidates
             .keys()
@@ -224,10 +193,7 @@ impl Recovery {
             let list = match lists.get(key) {
                 Some(list) => format!("are missing: {list}"),
                 // Their deletions may be compacted.
-                None if self
-                    .candidates
-                    .get(key)
-                    .is_some_and(|parent| parent.is_selected)
+                None if self.candidates.get(key).is_some_and(|parent| parent.is_selected)
                     || needed.contains(key) =>
                 {
                     "may be missing".into()
@@ -260,9 +226,7 @@ impl Recovery {
         if let Some(name) = &selection.query.release {
             return (end < self.release_changed).then(|| format!("release/{name}").into());
         }
-        let containers = selection
-            .dependencies(key)
-            .filter(|key| selection.is_container(key));
+        let containers = selection.dependencies(key).filter(|key| selection.is_container(key));
         let first = containers.min_by_key(|key| self.end_of(key))?;
         (end < self.end_of(&first) && !selection.is_named(key)).then_some(first)
     }
@@ -271,10 +235,8 @@ impl Recovery {
     fn selected(&self, response: &mut RecoverResponse) -> Vec<Bytes> {
         let (mut keys, mut generated) = (BTreeSet::new(), Vec::new());
         let mut earlier = BTreeMap::<Bytes, usize>::new();
-        for (key, candidate) in self
-            .candidates
-            .iter()
-            .filter(|(_, candidate)| candidate.is_selected)
+        for (key, candidate) in
+            self.candidates.iter().filter(|(_, candidate)| candidate.is_selected)
         {
             if let Some(container) = self.deleted_before(key) {
                 if !candidate.is_generated && !candidate.exists_again {
@@ -285,9 +247,7 @@ impl Recovery {
             } else {
                 keys.insert(key.clone());
                 keys.extend(
-                    self.selection
-                        .dependencies(key)
-                        .filter(|key| self.is_needed(key, candidate)),
+                    self.selection.dependencies(key).filter(|key| self.is_needed(key, candidate)),
                 );
             }
         }
@@ -304,9 +264,7 @@ impl Recovery {
         }
         let containers = keys.iter().filter(|key| self.selection.is_container(key));
         let incomplete = containers.filter(|key| self.at.is_none() && self.end_of(key).is_none());
-        response
-            .notes
-            .extend(incomplete.map(|key| note(key, BEGAN_EARLIER, true)));
+        response.notes.extend(incomplete.map(|key| note(key, BEGAN_EARLIER, true)));
         let mut keys: Vec<_> = keys.into_iter().collect();
         keys.sort_by_cached_key(|key| self.selection.rank(key));
         keys
@@ -350,11 +308,7 @@ impl Recovery {
                 false,
             )),
             Some(decoded) => decoded.map_err(|error| note_on_omission(key, &error.into())),
-            None => Err(note(
-                key,
-                "cannot be recovered: it is not a Kubernetes object",
-                true,
-            )),
+            None => Err(note(key, "cannot be recovered: it is not a Kubernetes object", true)),
         };
         let object = decoded.map_err(|note| notes.push(note)).ok()?;
         if let Some(end) = candidate.earlier_end {
@@ -366,11 +320,7 @@ impl Recovery {
             notes.push(note(key, &text, false));
         }
         if object.is_terminating() || object.is_uninstalled() {
-            notes.push(note(
-                key,
-                "the only version found was already terminating",
-                false,
-            ));
+            notes.push(note(key, "the only version found was already terminating", false));
         }
         Some(object)
     }
@@ -387,9 +337,7 @@ impl Recovery {
             let text = "it was recreated, so this manifest will modify the new object";
             manifest.warnings.push(text.into());
         }
-        response
-            .notes
-            .extend(manifest.warnings.iter().map(|text| note(key, text, false)));
+        response.notes.extend(manifest.warnings.iter().map(|text| note(key, text, false)));
         let mut comment = format!("# {}", key.escape_ascii());
         if let Some((revision, time)) = candidate.ended {
             comment += &format!(", deleted at revision {revision}, {}", rfc3339(time.0));
@@ -417,17 +365,9 @@ fn note_on_omission(key: &Bytes, omission: &Omission) -> RecoveryNote {
         }
         Omission::Undecodable(_) | Omission::UnknownField(_) => "",
     };
-    note(
-        key,
-        &format!("cannot be recovered: {omission}{advice}"),
-        true,
-    )
+    note(key, &format!("cannot be recovered: {omission}{advice}"), true)
 }
 
 fn note(key: &Bytes, text: &str, is_error: bool) -> RecoveryNote {
-    RecoveryNote {
-        key: key.clone(),
-        text: text.to_owned(),
-        is_error,
-    }
+    RecoveryNote { key: key.clone(), text: text.to_owned(), is_error }
 }

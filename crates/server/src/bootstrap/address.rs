@@ -34,15 +34,8 @@ pub(super) async fn compare(
     if one.len() != other.len() {
         return Err(Difference::Length(one.to_vec(), other.to_vec()));
     }
-    let (one, other) = (
-        resolve(one, deadline).await?,
-        resolve(other, deadline).await?,
-    );
-    if one == other {
-        Ok(())
-    } else {
-        Err(Difference::Addresses(one, other))
-    }
+    let (one, other) = (resolve(one, deadline).await?, resolve(other, deadline).await?);
+    if one == other { Ok(()) } else { Err(Difference::Addresses(one, other)) }
 }
 
 /// Replaces host names by addresses, and sorts the URLs.
@@ -63,10 +56,7 @@ async fn resolve_one(url: Url, deadline: Instant) -> Result<String, Difference> 
         return Ok(url.to_string());
     }
     loop {
-        let reason = match dns::lookup(bare, url.port)
-            .await
-            .map(|all| all.first().copied())
-        {
+        let reason = match dns::lookup(bare, url.port).await.map(|all| all.first().copied()) {
             Ok(Some(address)) => return Ok(format!("{}://{address}", url.scheme)),
             Ok(None) => "no addresses found".to_owned(),
             Err(error) => error.to_string(),

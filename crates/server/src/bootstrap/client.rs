@@ -34,10 +34,7 @@ pub(crate) enum RequestError {
 
 fn with_causes(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// A response of any status.
@@ -56,8 +53,7 @@ impl Client {
         path: &str,
         limit: Duration,
     ) -> Result<Response, RequestError> {
-        self.send(base, path, Request::builder(), String::new(), limit)
-            .await
+        self.send(base, path, Request::builder(), String::new(), limit).await
     }
 
     /// Sends a request for `path` below the URL `base`. `limit` begins after the DNS lookup.
@@ -94,11 +90,7 @@ impl Client {
         tokio::spawn(connection);
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, MAX_BODY_BYTES).collect().await?;
-        Ok(Response {
-            status: head.status.as_u16(),
-            headers: head.headers,
-            body: body.to_bytes(),
-        })
+        Ok(Response { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
     }
 }
 
@@ -117,11 +109,7 @@ fn target(base: &str, path: &str) -> Result<(Url, PathAndQuery), InvalidUri> {
     let url = unix.unwrap_or_else(|| Url {
         scheme,
         // `:2379` is a port on localhost.
-        host: uri
-            .host()
-            .filter(|host| !host.is_empty())
-            .unwrap_or("127.0.0.1")
-            .to_owned(),
+        host: uri.host().filter(|host| !host.is_empty()).unwrap_or("127.0.0.1").to_owned(),
         port: uri.port_u16().unwrap_or(usual_port),
     });
     let path = uri.into_parts().path_and_query;
@@ -143,10 +131,7 @@ mod tests {
             ("http://:1", "http://127.0.0.1:1", "/members?a"),
         ] {
             let (server, full_path) = target(base, "/members?a").expect(base);
-            assert_eq!(
-                (server.to_string().as_str(), full_path.as_str()),
-                (url, path)
-            );
+            assert_eq!((server.to_string().as_str(), full_path.as_str()), (url, path));
         }
     }
 }

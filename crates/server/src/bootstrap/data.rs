@@ -58,11 +58,7 @@ fn check_only_member(
     let may_grow =
         config.initial_cluster_state == ClusterState::Existing && contains(named, local_member);
     if is_unused(state) && !may_grow {
-        return Err(BootError::OtherData {
-            directory: directory.to_string(),
-            member,
-            setting,
-        });
+        return Err(BootError::OtherData { directory: directory.to_string(), member, setting });
     }
     Ok(Some(format!(
         "--initial-cluster={setting} is ignored: the data in {directory} belongs to a cluster \
@@ -83,9 +79,7 @@ fn check_size(
     // A cluster that was formed with --join has a random id.
     let is_unconfigured = ids.len() == 1 && cluster_id == handshake::cluster_id(&ids);
     if is_unconfigured && founders > 1 && is_unused(state) {
-        return Err(BootError::Unconfigured(
-            config.member.data_dir.display().to_string(),
-        ));
+        return Err(BootError::Unconfigured(config.member.data_dir.display().to_string()));
     }
     let size = (state.membership().cluster_size()).map_or(founders, |size| size.voters);
     Ok(if ids.len() == 1 && size < founders {
@@ -109,13 +103,8 @@ fn check_size(
 pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
     let named = compared_setting(config, node.cluster_id())?;
     let has_never_had_leader = node.cluster().has_never_had_leader();
-    let members = |state: &ReplicatedState| {
-        state
-            .members()
-            .values()
-            .map(member_text)
-            .collect::<Vec<_>>()
-    };
+    let members =
+        |state: &ReplicatedState| state.members().values().map(member_text).collect::<Vec<_>>();
     let members = node.view_cluster(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {
         let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));

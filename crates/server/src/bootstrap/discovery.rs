@@ -192,10 +192,7 @@ impl<R: Registry> Session<R> {
         // because the list did not contain the id before.
         let may_be_registered = AtomicBool::new(false);
         let is_new = self.retry("register", || async {
-            let registered = self
-                .registry
-                .register(&self.local_id, &self.local_pairs)
-                .await;
+            let registered = self.registry.register(&self.local_id, &self.local_pairs).await;
             if matches!(registered, Err(Failure::Unavailable(_))) {
                 may_be_registered.store(true, Ordering::Relaxed);
             }
@@ -310,9 +307,6 @@ mod tests {
 
     #[test]
     fn a_registration_without_a_response_is_recognised() {
-        assert_eq!(
-            peer_urls_text(&join(0, true).expect("a cluster")),
-            "a=http://a:1"
-        );
+        assert_eq!(peer_urls_text(&join(0, true).expect("a cluster")), "a=http://a:1");
     }
 }

@@ -31,13 +31,8 @@ pub(super) async fn join(
             let request = Request::builder()
                 .method(Method::POST)
                 .header(TOKEN, token)
-                .header(
-                    PEER_URLS,
-                    super::local_member(local_plan).peer_urls.join(","),
-                );
-            let response = client
-                .send(&url, PATH, request, String::new(), REQUEST_TIMEOUT)
-                .await;
+                .header(PEER_URLS, super::local_member(local_plan).peer_urls.join(","));
+            let response = client.send(&url, PATH, request, String::new(), REQUEST_TIMEOUT).await;
             let info = match response {
                 // A rejection is final. Other failures may only mean that the cluster is still
                 // forming.

@@ -77,10 +77,7 @@ pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option
 /// members.
 fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
     if info.is_etcd {
-        Err(BootError::Etcd(EtcdMember {
-            url: info.url.clone(),
-            flags: super::flags_of(plan),
-        }))
+        Err(BootError::Etcd(EtcdMember { url: info.url.clone(), flags: super::flags_of(plan) }))
     } else {
         Ok(())
     }
@@ -95,11 +92,7 @@ fn check_running(new: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
         // The other members are new, too.
         None if !info.members.iter().any(is_started) => Ok(()),
         None if info.cluster_id == new.cluster_id => Err(BootError::Removed { id, url }),
-        None => Err(BootError::OtherCluster {
-            url,
-            theirs: info.cluster_id,
-            ours: new.cluster_id,
-        }),
+        None => Err(BootError::OtherCluster { url, theirs: info.cluster_id, ours: new.cluster_id }),
     }
 }
 
@@ -155,10 +148,7 @@ async fn match_members(
                 }
                 // Keep the cluster's ID for the member, but take the name from the flags: a member
                 // that has not started has none in the cluster.
-                members.push(MemberInfo {
-                    name: entry.name.clone(),
-                    ..one.clone()
-                });
+                members.push(MemberInfo { name: entry.name.clone(), ..one.clone() });
             }
             Err(error) => unmatched = unmatched.or(Some(error)),
         }
@@ -242,11 +232,7 @@ async fn listed_as<'a>(
             Err(difference) => last = difference.to_string(),
         }
     }
-    Err(NotListed {
-        id: member.id,
-        urls: member.peer_urls.clone(),
-        last,
-    })
+    Err(NotListed { id: member.id, urls: member.peer_urls.clone(), last })
 }
 
 /// Requests the cluster information from all other members of a plan. Each result comes with the
@@ -262,9 +248,8 @@ fn request_info(
         let client = client.clone();
         requests.spawn(async move {
             let response = client.get(&url, "/members", limit).await;
-            let mut info = response
-                .map_err(InfoError::from)
-                .and_then(|response| read(&url, &response));
+            let mut info =
+                response.map_err(InfoError::from).and_then(|response| read(&url, &response));
             match &mut info {
                 Ok(info) => info.is_etcd = is_etcd(&client.0, &url, limit).await,
                 Err(error) => tracing::debug!(url, %error, "failed to fetch cluster info"),
@@ -291,12 +276,7 @@ pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoEr
         return Err(InfoError::NoMembers);
     }
     members.sort_by_key(|one| one.id);
-    Ok(ClusterInfo {
-        url: url.to_owned(),
-        cluster_id,
-        members,
-        is_etcd: false,
-    })
+    Ok(ClusterInfo { url: url.to_owned(), cluster_id, members, is_etcd: false })
 }
 
 fn read_member(value: &Value) -> Option<MemberInfo> {
@@ -306,10 +286,8 @@ fn read_member(value: &Value) -> Option<MemberInfo> {
             Value::Null => return Some(Vec::new()),
             other => other.as_array()?,
         };
-        let mut urls: Vec<String> = all
-            .iter()
-            .map(|url| url.as_str().map(str::to_owned))
-            .collect::<Option<_>>()?;
+        let mut urls: Vec<String> =
+            all.iter().map(|url| url.as_str().map(str::to_owned)).collect::<Option<_>>()?;
         urls.sort();
         Some(urls)
     };

@@ -23,10 +23,7 @@ pub(super) fn new_cluster(name: &str, members: &PeerUrls, token: &str) -> Result
     };
     let mut urls = BTreeSet::new();
     if !members.values().flatten().all(|url| urls.insert(url)) {
-        return settings(format!(
-            "initial cluster {} has duplicate url",
-            peer_urls_text(members)
-        ));
+        return settings(format!("initial cluster {} has duplicate url", peer_urls_text(members)));
     }
     let mut planned: Vec<MemberInfo> = members
         .iter()
@@ -71,30 +68,20 @@ pub(super) fn check_advertised_text(config: &Config, members: &PeerUrls) -> Resu
     if listed == advertised || listed.is_empty() {
         Ok(())
     } else {
-        settings(differ(
-            config,
-            &listed,
-            &advertised,
-            "names are not resolved",
-        ))
+        settings(differ(config, &listed, &advertised, "names are not resolved"))
     }
 }
 
 fn both(config: &Config, members: &PeerUrls) -> (Vec<String>, Vec<String>) {
     let listed = members.get(&config.member.name).map(|urls| texts(urls));
-    (
-        listed.unwrap_or_default(),
-        texts(&config.member.advertise_peer_urls),
-    )
+    (listed.unwrap_or_default(), texts(&config.member.advertise_peer_urls))
 }
 
 /// The error text if the advertised URLs differ from those in the initial cluster.
 fn differ(config: &Config, listed: &[String], advertised: &[String], reason: &str) -> String {
     let only_in = |one: &[String], other: &[String], prefix: &str| {
         let urls = one.iter().filter(|url| !other.contains(url));
-        urls.map(|url| format!("{prefix}{url}"))
-            .collect::<Vec<_>>()
-            .join(",")
+        urls.map(|url| format!("{prefix}{url}")).collect::<Vec<_>>().join(",")
     };
     let name = format!("{}=", config.member.name);
     let extra = only_in(listed, advertised, &name);
@@ -132,8 +119,7 @@ pub(super) fn flags_of(plan: &Plan) -> String {
     }
     let pairs = |one: &MemberInfo| {
         let urls = one.peer_urls.iter();
-        urls.map(|url| format!("{}={url}", one.name))
-            .collect::<Vec<_>>()
+        urls.map(|url| format!("{}={url}", one.name)).collect::<Vec<_>>()
     };
     let mut all: Vec<String> = plan.members.iter().flat_map(pairs).collect();
     all.sort();

@@ -21,10 +21,8 @@ use tokio::time::timeout;
 use super::BootError;
 use crate::config::{Config, PeerUrls};
 
-const SERVICES: [(Scheme, &str); 2] = [
-    (Scheme::Https, "etcd-server-ssl"),
-    (Scheme::Http, "etcd-server"),
-];
+const SERVICES: [(Scheme, &str); 2] =
+    [(Scheme::Https, "etcd-server-ssl"), (Scheme::Http, "etcd-server")];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Reads the members with the system's DNS resolver.
@@ -58,9 +56,7 @@ async fn search(
         // The trailing dot makes the name absolute.
         let record = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
         if let Err(reason) = search.add_service(scheme, &record).await {
-            failures.push(format!(
-                "error querying DNS SRV records for {record} ({reason})"
-            ));
+            failures.push(format!("error querying DNS SRV records for {record} ({reason})"));
         }
     }
     let name = &config.member.name;
@@ -78,11 +74,7 @@ async fn search(
         )));
     }
     for (name, urls) in &search.members {
-        tracing::info!(
-            name,
-            "got bootstrap from DNS: {}",
-            super::rules::texts(urls).join(",")
-        );
+        tracing::info!(name, "got bootstrap from DNS: {}", super::rules::texts(urls).join(","));
     }
     Ok(search.members)
 }
@@ -170,11 +162,7 @@ async fn targets(resolver: &StubResolver, record: &str) -> Result<Vec<(String, u
     }
     // DNS servers may rotate the records. Sorting keeps the placeholder names stable.
     targets.sort();
-    if targets.is_empty() {
-        Err(QueryError::NoRecords)
-    } else {
-        Ok(targets)
-    }
+    if targets.is_empty() { Err(QueryError::NoRecords) } else { Ok(targets) }
 }
 
 async fn local_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, BootError> {
@@ -226,25 +214,16 @@ mod tests {
         tokio::spawn(async move {
             let mut buffer = [0; 512];
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-                let _ = socket
-                    .send_to(&response(&buffer[..length], records), from)
-                    .await;
+                let _ = socket.send_to(&response(&buffer[..length], records), from).await;
             }
         });
         StubResolver::from_conf(conf)
     }
 
     fn response(query: &[u8], records: &[(&str, &str, u16)]) -> Vec<u8> {
-        let end = 12
-            + query[12..]
-                .iter()
-                .position(|byte| *byte == 0)
-                .expect("a name's end")
-            + 5;
+        let end = 12 + query[12..].iter().position(|byte| *byte == 0).expect("a name's end") + 5;
         let question = &query[12..end];
-        let known = records
-            .iter()
-            .filter(|(name, ..)| question.starts_with(&labels(name)));
+        let known = records.iter().filter(|(name, ..)| question.starts_with(&labels(name)));
         let known: Vec<_> = known.collect();
         let code = if known.is_empty() { 3 } else { 0 };
         let count = u8::try_from(known.len()).expect("few");
@@ -276,9 +255,7 @@ mod tests {
             config.member.name = "me".to_owned();
             config.member.advertise_peer_urls = urls.remove("me").expect("it is there");
             let members = search(&resolver, &config, "d.example", suffix).await;
-            members
-                .map(|members| peer_urls_text(&members))
-                .map_err(|error| error.to_string())
+            members.map(|members| peer_urls_text(&members)).map_err(|error| error.to_string())
         })
     }
 
@@ -303,11 +280,8 @@ mod tests {
             found(three, "http://localhost:2383", "x").as_deref(),
             Ok("me=http://localhost:2383")
         );
-        let both = &[
-            (TLS, "localhost", 1),
-            (CLEARTEXT, "localhost", 2),
-            (CLEARTEXT, "localhost", 1),
-        ];
+        let both =
+            &[(TLS, "localhost", 1), (CLEARTEXT, "localhost", 2), (CLEARTEXT, "localhost", 1)];
         assert_eq!(
             found(both, "https://localhost:1", "").as_deref(),
             Ok("0=http://localhost:2,me=https://localhost:1"),

@@ -44,19 +44,11 @@ async fn other(cluster_id: u64, members: &'static [(u64, &'static str, bool)]) -
         assert_eq!(line, "GET /members HTTP/1.1");
         let list = members.iter().map(|(id, url, is_started)| {
             let url = url.replace("SELF", server_url);
-            let rest = if *is_started {
-                r#","name":"x","clientURLs":["http://c:1"]"#
-            } else {
-                ""
-            };
+            let rest = if *is_started { r#","name":"x","clientURLs":["http://c:1"]"# } else { "" };
             format!(r#"{{"id":{id},"peerURLs":["{url}"]{rest}}}"#)
         });
         let list = list.collect::<Vec<_>>().join(",");
-        Some((
-            200,
-            format!("X-Etcd-Cluster-Id: {cluster_id:x}"),
-            format!("[{list}]\n"),
-        ))
+        Some((200, format!("X-Etcd-Cluster-Id: {cluster_id:x}"), format!("[{list}]\n")))
     })
     .await
 }
@@ -69,12 +61,7 @@ fn beside(
 ) -> Result<Plan, String> {
     block_on(async {
         let line = with_other(&other(cluster_id, members).await);
-        let plan = plan(
-            &settings(&format!("{line} {flags}")),
-            false,
-            &Tls::anonymous(),
-        )
-        .await;
+        let plan = plan(&settings(&format!("{line} {flags}")), false, &Tls::anonymous()).await;
         plan.map_err(|error| error.to_string())
     })
 }
@@ -158,10 +145,7 @@ fn local_urls_are_compared_by_address() {
 
 #[test]
 fn a_new_cluster_is_created_unless_its_members_are_running() {
-    for members in [
-        &[][..],
-        leak([(local_id(), "http://127.0.0.1:1", false), (7, "SELF", true)]),
-    ] {
+    for members in [&[][..], leak([(local_id(), "http://127.0.0.1:1", false), (7, "SELF", true)])] {
         let plan = beside(5, members, "").expect("a plan");
         assert_eq!((plan.members.len(), plan.member_id), (2, local_id()));
     }
@@ -192,11 +176,7 @@ fn a_member_does_not_create_a_second_cluster() {
             let begun = plan_offline(&settings(&with_other(server_url))).expect("a plan");
             let body =
                 format!(r#"[{{"id":7,"peerURLs":["{server_url}"],"clientURLs":["http://c:1"]}}]"#);
-            Some((
-                200,
-                format!("X-Etcd-Cluster-Id: {:x}", begun.cluster_id),
-                body,
-            ))
+            Some((200, format!("X-Etcd-Cluster-Id: {:x}", begun.cluster_id), body))
         })
         .await;
         let error = plan(&settings(&with_other(&url)), false, &Tls::anonymous())
@@ -224,9 +204,7 @@ fn a_member_refuses_to_join_an_etcd_cluster() {
         .await;
         for flags in ["", EXISTING] {
             let settings = settings(&format!("{} {flags}", with_other(&url)));
-            let error = plan(&settings, false, &Tls::anonymous())
-                .await
-                .expect_err("it is an etcd");
+            let error = plan(&settings, false, &Tls::anonymous()).await.expect_err("it is an etcd");
             let command = format!(
                 "`quorate util import ETCD-DATA-DIR --data-dir=NEW --name=default \
                  --initial-cluster=default=http://127.0.0.1:1,other={url} \
@@ -241,15 +219,8 @@ fn a_member_refuses_to_join_an_etcd_cluster() {
 fn a_member_joins_the_cluster_that_knows_its_urls() {
     let known = &[(3, "http://127.0.0.1:1", false), (7, "SELF", true)];
     let plan = beside(5, known, EXISTING).expect("a plan");
-    assert_eq!(
-        (plan.cluster_id, plan.member_id, plan.joining),
-        (5, 3, true)
-    );
-    let named: Vec<_> = plan
-        .members
-        .iter()
-        .map(|one| (one.id, one.name.as_str()))
-        .collect();
+    assert_eq!((plan.cluster_id, plan.member_id, plan.joining), (5, 3, true));
+    let named: Vec<_> = plan.members.iter().map(|one| (one.id, one.name.as_str())).collect();
     assert_eq!(named, [(3, "default"), (7, "other")]);
 }
 
@@ -258,16 +229,11 @@ fn ipv6_addresses_are_compared_as_addresses() {
     let line = "--initial-cluster default=http://[FD00::2]:2380 \
                 --initial-advertise-peer-urls http://[fd00:0::2]:2380";
     plan_offline(&settings(line)).expect("one address");
-    let known = &[
-        (3, "http://127.0.0.1:1", false),
-        (7, "SELF", true),
-        (8, "http://[FD00::2]:1", true),
-    ];
+    let known =
+        &[(3, "http://127.0.0.1:1", false), (7, "SELF", true), (8, "http://[FD00::2]:1", true)];
     let plan = block_on(async {
-        let line = format!(
-            "{},third=http://[fd00::2]:1 {EXISTING}",
-            with_other(&other(5, known).await)
-        );
+        let line =
+            format!("{},third=http://[fd00::2]:1 {EXISTING}", with_other(&other(5, known).await));
         plan(&settings(&line), false, &Tls::anonymous()).await
     });
     assert_eq!(plan.expect("a plan").member_id, 3);
@@ -290,10 +256,7 @@ fn a_cluster_with_other_members_is_not_joined() {
             "PeerURLs: no match found for existing member (8, [\"http://127.0.0.1:3\"])",
         ),
         (
-            leak([
-                (3, "http://127.0.0.1:1", false),
-                (8, "http://127.0.0.1:3", true),
-            ]),
+            leak([(3, "http://127.0.0.1:1", false), (8, "http://127.0.0.1:3", true)]),
             "PeerURLs: no match found for existing member (8, [\"http://127.0.0.1:3\"])",
         ),
     ] {
@@ -308,17 +271,11 @@ fn errors_include_the_reason_for_each_member() {
     let error = refusal(&format!("{} {EXISTING}", with_other("http://127.0.0.1:9")));
     let start = "cannot fetch cluster info from peer urls: could not retrieve cluster information \
                  from the given URLs (http://127.0.0.1:9: ";
-    assert!(
-        error.starts_with(start) && error.contains("refused"),
-        "{error}"
-    );
+    assert!(error.starts_with(start) && error.contains("refused"), "{error}");
     let error = beside(5, &[], EXISTING).expect_err("no members");
     assert!(error.contains(": member list is still empty)"), "{error}");
     let error = refusal(EXISTING);
-    assert!(
-        error.contains("--initial-cluster has no other member"),
-        "{error}"
-    );
+    assert!(error.contains("--initial-cluster has no other member"), "{error}");
 }
 
 fn leak<const N: usize>(

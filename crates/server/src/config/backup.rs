@@ -23,11 +23,7 @@ use super::util::Restore;
 ///
 /// For the new cluster's backups, either pass --new-generation or use an empty location.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
-#[command(
-    name = "quorate restore",
-    bin_name = "quorate restore",
-    disable_version_flag = true
-)]
+#[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
 pub struct RestoreBackup {
     /// A snapshot file, or the directory or URL of a continuous backup.
     ///
@@ -78,9 +74,7 @@ impl RestoreBackup {
             ("--generation", self.generation.is_some()),
             ("--list", self.list),
         ];
-        flags
-            .into_iter()
-            .find_map(|(flag, is_set)| is_set.then_some(flag))
+        flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
     }
 
     /// The backup to read.
@@ -92,10 +86,7 @@ impl RestoreBackup {
 impl Restore {
     /// The backup at `url`, with this command's key.
     pub fn location(&self, url: &str) -> Location {
-        Location {
-            url: url.to_owned(),
-            key_file: self.backup_key_file.clone().map(KeyFile::new),
-        }
+        Location { url: url.to_owned(), key_file: self.backup_key_file.clone().map(KeyFile::new) }
     }
 }
 
@@ -104,10 +95,10 @@ fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
         _ if text == "latest" => Ok(RecoveryTarget::Latest),
         (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
         (_, Some(time)) => Ok(RecoveryTarget::Time(UnixMs(time))),
-        _ => Err(
-            "expected a positive revision or an RFC 3339 time, such as 2026-12-24T18:30:00Z. \
-             Relative times are not accepted because all members must restore the same point",
-        ),
+        _ => {
+            Err("expected a positive revision or an RFC 3339 time, such as 2026-12-24T18:30:00Z. \
+             Relative times are not accepted because all members must restore the same point")
+        }
     }
 }
 

@@ -104,23 +104,17 @@ pub(super) fn parse_addresses(text: &str) -> Result<Vec<Url>, SettingError> {
         // The connections of servers that prove the secret always use TLS.
         let address = entry.rsplit("://").next().unwrap_or_default();
         // Try HOST:PORT, then a host without a port, then a bare IPv6 address.
-        let candidates = [
-            address.to_owned(),
-            format!("{address}:2380"),
-            format!("[{address}]:2380"),
-        ];
-        let mut candidates = candidates
-            .iter()
-            .map(|address| Url::parse(&format!("https://{address}")));
+        let candidates =
+            [address.to_owned(), format!("{address}:2380"), format!("[{address}]:2380")];
+        let mut candidates =
+            candidates.iter().map(|address| Url::parse(&format!("https://{address}")));
         match candidates.find_map(Result::ok) {
             Some(url) if urls.contains(&url) => {
                 return invalid(format!("{entry:?} is listed twice"));
             }
             Some(url) if !url.host.is_empty() && !entry.contains(['=', ' ']) => urls.push(url),
             _ => {
-                return invalid(format!(
-                    "{entry:?} does not have the form HOST or HOST:PORT"
-                ));
+                return invalid(format!("{entry:?} does not have the form HOST or HOST:PORT"));
             }
         }
     }
@@ -130,9 +124,8 @@ pub(super) fn parse_addresses(text: &str) -> Result<Vec<Url>, SettingError> {
 /// Formats members for [`parse_peer_urls`].
 #[must_use]
 pub fn peer_urls_text(members: &PeerUrls) -> String {
-    let pairs = members
-        .iter()
-        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+    let pairs =
+        members.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     pairs.collect::<Vec<_>>().join(",")
 }
 
@@ -144,16 +137,10 @@ mod tests {
     fn a_name_may_have_several_urls_and_they_are_sorted() {
         let members =
             parse_peer_urls("b=http://b:1,a=http://a:2,b=http://a:3,b=http://b:1").unwrap();
-        assert_eq!(
-            peer_urls_text(&members),
-            "a=http://a:2,b=http://a:3,b=http://b:1,b=http://b:1"
-        );
+        assert_eq!(peer_urls_text(&members), "a=http://a:2,b=http://a:3,b=http://b:1,b=http://b:1");
         for text in ["a", "a=", "="] {
             let error = parse_peer_urls(text).unwrap_err();
-            assert_eq!(
-                error.to_string(),
-                format!("{text:?} does not have the form name=URL")
-            );
+            assert_eq!(error.to_string(), format!("{text:?} does not have the form name=URL"));
         }
         assert!(parse_peer_urls("a=http://a").is_err());
         assert_eq!(parse_peer_urls(""), Ok(PeerUrls::new()));

@@ -18,12 +18,7 @@ pub fn command_line() -> Command {
         let described = flags.iter().map(describe);
         described.map(|flag| flag.help_heading(*group))
     });
-    let print = |name, help| {
-        Arg::new(name)
-            .long(name)
-            .action(ArgAction::SetTrue)
-            .help(help)
-    };
+    let print = |name, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     Command::new("quorate")
         .disable_help_flag(true)
         .disable_version_flag(true)

@@ -20,13 +20,7 @@ The console is writable unless you set --console. The backup is deleted on exit 
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
 fn is_reserved(flag: &str) -> bool {
-    let names = [
-        "name",
-        "data-dir",
-        "config-file",
-        "force-new-cluster",
-        "cluster-size",
-    ];
+    let names = ["name", "data-dir", "config-file", "force-new-cluster", "cluster-size"];
     let prefixes = ["listen-", "initial-cluster", "discovery", "join"];
     names.contains(&flag)
         || flag.contains("advertise-")
@@ -58,9 +52,7 @@ pub(super) fn parse(
     console.or_insert_with(|| "write".to_owned());
     // Pass variables on as flags: the members start without any ETCD_* variables.
     let values = settings.values.iter();
-    let flags: Vec<_> = values
-        .map(|(name, value)| format!("--{name}={value}"))
-        .collect();
+    let flags: Vec<_> = values.map(|(name, value)| format!("--{name}={value}")).collect();
     // Validate here, so that a mistake is reported once and not buried in three logs.
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
     if !config.enable_v2 || !config.enable_grpc_gateway {

@@ -11,10 +11,7 @@ use super::util::{Restore, WriteOut};
 /// Restore or inspect a snapshot. This is Quorate's etcdutl: the data directories it creates work
 /// only with Quorate.
 #[derive(Debug, Parser)]
-#[command(
-    name = "etcdutl",
-    after_help = "For more commands, see `quorate util --help`."
-)]
+#[command(name = "etcdutl", after_help = "For more commands, see `quorate util --help`.")]
 pub(crate) struct Etcdutl {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -113,10 +113,7 @@ pub(super) fn text() -> String {
 
 /// Hides an advanced flag from a command's `-h`.
 pub(super) fn hide_advanced(arg: Arg) -> Arg {
-    if arg
-        .get_long()
-        .is_some_and(|name| ADVANCED_FLAGS.contains(&name))
-    {
+    if arg.get_long().is_some_and(|name| ADVANCED_FLAGS.contains(&name)) {
         arg.hide_short_help(true)
     } else {
         arg

@@ -102,12 +102,7 @@ fn marked_up(text: &str) -> String {
 
 fn kind(kind: Kind) -> String {
     match kind {
-        Kind::Choice(words) => words
-            .iter()
-            .copied()
-            .map(code)
-            .collect::<Vec<_>>()
-            .join(", "),
+        Kind::Choice(words) => words.iter().copied().map(code).collect::<Vec<_>>().join(", "),
         _ => kind.value_name().to_lowercase(),
     }
 }

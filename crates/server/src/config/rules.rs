@@ -171,10 +171,7 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
         if settings.is_set("join-secret-file") {
             return invalid("--join-secret-file requires --join");
         }
-        settings.warn_without(
-            "join",
-            &["cluster-size", "restore-if-empty", "shutdown-wait"],
-        );
+        settings.warn_without("join", &["cluster-size", "restore-if-empty", "shutdown-wait"]);
         return Ok(None);
     }
     if !settings.is_set("join-secret-file") {
@@ -183,15 +180,11 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
              base64 > FILE`, and copy it to all servers",
         );
     }
-    let (size, restore_if_empty) = (
-        settings.get::<u32>("cluster-size"),
-        settings.get("restore-if-empty"),
-    );
+    let (size, restore_if_empty) =
+        (settings.get::<u32>("cluster-size"), settings.get("restore-if-empty"));
     let addresses: Vec<_> = urls.iter().map(Url::authority).collect();
     if !(1..=MAX_CLUSTER_SIZE).contains(&size) {
-        return invalid(format!(
-            "--cluster-size must be between 1 and {MAX_CLUSTER_SIZE}"
-        ));
+        return invalid(format!("--cluster-size must be between 1 and {MAX_CLUSTER_SIZE}"));
     } else if urls.len() < size as usize && !JoinSettings::is_dns_name(&addresses) {
         return invalid(format!(
             "--cluster-size is {size}, but --join lists only {}: list an address for each server, \
@@ -201,20 +194,12 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
     } else if restore_if_empty && settings.text("backup-to").is_empty() {
         return invalid("--restore-if-empty requires --backup-to");
     }
-    for flag in [
-        "initial-cluster",
-        "discovery",
-        "discovery-srv",
-        "discovery-token",
-    ] {
+    for flag in ["initial-cluster", "discovery", "discovery-srv", "discovery-token"] {
         if !settings.text(flag).is_empty() {
             settings.warn_once(format!("--{flag} has no effect with --join"));
         }
     }
-    settings
-        .values
-        .entry("listen-peer-urls")
-        .or_insert_with(|| "https://0.0.0.0:2380".to_owned());
+    settings.values.entry("listen-peer-urls").or_insert_with(|| "https://0.0.0.0:2380".to_owned());
     // The server replaces 0.0.0.0 by its address when it starts.
     for (advertised, listened) in [
         ("initial-advertise-peer-urls", "listen-peer-urls"),
@@ -247,21 +232,14 @@ fn audit(settings: &mut Settings) -> Result<Option<AuditConfig>, SettingError> {
         1..1_048_576 => return invalid("--audit-log-max-bytes must be 0 or at least 1048576"),
         bytes => Some(bytes),
     };
-    Ok(Some(AuditConfig {
-        path,
-        prefixes: settings.list("audit-log-prefixes"),
-        max_bytes,
-    }))
+    Ok(Some(AuditConfig { path, prefixes: settings.list("audit-log-prefixes"), max_bytes }))
 }
 
 /// The heartbeat interval and the election timeout.
 fn timing(settings: &Settings) -> Result<(Duration, Duration), SettingError> {
     let [heartbeat, election] =
         ["heartbeat-interval", "election-timeout"].map(|flag| settings.get::<u64>(flag));
-    for (flag, ms) in [
-        ("heartbeat-interval", heartbeat),
-        ("election-timeout", election),
-    ] {
+    for (flag, ms) in [("heartbeat-interval", heartbeat), ("election-timeout", election)] {
         if ms == 0 {
             return invalid(format!("--{flag} must be >0 (set to {ms}ms)"));
         }
@@ -278,10 +256,7 @@ fn timing(settings: &Settings) -> Result<(Duration, Duration), SettingError> {
              {MAX_ELECTION_MS}ms"
         ));
     }
-    Ok((
-        Duration::from_millis(heartbeat),
-        Duration::from_millis(election),
-    ))
+    Ok((Duration::from_millis(heartbeat), Duration::from_millis(election)))
 }
 
 /// The source of the initial members: one of four flags, or only this member. `bootstrap` checks
@@ -302,14 +277,9 @@ fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> 
     }
     let sources = [
         (!members.is_empty()).then_some(InitialCluster::Static(members)),
-        settings
-            .optional("discovery")
-            .map(InitialCluster::Discovery),
+        settings.optional("discovery").map(InitialCluster::Discovery),
         (!registry.token.is_empty()).then(|| InitialCluster::KeyDiscovery(Box::new(registry))),
-        srv.map(|domain| InitialCluster::Srv {
-            domain,
-            service_suffix,
-        }),
+        srv.map(|domain| InitialCluster::Srv { domain, service_suffix }),
     ];
     let mut sources = sources.into_iter().flatten();
     match (sources.next(), sources.next()) {
@@ -340,9 +310,7 @@ fn key_registry(settings: &Settings) -> KeyRegistry {
             ..Transport::default()
         },
         user: user.to_owned(),
-        password: settings
-            .optional("discovery-password")
-            .unwrap_or_else(|| password.to_owned()),
+        password: settings.optional("discovery-password").unwrap_or_else(|| password.to_owned()),
     }
 }
 
@@ -369,10 +337,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
             Ok(if retention.is_zero() {
                 AutoCompaction::Off
             } else {
-                AutoCompaction::Periodic {
-                    retention,
-                    keep_at_least: 0,
-                }
+                AutoCompaction::Periodic { retention, keep_at_least: 0 }
             })
         }
         ("revision", "") => Ok(AutoCompaction::Off),
@@ -453,11 +418,7 @@ fn log_outputs(names: &[String]) -> Result<Vec<LogOutput>, SettingError> {
             outputs.push(output);
         }
     }
-    if outputs.is_empty() {
-        invalid("no log output given")
-    } else {
-        Ok(outputs)
-    }
+    if outputs.is_empty() { invalid("no log output given") } else { Ok(outputs) }
 }
 
 /// Like a peer, a backup must not have entries that the member can lose and then replace.
@@ -490,10 +451,7 @@ impl Restore {
             ("data-dir", self.data_dir.as_ref()),
             ("initial-cluster", self.initial_cluster.as_ref()),
             ("initial-cluster-token", self.initial_cluster_token.as_ref()),
-            (
-                "initial-advertise-peer-urls",
-                self.initial_advertise_peer_urls.as_ref(),
-            ),
+            ("initial-advertise-peer-urls", self.initial_advertise_peer_urls.as_ref()),
         ] {
             if let Some(value) = value {
                 let flag = find(flag).expect("a row of the table");

@@ -39,11 +39,8 @@ pub(super) fn transport(settings: &Settings, prefix: &str) -> Transport {
 }
 
 /// Suites of TLS 1.3, which are always enabled.
-const SUITES_13: [&str; 3] = [
-    "TLS_AES_128_GCM_SHA256",
-    "TLS_AES_256_GCM_SHA384",
-    "TLS_CHACHA20_POLY1305_SHA256",
-];
+const SUITES_13: [&str; 3] =
+    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 /// Cipher suites that etcd supports and Quorate ignores with a warning, because they are weak.
 const WEAK_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
@@ -77,26 +74,13 @@ pub(super) fn check(config: &mut Config, settings: &mut Settings) -> Result<(), 
     }
     check_suites(config, settings)?;
     for (prefix, kind, urls, transport) in [
-        (
-            "",
-            "client",
-            &config.listen_client_urls,
-            &config.tls.clients,
-        ),
-        (
-            "",
-            "metrics",
-            &config.listen_metrics_urls,
-            &config.tls.clients,
-        ),
+        ("", "client", &config.listen_client_urls, &config.tls.clients),
+        ("", "metrics", &config.listen_metrics_urls, &config.tls.clients),
         ("peer-", "peer", &config.listen_peer_urls, &config.tls.peers),
     ] {
         // The join secret replaces the certificates of peers.
         let has_secret = kind == "peer" && config.join.is_some();
-        for listen in urls
-            .iter()
-            .filter(|listen| !(has_secret && listen.url.scheme.is_secure()))
-        {
+        for listen in urls.iter().filter(|listen| !(has_secret && listen.url.scheme.is_secure())) {
             check_url(settings, (prefix, kind), &listen.url, transport)?;
         }
     }
@@ -118,10 +102,9 @@ fn check_transport(prefix: &str, transport: &Transport) -> Result<(), SettingErr
         allowed_hostnames,
         ..
     } = transport;
-    for (name, cert, key) in [
-        ("", cert_file, key_file),
-        ("client-", client_cert_file, client_key_file),
-    ] {
+    for (name, cert, key) in
+        [("", cert_file, key_file), ("client-", client_cert_file, client_key_file)]
+    {
         if cert.is_some() != key.is_some() {
             let [key, cert] =
                 [key, cert].map(|file| file.as_deref().unwrap_or(Path::new("")).display());
@@ -147,9 +130,7 @@ fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), Sett
     let choice = &mut config.tls;
     let (min, max) = (choice.min_version, choice.max_version);
     if min > max {
-        return invalid(format!(
-            "min version ({min}) is greater than max version ({max})"
-        ));
+        return invalid(format!("min version ({min}) is greater than max version ({max})"));
     }
     if choice.cipher_suites.is_empty() {
         return Ok(());

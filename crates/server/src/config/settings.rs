@@ -46,11 +46,8 @@ impl Settings {
         // Generated configurations often spell out etcd's defaults, which deserve no warning.
         if !flag.has_effect && !flag.is_default(&value) {
             // `layout` still uses this directory to lock etcd out.
-            let effect = if flag.name == "wal-dir" {
-                "does not move the log"
-            } else {
-                "has no effect"
-            };
+            let effect =
+                if flag.name == "wal-dir" { "does not move the log" } else { "has no effect" };
             self.warn_once(format!("--{} {effect}: {}", flag.name, flag.doc));
         }
         self.values.insert(flag.name, value);
@@ -94,9 +91,7 @@ impl Settings {
 
     /// A text or the name of a file. `None` if it is empty.
     pub(super) fn optional<T: for<'a> From<&'a str>>(&self, name: &str) -> Option<T> {
-        Some(self.text(name))
-            .filter(|text| !text.is_empty())
-            .map(T::from)
+        Some(self.text(name)).filter(|text| !text.is_empty()).map(T::from)
     }
 
     pub(super) fn list<T: FromIterator<String>>(&self, name: &str) -> T {
@@ -155,11 +150,7 @@ impl Settings {
             })?;
             self.command_line.push(name.to_owned());
         }
-        if self
-            .values
-            .get(VERSION.name)
-            .is_some_and(|value| value == "true")
-        {
+        if self.values.get(VERSION.name).is_some_and(|value| value == "true") {
             return Ok(Some(Query::Version));
         }
         for older in &self.command_line {
@@ -204,18 +195,13 @@ impl Settings {
         variables: &[(String, String)],
     ) -> Result<(), UsageError> {
         for (written, value) in variables {
-            let name = written
-                .trim_start_matches("ETCD_")
-                .to_lowercase()
-                .replace('_', "-");
+            let name = written.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
             // The round trip rejects spellings such as ETCD_name, which etcd does not read either.
             let flag = table::find(&name).filter(|_| variable(&name) == *written);
             let Some(flag) = flag else {
                 // Do not log the value, which may be a password for another program.
                 let meant = table::suggestion(&name, variable);
-                self.warn_once(format!(
-                    "unrecognized environment variable {written}{meant}"
-                ));
+                self.warn_once(format!("unrecognized environment variable {written}{meant}"));
                 continue;
             };
             if self.command_line.contains(&name) {

@@ -47,10 +47,7 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
         Ok(unsigned) => Some(i128::from(unsigned)),
         // Rust prints a float without an exponent, so the text parses as an integer only if the
         // float is integral.
-        Err(_) => digits
-            .parse::<f64>()
-            .ok()
-            .and_then(|float| float.to_string().parse().ok()),
+        Err(_) => digits.parse::<f64>().ok().and_then(|float| float.to_string().parse().ok()),
     };
     // Rust's parsers accept a sign too, which would let `--1` and `-+1` through.
     let magnitude = magnitude.filter(|_| digits.starts_with(|c: char| c.is_ascii_digit()));
@@ -60,10 +57,7 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
 
 /// The items of a comma-separated list. An empty text is an empty list.
 pub(super) fn list<T: FromIterator<String>>(value: &str) -> T {
-    let items = value
-        .split(',')
-        .map(str::trim)
-        .filter(|item| !item.is_empty());
+    let items = value.split(',').map(str::trim).filter(|item| !item.is_empty());
     items.map(str::to_owned).collect()
 }
 
@@ -108,22 +102,14 @@ pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
     let Some(method) = method else {
         return invalid("invalid auth options: jwt needs sign-method");
     };
-    let is_secret = matches!(
-        method,
-        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
-    );
+    let is_secret = matches!(method, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512);
     match (&public, &private) {
         // HMAC has no public key: the same secret signs and verifies.
         (_, None) if is_secret => {
             invalid("missing key data: priv-key must be the file with the secret")
         }
         (None, None) => invalid("missing key data: jwt needs pub-key, priv-key or both"),
-        _ => Ok(TokenKind::Jwt(JwtKeys {
-            method,
-            public,
-            private,
-            ttl,
-        })),
+        _ => Ok(TokenKind::Jwt(JwtKeys { method, public, private, ttl })),
     }
 }
 
@@ -142,9 +128,7 @@ pub(super) fn tls_version(word: &str) -> Result<Option<TlsVersion>, SettingError
         "" => Ok(None),
         "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
         "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
-        _ => invalid(format!(
-            "unexpected TLS version {word:?} (must be one of: TLS1.2, TLS1.3)"
-        )),
+        _ => invalid(format!("unexpected TLS version {word:?} (must be one of: TLS1.2, TLS1.3)")),
     }
 }
 
@@ -179,9 +163,7 @@ pub(super) fn client_threads(text: &str) -> Result<usize, SettingError> {
     }
     match text.parse() {
         Ok(threads @ ..=MAX_CLIENT_THREADS) => Ok(threads),
-        _ => invalid(format!(
-            "must be auto or a number up to {MAX_CLIENT_THREADS}"
-        )),
+        _ => invalid(format!("must be auto or a number up to {MAX_CLIENT_THREADS}")),
     }
 }
 

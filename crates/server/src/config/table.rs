@@ -15,14 +15,7 @@ pub(super) const fn flag(
     default: &'static str,
     doc: &'static str,
 ) -> Flag {
-    Flag {
-        name,
-        older_name: None,
-        kind,
-        default,
-        doc,
-        has_effect: true,
-    }
+    Flag { name, older_name: None, kind, default, doc, has_effect: true }
 }
 
 const fn inert(
@@ -31,10 +24,7 @@ const fn inert(
     default: &'static str,
     reason: &'static str,
 ) -> Flag {
-    Flag {
-        has_effect: false,
-        ..flag(name, kind, default, reason)
-    }
+    Flag { has_effect: false, ..flag(name, kind, default, reason) }
 }
 
 impl Flag {
@@ -42,18 +32,11 @@ impl Flag {
     pub(super) fn is_default(&self, value: &str) -> bool {
         let others = OTHER_DEFAULTS.iter().filter(|(name, _)| *name == self.name);
         let mut defaults = others.map(|(_, default)| *default).chain([self.default]);
-        defaults.any(|default| {
-            self.kind
-                .canonical(default)
-                .is_ok_and(|default| default == value)
-        })
+        defaults.any(|default| self.kind.canonical(default).is_ok_and(|default| default == value))
     }
 
     const fn renamed_from(self, older_name: &'static str) -> Self {
-        Self {
-            older_name: Some(older_name),
-            ..self
-        }
+        Self { older_name: Some(older_name), ..self }
     }
 }
 
@@ -75,9 +58,7 @@ pub(super) fn suggestion(name: &str, written: impl Fn(&str) -> String) -> String
     let closest = flags().map(|flag| flag.name).min_by_key(distance);
     // Allow one typo per four characters, so that short flags do not match everything.
     let closest = closest.filter(|flag| distance(flag) <= flag.len() / 4);
-    closest.map_or_else(String::new, |flag| {
-        format!("; did you mean {}?", written(flag))
-    })
+    closest.map_or_else(String::new, |flag| format!("; did you mean {}?", written(flag)))
 }
 
 const AUTH_TOKEN: Kind = Format(|text| tokens(text).map(drop));

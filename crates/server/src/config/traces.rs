@@ -38,9 +38,7 @@ impl Traces {
         }
         let address = settings.text("distributed-tracing-address");
         let Ok(collector) = Url::parse(&format!("http://{address}")) else {
-            return invalid(format!(
-                "--distributed-tracing-address={address}: expected HOST:PORT"
-            ));
+            return invalid(format!("--distributed-tracing-address={address}: expected HOST:PORT"));
         };
         let rate: i64 = settings.get("distributed-tracing-sampling-rate");
         Ok(Some(Self {

@@ -15,10 +15,7 @@ pub struct UsageError {
 impl UsageError {
     /// An unknown flag or an invalid value. As in Go, the usage follows, and the exit code is 2.
     pub(super) fn flags(text: String) -> Self {
-        Self {
-            text: format!("{text}\n{}", help::USAGE),
-            exit_code: 2,
-        }
+        Self { text: format!("{text}\n{}", help::USAGE), exit_code: 2 }
     }
 
     /// Any other error in the settings. The exit code is 1.

@@ -10,11 +10,7 @@ use quorate_etcd_files::{Options, SnapshotStatus};
 
 /// Tools for setup, repair, snapshots and data directories.
 #[derive(Debug, Parser)]
-#[command(
-    name = "quorate util",
-    bin_name = "quorate util",
-    disable_version_flag = true
-)]
+#[command(name = "quorate util", bin_name = "quorate util", disable_version_flag = true)]
 pub(super) struct Util {
     #[command(subcommand)]
     pub(super) command: UtilCommand,
@@ -40,12 +36,7 @@ pub enum UtilCommand {
     #[command(alias = "recover")]
     ForceNewCluster {
         /// The server's --data-dir.
-        #[arg(
-            long,
-            value_name = "DIR",
-            env = "ETCD_DATA_DIR",
-            hide_env_values = true
-        )]
+        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
         data_dir: PathBuf,
         /// Proceed even if the backup has newer writes or is unreadable.
         #[arg(long)]
@@ -57,12 +48,7 @@ pub enum UtilCommand {
     /// required.
     ResetRootPassword {
         /// The server's --data-dir.
-        #[arg(
-            long,
-            value_name = "DIR",
-            env = "ETCD_DATA_DIR",
-            hide_env_values = true
-        )]
+        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
         data_dir: PathBuf,
     },
     /// Inspect a snapshot file. To restore one, use `quorate restore`.
@@ -91,12 +77,7 @@ pub enum UtilCommand {
     /// member/quorate-N. If the command is interrupted, run it again.
     Revert {
         /// The server's --data-dir.
-        #[arg(
-            long,
-            value_name = "DIR",
-            env = "ETCD_DATA_DIR",
-            hide_env_values = true
-        )]
+        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
         data_dir: PathBuf,
     },
     /// Create member and client TLS certificates, plus each member's settings.
@@ -130,10 +111,7 @@ pub enum UtilCommand {
 
 /// A command of `quorate util snapshot`.
 #[derive(Clone, Debug, Eq, PartialEq, Subcommand)]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "there is one, for each run of the program"
-)]
+#[allow(clippy::large_enum_variant, reason = "there is one, for each run of the program")]
 pub enum SnapshotCommand {
     /// Print a snapshot's hash, revision, key count and size.
     Status {
@@ -205,10 +183,7 @@ impl FromStr for Subject {
         }
         let is_host = |(position, host): (usize, &String)| {
             // The first host is also used in URLs.
-            let name = host
-                .strip_prefix("*.")
-                .filter(|_| position > 0)
-                .unwrap_or(host);
+            let name = host.strip_prefix("*.").filter(|_| position > 0).unwrap_or(host);
             host.parse::<IpAddr>().is_ok() || !name.is_empty() && all(name, "-.")
         };
         if !hosts.iter().enumerate().all(is_host) {
@@ -247,38 +222,18 @@ pub struct Restore {
     /// The data directory to create (default: NAME.etcd).
     ///
     /// If the directory exists, it must be empty.
-    #[arg(
-        long,
-        value_name = "DIR",
-        env = "ETCD_DATA_DIR",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
     pub data_dir: Option<String>,
     /// The new member's name.
-    #[arg(
-        long,
-        default_value = "default",
-        env = "ETCD_NAME",
-        hide_env_values = true
-    )]
+    #[arg(long, default_value = "default", env = "ETCD_NAME", hide_env_values = true)]
     pub name: String,
     /// All members of the new cluster, as NAME=PEER-URL.
     ///
     /// Create every member's data directory from the same source.
-    #[arg(
-        long,
-        value_name = "MEMBERS",
-        env = "ETCD_INITIAL_CLUSTER",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "MEMBERS", env = "ETCD_INITIAL_CLUSTER", hide_env_values = true)]
     pub initial_cluster: Option<String>,
     /// The new cluster's --initial-cluster-token.
-    #[arg(
-        long,
-        value_name = "TOKEN",
-        env = "ETCD_INITIAL_CLUSTER_TOKEN",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "TOKEN", env = "ETCD_INITIAL_CLUSTER_TOKEN", hide_env_values = true)]
     pub initial_cluster_token: Option<String>,
     /// The new member's peer URLs.
     #[arg(
@@ -289,12 +244,7 @@ pub struct Restore {
     )]
     pub initial_advertise_peer_urls: Option<String>,
     /// Increase the revision by this amount, so clients never see a revision reused.
-    #[arg(
-        long,
-        value_name = "NUMBER",
-        default_value_t,
-        requires = "mark_compacted"
-    )]
+    #[arg(long, value_name = "NUMBER", default_value_t, requires = "mark_compacted")]
     pub bump_revision: u64,
     /// Mark all revisions as compacted, which cancels watches on older ones.
     #[arg(long, requires = "bump_revision")]
@@ -315,12 +265,7 @@ pub struct Restore {
     #[arg(long)]
     pub new_generation: bool,
     /// Key file for an encrypted backup.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ETCD_BACKUP_KEY_FILE",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
     pub backup_key_file: Option<PathBuf>,
     /// The server's --backup-to.
     #[arg(long, hide = true, env = "ETCD_BACKUP_TO", default_value = "")]

@@ -44,11 +44,7 @@ fn read_section(
     node: &Yaml<'_>,
     settings: &mut Settings,
 ) -> Result<(), SettingError> {
-    let name = if section.is_empty() {
-        "the file"
-    } else {
-        section
-    };
+    let name = if section.is_empty() { "the file" } else { section };
     let Yaml::Mapping(entries) = node else {
         return invalid(format!("{name} must be a mapping"));
     };
@@ -79,18 +75,12 @@ fn read_section(
 
 /// Fails for a key that is valid elsewhere, and warns of any other.
 fn check_unknown(key: &str, path: &str, settings: &mut Settings) -> Result<(), SettingError> {
-    let outer = SECTIONS
-        .into_iter()
-        .filter(|section| !section.contains('.'));
-    let sections = std::iter::once("")
-        .chain(outer)
-        .filter(|section| find(section, key).is_some());
+    let outer = SECTIONS.into_iter().filter(|section| !section.contains('.'));
+    let sections = std::iter::once("").chain(outer).filter(|section| find(section, key).is_some());
     let valid_paths: Vec<_> = sections.map(|section| join(section, key)).collect();
     if !valid_paths.is_empty() {
         let valid_paths = valid_paths.join(" or ");
-        return invalid(format!(
-            "{path:?} is in the wrong place: write it as {valid_paths}"
-        ));
+        return invalid(format!("{path:?} is in the wrong place: write it as {valid_paths}"));
     }
     if key == "config-file" {
         return invalid("\"config-file\" cannot be set in a file");
@@ -131,11 +121,7 @@ fn load(text: &str) -> Result<Option<Yaml<'_>>, SettingError> {
 fn find(section: &str, key: &str) -> Option<&'static Flag> {
     // `allowed-cn` is the flag `peer-cert-allowed-cn`, and the other keys have the names of their
     // flags.
-    let tls_name = if key.starts_with("allowed-") {
-        format!("cert-{key}")
-    } else {
-        key.to_owned()
-    };
+    let tls_name = if key.starts_with("allowed-") { format!("cert-{key}") } else { key.to_owned() };
     let peer_flag = table::find(&format!("peer-{tls_name}")).filter(|flag| flag.has_effect);
     match section {
         "" => table::find(key).filter(|flag| flag.name != "config-file"),
@@ -182,9 +168,7 @@ fn set(
 fn scalar<'a>(node: &'a Yaml<'_>, key: &str) -> Result<&'a str, SettingError> {
     match node {
         Yaml::Representation(text, ..) => Ok(text),
-        _ => invalid(format!(
-            "{key} must be a string, a number, a boolean or a list of these"
-        )),
+        _ => invalid(format!("{key} must be a string, a number, a boolean or a list of these")),
     }
 }
 

@@ -106,20 +106,12 @@ impl Identity {
 
     fn object(&self, object: Message) -> Object {
         let envelope = field(1, pair(self.api_version, self.kind)).field(2, object);
-        Object {
-            key: self.key(),
-            value: [b"k8s\0", envelope.as_ref()].concat(),
-        }
+        Object { key: self.key(), value: [b"k8s\0", envelope.as_ref()].concat() }
     }
 }
 
 fn core(kind: &'static str, resource: &'static str, name: &'static str) -> Identity {
-    Identity {
-        api_version: "v1",
-        kind,
-        resource,
-        name,
-    }
+    Identity { api_version: "v1", kind, resource, name }
 }
 
 pub(super) fn namespace(now: u64) -> Object {
@@ -157,10 +149,8 @@ pub(super) fn config_map(now: u64) -> Object {
 
 /// The Lease of a leader election, as renewed at `now`.
 pub(super) fn lease(created_at: u64, now: u64) -> Object {
-    let identity = Identity {
-        api_version: "coordination.k8s.io/v1",
-        ..core("Lease", "leases", "web-leader")
-    };
+    let identity =
+        Identity { api_version: "coordination.k8s.io/v1", ..core("Lease", "leases", "web-leader") };
     let fields = json!({"f:spec": {"f:holderIdentity": {}, "f:renewTime": {}}});
     let manager = identity.manager("web", now, &fields);
     let metadata = identity.metadata(created_at).field(17, manager);
@@ -214,10 +204,8 @@ impl Deployment {
     }
 
     pub(super) fn object(&self) -> Object {
-        let identity = Identity {
-            api_version: "apps/v1",
-            ..core("Deployment", "deployments", "web")
-        };
+        let identity =
+            Identity { api_version: "apps/v1", ..core("Deployment", "deployments", "web") };
         let template = json!({"f:spec": {"f:selector": {}, "f:template": {}}});
         let replicas = json!({"f:spec": {"f:replicas": {}}});
         let status = json!({"f:status": {"f:observedGeneration": {}, "f:readyReplicas": {}}});

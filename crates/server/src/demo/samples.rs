@@ -18,37 +18,19 @@ const LEASE_SECONDS: u64 = 60;
 
 /// Keys without a lease.
 const KEYS: [(&str, &str); 6] = [
-    (
-        "/config/checkout",
-        r#"{"workers": 16, "log_level": "info"}"#,
-    ),
+    ("/config/checkout", r#"{"workers": 16, "log_level": "info"}"#),
     ("/config/search", r#"{"workers": 4, "index": "products-7"}"#),
     ("/feature-flags/new-cart", "true"),
     // A real engine and agent can run these.
-    (
-        "/fleet/units/worker",
-        r#"{"command": ["sleep", "86400"], "count": 2, "started": true}"#,
-    ),
+    ("/fleet/units/worker", r#"{"command": ["sleep", "86400"], "count": 2, "started": true}"#),
     ("/fleet/units/report", r#"{"command": ["date"]}"#),
     ("/config/motd", "Welcome to the shop."),
 ];
 /// The id of each lease, and the address and value of the service that holds it.
 const SERVICES: [(u64, &str, &str); 3] = [
-    (
-        0x694d_8f31_c2a0_7b01,
-        "checkout/10.0.0.11:8443",
-        r#"{"version": "4.2.1"}"#,
-    ),
-    (
-        0x694d_8f31_c2a0_7b02,
-        "checkout/10.0.0.12:8443",
-        r#"{"version": "4.2.1"}"#,
-    ),
-    (
-        0x694d_8f31_c2a0_7b03,
-        "search/10.0.0.21:9200",
-        r#"{"version": "1.9.0"}"#,
-    ),
+    (0x694d_8f31_c2a0_7b01, "checkout/10.0.0.11:8443", r#"{"version": "4.2.1"}"#),
+    (0x694d_8f31_c2a0_7b02, "checkout/10.0.0.12:8443", r#"{"version": "4.2.1"}"#),
+    (0x694d_8f31_c2a0_7b03, "search/10.0.0.21:9200", r#"{"version": "1.9.0"}"#),
 ];
 
 /// A call of the JSON gateway.
@@ -80,12 +62,7 @@ impl Samples {
         pending.extend(objects.map(put_object));
         pending.extend([deleted, deployment.object()].map(put_object));
         pending.push_back(deletion);
-        Self {
-            pending,
-            round: 0,
-            started_at: now,
-            deployment,
-        }
+        Self { pending, round: 0, started_at: now, deployment }
     }
 
     /// Returns the same call until it is [`Self::done`].

@@ -20,22 +20,11 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
         return Ok(());
     };
     let member = &mut config.member;
-    let host_name = rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned();
-    let urls = member
-        .advertise_peer_urls
-        .iter_mut()
-        .chain(&mut member.advertise_client_urls);
+    let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let urls = member.advertise_peer_urls.iter_mut().chain(&mut member.advertise_client_urls);
     let mut candidates = None;
     for url in urls {
-        let Some(any) = url
-            .server_name()
-            .parse()
-            .ok()
-            .filter(IpAddr::is_unspecified)
-        else {
+        let Some(any) = url.server_name().parse().ok().filter(IpAddr::is_unspecified) else {
             continue;
         };
         // Resolve lazily: a server with explicit URLs should not wait for DNS.
@@ -74,14 +63,8 @@ async fn local_addresses(join_urls: &[Url], host_name: &str) -> Vec<IpAddr> {
         !addresses.is_empty() && addresses.iter().all(IpAddr::is_loopback)
     };
     let are_all_local = targets[..join_urls.len()].iter().all(is_local);
-    let sources = targets
-        .into_iter()
-        .flatten()
-        .chain(ANYWHERE)
-        .filter_map(source);
-    sources
-        .filter(|address| address.is_loopback() == are_all_local)
-        .collect()
+    let sources = targets.into_iter().flatten().chain(ANYWHERE).filter_map(source);
+    sources.filter(|address| address.is_loopback() == are_all_local).collect()
 }
 
 /// The address that packets to `target` would come from. Nothing is sent.

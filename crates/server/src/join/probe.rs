@@ -89,28 +89,19 @@ impl Round {
             }
         }
         let is_listed = |url: &String| join_urls.iter().any(|listed| listed.to_string() == *url);
-        learned
-            .into_iter()
-            .filter(|url| !is_listed(url))
-            .for_each(|url| round.request(None, url));
+        learned.into_iter().filter(|url| !is_listed(url)).for_each(|url| round.request(None, url));
         round
     }
 
     /// The next response; `None` once all requests have ended.
     pub(super) async fn next(&mut self) -> Option<Probe> {
         loop {
-            match self
-                .tasks
-                .join_next()
-                .await?
-                .expect("a request does not panic")
-            {
+            match self.tasks.join_next().await?.expect("a request does not panic") {
                 Event::Responded(probe) => return Some(probe),
                 Event::Failed(url, reason) => drop(self.failures.insert(url, reason)),
                 Event::Resolved(port, addresses) => {
                     if addresses.is_empty() {
-                        self.failures
-                            .insert("--join".to_owned(), PostError::NoAddress);
+                        self.failures.insert("--join".to_owned(), PostError::NoAddress);
                     }
                     // All addresses come from the only entry of --join.
                     for address in addresses {
@@ -147,10 +138,7 @@ pub(super) async fn post(
     body: Bytes,
     limit: Duration,
 ) -> Result<Bytes, PostError> {
-    match client
-        .send(url, path, Request::post("/"), body, limit)
-        .await
-    {
+    match client.send(url, path, Request::post("/"), body, limit).await {
         Ok(response) if response.status == 200 => Ok(response.body),
         Ok(response) => Err(PostError::Status(response.status)),
         Err(error) => Err(PostError::Request(error)),

@@ -81,11 +81,7 @@ pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
     // A server with a different secret is alive but cannot tell us its state, so it must not be
     // taken for lost.
     let other_secret = failures.find(|(_, error)| error.is_other_secret());
-    check_recovery(
-        &local_status,
-        &others,
-        other_secret.map(|(url, _)| &url[..]),
-    )
+    check_recovery(&local_status, &others, other_secret.map(|(url, _)| &url[..]))
 }
 
 async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), RecoveryRefusal> {
@@ -100,10 +96,7 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
         // After an interrupted attempt, the member may have a new cluster ID that the backup has
         // never seen.
         let cluster_id = old_cluster(&config).unwrap_or(local_cluster_id);
-        backup
-            .location
-            .open()?
-            .end_of_cluster(cluster_id, local_end)
+        backup.location.open()?.end_of_cluster(cluster_id, local_end)
     });
     let end = match tokio::time::timeout(BACKUP_TIMEOUT, end).await {
         Ok(Ok(end)) => end,

@@ -78,11 +78,7 @@ impl WaitingServer {
         let quiet = MISSED_HEARTBEATS * HEARTBEAT_INTERVAL;
         let settings = JoinSettings {
             name: member.name.clone(),
-            peer_urls: member
-                .advertise_peer_urls
-                .iter()
-                .map(Url::to_string)
-                .collect(),
+            peer_urls: member.advertise_peer_urls.iter().map(Url::to_string).collect(),
             addresses: member.join_urls.iter().map(Url::authority).collect(),
             size: join.size,
             is_replica: member.is_replica,
@@ -97,11 +93,7 @@ impl WaitingServer {
         };
         Self {
             started: Instant::now(),
-            joiner: Mutex::new(Joiner::new(
-                settings,
-                directory,
-                u64::from_le_bytes(random()),
-            )),
+            joiner: Mutex::new(Joiner::new(settings, directory, u64::from_le_bytes(random()))),
             reason: Mutex::new(WaitReason::Starting),
         }
     }
@@ -118,10 +110,8 @@ impl WaitingServer {
     async fn round(&self, config: &Config, tls: &Arc<Tls>) -> (Step, String) {
         let local_status = self.joiner().status();
         let learned = self.joiner().learned_urls();
-        let (mut round, mut probes) = (
-            Round::begin(tls, &config.member.join_urls, learned, &local_status),
-            Vec::new(),
-        );
+        let (mut round, mut probes) =
+            (Round::begin(tls, &config.member.join_urls, learned, &local_status), Vec::new());
         while let Some(probe) = round.next().await {
             let is_conclusive = self.joiner().is_conclusive(&probe.status);
             probes.push(probe);
@@ -130,14 +120,8 @@ impl WaitingServer {
                 break;
             }
         }
-        let failures = round
-            .failures
-            .iter()
-            .map(|(url, reason)| format!("{url}: {reason}"));
-        (
-            self.joiner().decide(self.now(), &probes),
-            failures.collect::<Vec<_>>().join("; "),
-        )
+        let failures = round.failures.iter().map(|(url, reason)| format!("{url}: {reason}"));
+        (self.joiner().decide(self.now(), &probes), failures.collect::<Vec<_>>().join("; "))
     }
 
     async fn apply(&self, tls: &Arc<Tls>, url: &str, application: &Application) -> Step {
@@ -150,26 +134,14 @@ impl WaitingServer {
     }
 
     async fn survey(&self, config: &Config) -> Step {
-        let location = config
-            .member
-            .backup
-            .as_ref()
-            .expect("the policy has one")
-            .location
-            .clone();
+        let location = config.member.backup.as_ref().expect("the policy has one").location.clone();
         let end =
             blocking(move || restore::survey(&location).map_err(|error| error.to_string())).await;
         let backup = end.map(|end| {
-            end.map(
-                |restore::BackupEnd {
-                     generation,
-                     index,
-                     activity,
-                 }| Backup {
-                    end: RestorePoint { generation, index },
-                    activity,
-                },
-            )
+            end.map(|restore::BackupEnd { generation, index, activity }| Backup {
+                end: RestorePoint { generation, index },
+                activity,
+            })
         });
         self.joiner().surveyed(self.now(), backup)
     }
@@ -183,10 +155,7 @@ impl Waiting for WaitingServer {
     }
 
     fn reason(&self) -> WaitReason {
-        self.reason
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -235,11 +204,7 @@ pub(crate) async fn wait(
                     };
                     return create(server, config, dir, plan, agreement.forming.restore).await;
                 }
-                Step::Join {
-                    cluster,
-                    member,
-                    members,
-                } => {
+                Step::Join { cluster, member, members } => {
                     // Joining a running cluster supersedes any agreement to form a new one.
                     Agreement::remove(dir.disk())?;
                     let plan = Plan {
@@ -275,12 +240,7 @@ async fn create(
     plan: Plan,
     restore: Option<RestorePoint>,
 ) -> Result<MemberDir, JoinError> {
-    let names = plan
-        .members
-        .iter()
-        .map(|member| &member.name[..])
-        .collect::<Vec<_>>()
-        .join(",");
+    let names = plan.members.iter().map(|member| &member.name[..]).collect::<Vec<_>>().join(",");
     // A running cluster, and a backup of this one, are newer than `--restore-from`.
     let source = config.restore_source.clone();
     let source = source.filter(|_| !plan.joining && restore.is_none());
@@ -290,11 +250,7 @@ async fn create(
         (false, None) => "forming a cluster",
         (false, Some(_)) => "forming a cluster from the backup",
     };
-    tracing::info!(
-        member_id = format!("{:x}", plan.member_id),
-        members = names,
-        "{action}"
-    );
+    tracing::info!(member_id = format!("{:x}", plan.member_id), members = names, "{action}");
     let config = config.member.clone();
     let created = blocking(move || {
         // An expelled member's files may still be here. They are moved aside, not deleted.
@@ -364,10 +320,7 @@ async fn report_if_slow<T>(
 /// Whether a restore has failed for a reason that no retry changes.
 fn is_lost(error: &(dyn Error + 'static)) -> bool {
     use BackupError::{Corrupt, IndexNotCovered, NoCopy};
-    matches!(
-        error.downcast_ref(),
-        Some(Corrupt(..) | IndexNotCovered(_) | NoCopy)
-    )
+    matches!(error.downcast_ref(), Some(Corrupt(..) | IndexNotCovered(_) | NoCopy))
 }
 
 /// Not a blocking task of the runtime: a server that is asked to stop would wait for that.

@@ -139,17 +139,15 @@ pub(super) fn start(contents: Contents, may_import: bool) -> Result<Start, Confl
     let is_of_etcd = contents.has_etcd_log || contents.has_etcd_database;
     match contents.data {
         Data::Absent if is_of_etcd && !may_import => Ok(Start::default()),
-        Data::Absent if contents.has_etcd_log => Ok(Start {
-            before_opening: vec![Step::Import],
-            before_serving: lock_out(contents),
-        }),
+        Data::Absent if contents.has_etcd_log => {
+            Ok(Start { before_opening: vec![Step::Import], before_serving: lock_out(contents) })
+        }
         Data::Absent if is_of_etcd => Err(Conflict::NoLog),
         // `recover` has resolved both states unless etcd's log is missing.
         Data::Provisional | Data::Exported => Err(Conflict::NoLog),
-        Data::Absent | Data::Live => Ok(Start {
-            before_opening: Vec::new(),
-            before_serving: lock_out(contents),
-        }),
+        Data::Absent | Data::Live => {
+            Ok(Start { before_opening: Vec::new(), before_serving: lock_out(contents) })
+        }
     }
 }
 

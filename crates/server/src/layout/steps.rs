@@ -49,11 +49,7 @@ impl LockedDir {
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(Cause::InUse);
         }
-        let mut dir = Self {
-            root: root.to_owned(),
-            locks: vec![file],
-            ..Self::default()
-        };
+        let mut dir = Self { root: root.to_owned(), locks: vec![file], ..Self::default() };
         dir.lock_etcd()?;
         Ok(dir)
     }
@@ -154,11 +150,8 @@ impl LockedDir {
         let journal = JournalConfig::default();
         // Keep etcd's IDs, so that clients see the same cluster and member.
         let mut identity = Identity::create(&disk, journal, random(), cluster.id, id)?;
-        let target = Target {
-            disk: disk.clone(),
-            directory: identity.directory,
-            members: vec![member],
-        };
+        let target =
+            Target { disk: disk.clone(), directory: identity.directory, members: vec![member] };
         let imported = etcd_files::import(&database, Some(etcd_dir), target, Options::default())?;
         if cluster.is_restored {
             // Members of the cluster that made the snapshot may still run (HANDSHAKE-1).

@@ -95,16 +95,10 @@ impl<'a> Ports<'a> {
     }
 
     pub(super) fn listen_waiting(&mut self, listeners: Listeners, server: &Arc<WaitingServer>) {
-        let Listeners {
-            clients,
-            peers,
-            metrics,
-        } = listeners;
-        for (role, listeners) in [
-            (Role::Client, clients),
-            (Role::Peer, peers),
-            (Role::Metrics, metrics),
-        ] {
+        let Listeners { clients, peers, metrics } = listeners;
+        for (role, listeners) in
+            [(Role::Client, clients), (Role::Peer, peers), (Role::Metrics, metrics)]
+        {
             let server = server.clone();
             let port = self.port(role, WaitingRouter { role, server });
             for listener in listeners {
@@ -121,13 +115,7 @@ impl<'a> Ports<'a> {
 
     fn port<H: Handler>(&self, role: Role, handler: H) -> Arc<Port<H>> {
         let max_streams = self.config.member.max_concurrent_streams;
-        Port::new(
-            role,
-            handler,
-            self.tls.clone(),
-            self.counters.clone(),
-            max_streams,
-        )
+        Port::new(role, handler, self.tls.clone(), self.counters.clone(), max_streams)
     }
 
     /// Closes all sockets at once.

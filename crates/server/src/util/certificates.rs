@@ -26,9 +26,8 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
         if [MEMBER, "ca"].contains(&name.as_str()) {
             return Err(format!("the name {name} is reserved: choose another one").into());
         }
-        let mut files = ["", ".crt", ".key"]
-            .map(|end| dir.join(format!("{name}{end}")))
-            .into_iter();
+        let mut files =
+            ["", ".crt", ".key"].map(|end| dir.join(format!("{name}{end}"))).into_iter();
         if let Some(file) = files.find(|file| file.exists()) {
             let error = "already exists. To create a new certificate, delete it first";
             return Err(named(&file, &error).into());
@@ -40,10 +39,7 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     // A member added later needs the members from earlier runs in its initial cluster.
     let mut cluster = initial_cluster(dir);
     cluster.extend(urls);
-    let cluster: Vec<_> = cluster
-        .iter()
-        .map(|(name, url)| format!("{name}={url}"))
-        .collect();
+    let cluster: Vec<_> = cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
     let cluster = cluster.join(",");
     for subject in subjects {
         if subject.hosts.is_empty() {
@@ -62,9 +58,7 @@ fn initial_cluster(dir: &Path) -> BTreeMap<String, String> {
         .filter_map(|member| fs::read_to_string(member.path().join("etc/default/quorate")).ok());
     let mut cluster = BTreeMap::new();
     for text in settings {
-        let lists = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+        let lists = text.lines().filter_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
         let members = lists.flat_map(|list| list.trim_matches('"').split(','));
         let members = members.filter_map(|member| member.split_once('='));
         cluster.extend(members.map(|(name, url)| (name.to_owned(), url.to_owned())));
@@ -112,11 +106,7 @@ fn create_member(authority: &Authority, dir: &Path, member: &Subject, cluster: &
     let [cert, key] = ["member.crt", "member.key"].map(|file| files.join(file));
     authority.issue((&cert, &key), MEMBER, Holder::Member(&hosts))?;
     write_new(&files.join("ca.crt"), 0o644, authority.certificate())?;
-    write_new(
-        &etc.join("default/quorate"),
-        0o644,
-        &settings(member, cluster),
-    )?;
+    write_new(&etc.join("default/quorate"), 0o644, &settings(member, cluster))?;
     let (name, host) = (&member.name, &member.hosts[0]);
     print(format!("{name}: copy {} to / on {host}", etc.display()))?;
     Ok(())

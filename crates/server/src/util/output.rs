@@ -32,11 +32,7 @@ pub fn print(line: impl Display) -> Done {
 
 /// Prints a line to standard error; failures are ignored.
 pub fn note(text: impl Display) {
-    let _ = writeln!(
-        io::stderr(),
-        "quorate: {}",
-        quorate_net::redact(&text.to_string())
-    );
+    let _ = writeln!(io::stderr(), "quorate: {}", quorate_net::redact(&text.to_string()));
 }
 
 pub(super) fn named(file: &Path, error: &dyn Display) -> String {

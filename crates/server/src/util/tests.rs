@@ -11,10 +11,8 @@ use super::*;
 use crate::config::{self, Config, Invocation};
 use crate::serve;
 
-const SNAPSHOT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../etcd-files/testdata/etcd-3.4.23.snapshot"
-);
+const SNAPSHOT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-files/testdata/etcd-3.4.23.snapshot");
 
 /// Imports the sample snapshot into `data_dir`.
 fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
@@ -25,9 +23,7 @@ fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
         Ok(Invocation::Util(command)) => *command,
         other => panic!("{other:?}"),
     };
-    execute(&command)
-        .map(drop)
-        .map_err(|error| error.to_string())
+    execute(&command).map(drop).map_err(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -80,10 +76,7 @@ fn a_directory_is_made_for_each_member_of_a_new_cluster() {
     import_sample(&data_dir, &[two]).unwrap();
     let disk = FsDisk::open(&data_dir).unwrap();
     let directory = Identity::load(&disk).unwrap().unwrap().directory;
-    let (config, values) = (
-        JournalConfig::default(),
-        quorate_member::DiskValues(disk.clone()),
-    );
+    let (config, values) = (JournalConfig::default(), quorate_member::DiskValues(disk.clone()));
     let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {}).unwrap();
     let members = opened.state_machine.membership().members().values();
     let mut urls: Vec<_> = members.map(|member| member.peer_urls.join(",")).collect();
@@ -101,14 +94,8 @@ fn a_failed_import_names_the_directory_that_caused_the_error() {
     };
     let too_large = LogError::TooLarge { bytes: 2, limit: 1 };
     for (error, expected) in [
-        (
-            LogError::Full(full.clone()),
-            "new: cannot allocate 1.spare: No space left on device",
-        ),
-        (
-            LogError::Disk(full),
-            "new: cannot allocate 1.spare: No space left on device",
-        ),
+        (LogError::Full(full.clone()), "new: cannot allocate 1.spare: No space left on device"),
+        (LogError::Disk(full), "new: cannot allocate 1.spare: No space left on device"),
         (too_large, "old: an entry of 2 bytes exceeds the limit of 1"),
     ] {
         let text = explain(error.into(), Path::new("old"), Path::new("new"));

@@ -26,11 +26,7 @@ struct Running {
 impl Running {
     async fn start() -> Self {
         let member = start("--name first").await;
-        Self {
-            client: member.client.address,
-            peer: member.peer.address,
-            _member: member,
-        }
+        Self { client: member.client.address, peer: member.peer.address, _member: member }
     }
 
     async fn put(&self, key: &str, value: &str) {
@@ -41,10 +37,7 @@ impl Running {
     async fn new_token(&self, size: usize) -> String {
         let response = self.send(&format!("GET /new?size={size}")).await;
         let body = response.split_once("\r\n\r\n").expect("a body").1;
-        assert!(
-            body.starts_with(&format!("http://{}/", self.client)),
-            "{response}"
-        );
+        assert!(body.starts_with(&format!("http://{}/", self.client)), "{response}");
         body.to_owned()
     }
 
@@ -129,10 +122,7 @@ fn discovery_forms_a_cluster_of_three_without_a_late_fourth_member() {
                 .spawn(async move { bootstrap::plan(&settings, false, &Tls::anonymous()).await });
         }
         let plans = joining.join_all().await;
-        let plans: Vec<_> = plans
-            .into_iter()
-            .map(|plan| plan.expect("a plan"))
-            .collect();
+        let plans: Vec<_> = plans.into_iter().map(|plan| plan.expect("a plan")).collect();
         let mut planned_ids: Vec<_> = plans.iter().map(|plan| plan.member_id).collect();
         planned_ids.sort_unstable();
         for plan in &plans {
@@ -149,11 +139,7 @@ fn discovery_forms_a_cluster_of_three_without_a_late_fourth_member() {
         members.sort();
         assert_eq!(
             members,
-            [
-                "a=http://127.0.0.1:1",
-                "b=http://127.0.0.1:2",
-                "c=http://127.0.0.1:3"
-            ]
+            ["a=http://127.0.0.1:1", "b=http://127.0.0.1:2", "c=http://127.0.0.1:3"]
         );
         let late = join(&token, "d", 4).await;
         assert!(matches!(late, Err(DiscoveryError::Full(_))), "{late:?}");
@@ -175,11 +161,8 @@ fn peers_and_clients_can_connect_over_unix_sockets() {
         let path = |file: &str| directory.path().join(file).display().to_string();
         let (a, b) = (path("a.peer"), path("b.peer"));
         let line = |name: &str| {
-            let (data, client, peer) = (
-                path(name),
-                path(&format!("{name}.client")),
-                path(&format!("{name}.peer")),
-            );
+            let (data, client, peer) =
+                (path(name), path(&format!("{name}.client")), path(&format!("{name}.peer")));
             format!(
                 "--name {name} --data-dir {data} --initial-cluster a=unix://{a},b=unix://{b} \
                  --listen-peer-urls unix://{peer} --initial-advertise-peer-urls unix://{peer} \
@@ -214,10 +197,7 @@ fn v3_discovery_forms_a_cluster() {
         store.put("/_etcd/registry/t/_config/size", "2").await;
         let tls = Tls::anonymous();
         let (a, b) = (member("t", "a", 1), member("t", "b", 2));
-        let both = tokio::join!(
-            bootstrap::plan(&a, false, &tls),
-            bootstrap::plan(&b, false, &tls)
-        );
+        let both = tokio::join!(bootstrap::plan(&a, false, &tls), bootstrap::plan(&b, false, &tls));
         let (a, again) = (both.0.expect("a plan"), member("t", "b", 2));
         let b = both.1.expect("a plan");
         assert_eq!((&a.members, a.cluster_id), (&b.members, b.cluster_id));
@@ -230,10 +210,7 @@ fn v3_discovery_forms_a_cluster() {
         assert!(matches!(late, DiscoveryError::Full(_)), "{late:?}");
         let twice = refused(bootstrap::plan(&again, false, &tls).await);
         assert_eq!(twice, DiscoveryError::DuplicateId);
-        assert_eq!(
-            bootstrap::plan(&again, true, &tls).await.expect("a plan"),
-            b
-        );
+        assert_eq!(bootstrap::plan(&again, true, &tls).await.expect("a plan"), b);
         let missing = refused(bootstrap::plan(&member("none", "a", 1), false, &tls).await);
         let key = "/_etcd/registry/none".to_owned();
         assert_eq!(missing, DiscoveryError::SizeNotFound(key));
@@ -276,20 +253,14 @@ fn an_invalid_discovery_token_is_refused() {
             assert_eq!(refused, Err(DiscoveryError::BadSize(bad.to_owned())));
         }
         // Registered by hand: the same name with another URL, and no URL at all.
-        for (token, value) in [
-            ("/twice", "a%3Dhttp://127.0.0.1:9"),
-            ("/none-such", "b%3D9"),
-        ] {
+        for (token, value) in [("/twice", "a%3Dhttp://127.0.0.1:9"), ("/none-such", "b%3D9")] {
             store.put(&format!("{token}/_config/size"), "2").await;
             store.put(&format!("{token}/77"), value).await;
         }
         let twice = store.join("/twice", "a", 1).await;
         assert_eq!(twice, Err(DiscoveryError::DuplicateName("a".to_owned())));
         let entry = store.join("/none-such", "a", 1).await;
-        assert!(
-            matches!(entry, Err(DiscoveryError::InvalidEntry(_))),
-            "{entry:?}"
-        );
+        assert!(matches!(entry, Err(DiscoveryError::InvalidEntry(_))), "{entry:?}");
         let elsewhere = settings(&format!("--discovery http://{}/version", store.peer));
         let elsewhere = bootstrap::plan(&elsewhere, false, &Tls::anonymous())
             .await
@@ -353,10 +324,7 @@ async fn restart(line: &str, commands: &[Operation]) -> Result<String, String> {
         running.publish().await.expect("a leader");
         let warning = bootstrap::check_alone(&settings, &running.node).await;
         for command in commands {
-            let outcome = running
-                .node
-                .proposer()
-                .propose(&Requester::Member, command.clone());
+            let outcome = running.node.proposer().propose(&Requester::Member, command.clone());
             outcome.await.expect("a leader").result.expect("valid");
         }
         warning
@@ -453,11 +421,7 @@ fn correcting_a_peer_address_needs_a_new_data_directory() {
         assert_eq!(start(2).await, None);
         assert_eq!(start(2).await, None);
         let warning = start(3).await.expect("other settings");
-        let parts = [
-            "created with different settings",
-            "http://127.0.0.1:2",
-            "`rm -r ",
-        ];
+        let parts = ["created with different settings", "http://127.0.0.1:2", "`rm -r "];
         assert!(parts.iter().all(|part| warning.contains(part)), "{warning}");
     });
 }

@@ -22,26 +22,18 @@ const LONG: Duration = Duration::from_secs(120);
 const PASSWORD: &str = "secret";
 
 fn builder(member: &Member) -> Builder {
-    Client::builder([&member.url])
-        .dial_timeout(LONG)
-        .request_timeout(LONG)
+    Client::builder([&member.url]).dial_timeout(LONG).request_timeout(LONG)
 }
 
 /// Starts a member that requires a login as root.
 async fn start_with_root() -> Result<Member, Error> {
     let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
     let (client, root) = (builder(&member).build()?, || "root".to_owned());
-    let user = AuthUserAddRequest {
-        name: root(),
-        password: PASSWORD.into(),
-        ..Default::default()
-    };
+    let user = AuthUserAddRequest { name: root(), password: PASSWORD.into(), ..Default::default() };
     client.write(user).await?;
     client.write(AuthRoleAddRequest { name: root() }).await?;
     let (user, role) = (root(), root());
-    client
-        .write(AuthUserGrantRoleRequest { user, role })
-        .await?;
+    client.write(AuthUserGrantRoleRequest { user, role }).await?;
     client.write(AuthEnableRequest {}).await?;
     Ok(member)
 }
@@ -86,13 +78,11 @@ fn tasks_share_one_login_and_replace_it_once() -> Result<(), Error> {
         let member = start_with_root().await?;
         let connections = Arc::new(AtomicUsize::new(0));
         let counter = connections.clone();
-        let client = builder(&member)
-            .user("root", PASSWORD)
-            .on_notice(move |notice| {
-                if matches!(notice, Notice::Debug(text) if text.starts_with("connected")) {
-                    counter.fetch_add(1, Ordering::Relaxed);
-                }
-            });
+        let client = builder(&member).user("root", PASSWORD).on_notice(move |notice| {
+            if matches!(notice, Notice::Debug(text) if text.starts_with("connected")) {
+                counter.fetch_add(1, Ordering::Relaxed);
+            }
+        });
         let client = client.build()?;
         for round in 1..=2 {
             let tasks: JoinSet<_> = (0..8).map(|_| increment(client.clone())).collect();
@@ -121,10 +111,7 @@ fn errors_have_a_kind_and_a_reason() -> Result<(), Error> {
         let anonymous = builder(&member).build()?;
         assert_eq!(cause(anonymous.get("k").await), refused(Reason::NoUser));
         let guesser = builder(&member).user("root", "wrong").build()?;
-        assert_eq!(
-            cause(guesser.put("k", "v").await),
-            refused(Reason::LoginFailed)
-        );
+        assert_eq!(cause(guesser.put("k", "v").await), refused(Reason::LoginFailed));
 
         let root = builder(&member).user("root", PASSWORD).build()?;
         let tenants = root.read(TenantsRequest { name: "a".into() }).await;
@@ -138,14 +125,9 @@ fn errors_have_a_kind_and_a_reason() -> Result<(), Error> {
             assert_eq!(cause(events.next().await), refused(Reason::Compacted));
         }
 
-        let late = builder(&member)
-            .request_timeout(Duration::from_millis(1))
-            .build()?;
+        let late = builder(&member).request_timeout(Duration::from_millis(1)).build()?;
         member.stop().await;
-        assert_eq!(
-            cause(late.put("k", "v").await),
-            (ErrorKind::Unavailable, None)
-        );
+        assert_eq!(cause(late.put("k", "v").await), (ErrorKind::Unavailable, None));
         Ok(())
     })
 }
@@ -172,11 +154,7 @@ fn each_holder_has_a_greater_token_and_fences_the_earlier_ones() -> Result<(), E
         first.release().await?;
         assert!(second.is_held() && can_write(&client, &second).await?);
 
-        client
-            .write(LeaseRevokeRequest {
-                id: session.lease(),
-            })
-            .await?;
+        client.write(LeaseRevokeRequest { id: session.lease() }).await?;
         assert_eq!(second.lost().await, Loss::Deleted);
         assert!(!second.is_held() && !can_write(&client, &second).await?);
         member.stop().await;

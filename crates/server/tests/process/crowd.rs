@@ -101,13 +101,7 @@ impl Client {
             created = created => created,
             ended = &mut connection => panic!("{ended:?}"),
         };
-        Self {
-            connection,
-            body,
-            _requests: requests,
-            received,
-            gate,
-        }
+        Self { connection, body, _requests: requests, received, gate }
     }
 
     async fn create(
@@ -134,9 +128,7 @@ impl Client {
     /// Reads forever.
     async fn read(mut self, seen: Seen) {
         if let Some(gate) = &mut self.gate {
-            gate.wait_for(|awake| *awake)
-                .await
-                .expect("the test goes on");
+            gate.wait_for(|awake| *awake).await.expect("the test goes on");
         }
         let reading = async {
             loop {
@@ -168,11 +160,7 @@ async fn next(body: &mut RecvStream, received: &mut BytesMut) -> WatchResponse {
                 return WatchResponse::decode(message).expect("a response");
             }
         }
-        let data = body
-            .data()
-            .await
-            .expect("the stream goes on")
-            .expect("no error");
+        let data = body.data().await.expect("the stream goes on").expect("no error");
         let taken = body.flow_control().release_capacity(data.len());
         taken.expect("what was received");
         received.extend_from_slice(&data);
@@ -227,21 +215,14 @@ async fn put_all(member: &Member) -> Vec<Vec<i64>> {
             groups[group].push(revision);
         }
     }
-    groups
-        .iter_mut()
-        .for_each(|revisions| revisions.sort_unstable());
+    groups.iter_mut().for_each(|revisions| revisions.sort_unstable());
     groups
 }
 
 /// Waits for `expected` events.
 async fn events(seen: &Seen, expected: usize) {
     loop {
-        let count = seen
-            .lock()
-            .expect("whole")
-            .values()
-            .map(Vec::len)
-            .sum::<usize>();
+        let count = seen.lock().expect("whole").values().map(Vec::len).sum::<usize>();
         assert!(count <= expected, "{count} events, of {expected}");
         if count == expected {
             return;
@@ -255,9 +236,7 @@ async fn events(seen: &Seen, expected: usize) {
 fn anonymous_bytes(member: &mut Member) -> u64 {
     let path = format!("/proc/{}/status", member.process().pid());
     let status = std::fs::read_to_string(path).expect("the server runs");
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"));
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB"));
     kib.expect("a size").parse::<u64>().expect("a number") << 10
 }

@@ -58,10 +58,7 @@ fn a_page_that_is_lost_right_after_its_use_stops_the_member_with_an_error() {
     let status = member.process().status().expect("it has ended");
     assert_eq!(status.signal(), Some(Signal::BUS.as_raw()));
     let log = member.log();
-    assert!(
-        log.contains("SIGBUS") && log.contains("of segment 1; this member must stop"),
-        "{log}"
-    );
+    assert!(log.contains("SIGBUS") && log.contains("of segment 1; this member must stop"), "{log}");
 }
 
 /// Asserts that a server serves and stops cleanly if both of its outputs go to `output`.
@@ -134,10 +131,7 @@ fn data_directories_of_every_release_open() {
         }
         let segment = directory.join("0000000001.segment");
         let segment = File::options().write(true).open(segment);
-        segment
-            .expect("a segment")
-            .set_len(SEGMENT_BYTES)
-            .expect("room");
+        segment.expect("a segment").set_len(SEGMENT_BYTES).expect("room");
         member.start(&[]);
         member.wait_ready();
         let keys = member.v2("GET", "keys/?recursive=true&sorted=true", "");
@@ -188,10 +182,7 @@ fn a_startup_error_is_printed_once_and_without_secrets() {
     let _taken = std::net::TcpListener::bind(("127.0.0.1", member.client.number)).expect("a port");
     let log = errors_of(member.command(&[]).env("ETCD_ROOT_PASSWORD", "secret"));
     assert_eq!(log.matches("cannot listen on").count(), 1, "{log}");
-    assert!(
-        log.contains("ETCD_ROOT_PASSWORD") && !log.contains("secret"),
-        "{log}"
-    );
+    assert!(log.contains("ETCD_ROOT_PASSWORD") && !log.contains("secret"), "{log}");
 }
 
 #[test]
@@ -199,10 +190,7 @@ fn util_refuses_a_path_that_is_not_a_data_directory() {
     let parent = tempfile::tempdir().expect("a directory");
     for (made, expected) in [
         ("photos/june", "is not a Quorate data directory"),
-        (
-            "etcd/member/snap",
-            "is an etcd data directory, not a Quorate one",
-        ),
+        ("etcd/member/snap", "is an etcd data directory, not a Quorate one"),
         ("killed/importing", "did not finish: run it again"),
     ] {
         std::fs::create_dir_all(parent.path().join(made)).expect("made");
@@ -237,9 +225,7 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
         });
         demo.write(key);
         if key == "k" {
-            wait_until("the length of the pause", || {
-                demo.log().contains("writes paused for ")
-            });
+            wait_until("the length of the pause", || demo.log().contains("writes paused for "));
         }
     }
     demo.wait().success();
@@ -256,25 +242,17 @@ fn force_new_cluster_points_to_the_flag_if_the_server_runs_without_join() {
     let force = |name: &str| errors_of(quorate().args(["util", name, "--data-dir"]).arg(&data_dir));
     let text = force("force-new-cluster");
     assert!(text.contains("request rejected"), "{text}");
-    assert!(
-        text.contains("restart it once with --force-new-cluster"),
-        "{text}"
-    );
+    assert!(text.contains("restart it once with --force-new-cluster"), "{text}");
     member.stop().success();
     let text = force("force-new-cluster");
-    assert!(
-        text.contains(" start it once with --force-new-cluster"),
-        "{text}"
-    );
+    assert!(text.contains(" start it once with --force-new-cluster"), "{text}");
     assert_eq!(force("recover"), text, "the old name is an alias");
 }
 
 #[test]
 fn restore_and_import_announce_a_single_member_cluster() {
-    let snapshot = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../etcd-files/testdata/etcd-3.4.23.snapshot"
-    );
+    let snapshot =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-files/testdata/etcd-3.4.23.snapshot");
     let two = "--initial-cluster=default=http://localhost:2380,b=http://b:2380";
     for command in [["restore", "--from"], ["util", "import"]] {
         for (flag, is_single) in [("--name=default", true), (two, false)] {

@@ -58,8 +58,7 @@ impl TraceService for Sink {
 fn attributes(list: &[KeyValue]) -> Attributes {
     let value = |one: &KeyValue| one.value.clone()?.value;
     let all = list.iter();
-    all.map(|one| (one.key.clone(), value(one).expect("a value")))
-        .collect()
+    all.map(|one| (one.key.clone(), value(one).expect("a value"))).collect()
 }
 
 fn text(text: &str) -> Value {
@@ -74,9 +73,7 @@ impl Collector {
         let (stop, stopped) = oneshot::channel::<()>();
         // Dropping its runtime closes its connections.
         std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(async {
                 tokio::select! {
                     served = serving => served.expect("a free port"),
@@ -84,10 +81,7 @@ impl Collector {
                 }
             });
         });
-        Self {
-            _stop: stop,
-            received,
-        }
+        Self { _stop: stop, received }
     }
 
     /// The next request: its server span, and its steps in order. The SDK sends steps first, since
@@ -111,10 +105,7 @@ async fn start_member(collector: &Port, sampling_rate: u32) -> (Member, KvClient
     let mut member = new_member();
     let mut command = member.command(&[
         "--enable-distributed-tracing",
-        &format!(
-            "--distributed-tracing-address=127.0.0.1:{}",
-            collector.number
-        ),
+        &format!("--distributed-tracing-address=127.0.0.1:{}", collector.number),
         "--distributed-tracing-service-name=database",
         "--distributed-tracing-instance-id=m1",
         &format!("--distributed-tracing-sampling-rate={sampling_rate}"),
@@ -132,12 +123,7 @@ async fn start_member(collector: &Port, sampling_rate: u32) -> (Member, KvClient
 
 /// The header of a client's span in trace `trace`.
 fn traceparent(trace: u8, is_sampled: bool) -> String {
-    format!(
-        "00-{}-{}-0{}",
-        format!("{trace:02x}").repeat(16),
-        "ab".repeat(8),
-        u8::from(is_sampled)
-    )
+    format!("00-{}-{}-0{}", format!("{trace:02x}").repeat(16), "ab".repeat(8), u8::from(is_sampled))
 }
 
 fn traced<T>(message: T, trace: u8, is_sampled: bool) -> Request<T> {
@@ -148,11 +134,7 @@ fn traced<T>(message: T, trace: u8, is_sampled: bool) -> Request<T> {
 }
 
 fn put() -> PutRequest {
-    PutRequest {
-        key: "a".into(),
-        value: "b".into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() }
 }
 
 /// Checks a request's place in its trace, and that its steps are within it.
@@ -188,19 +170,14 @@ async fn requests_continue_the_traces_of_their_clients() {
     assert_eq!(found["rpc.method"], text("etcdserverpb.KV/Put"));
     assert_eq!(found["rpc.response.status_code"], text("OK"));
 
-    let range = RangeRequest {
-        key: "a".into(),
-        ..RangeRequest::default()
-    };
+    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
     let ranged = kv.range(traced(range, 3, true)).await;
     assert_eq!(ranged.expect("done").into_inner().count, 1);
     let span = collector.request().await;
     assert_traced(&span, 3, "etcdserverpb.KV/Range", &["read"]);
 
     let txn = TxnRequest {
-        success: vec![RequestOp {
-            request: Some(Op::RequestPut(put())),
-        }],
+        success: vec![RequestOp { request: Some(Op::RequestPut(put())) }],
         ..TxnRequest::default()
     };
     kv.txn(traced(txn, 4, true)).await.expect("done");
@@ -214,11 +191,7 @@ async fn requests_continue_the_traces_of_their_clients() {
     let found = attributes(&span.0.attributes);
     assert_eq!(found["rpc.response.status_code"], text("INVALID_ARGUMENT"));
     let status = span.0.status.expect("a status").code;
-    assert_eq!(
-        status,
-        StatusCode::Unset as i32,
-        "it is the client's mistake"
-    );
+    assert_eq!(status, StatusCode::Unset as i32, "it is the client's mistake");
 
     let parent = traceparent(6, true);
     let form = ("Content-Type", "application/x-www-form-urlencoded");

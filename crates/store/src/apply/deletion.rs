@@ -25,12 +25,7 @@ pub(crate) struct Deletion {
 impl Deletion {
     pub(crate) fn new(rest: DeleteRange, v2_event: V2Event) -> Self {
         let (count, prev) = (0, Vec::new());
-        Self {
-            rest,
-            v2_event,
-            count,
-            prev,
-        }
+        Self { rest, v2_event, count, prev }
     }
 }
 
@@ -46,11 +41,7 @@ impl Store {
     ) -> Result<Option<Reply>, ValueError> {
         // Collect first: the map cannot change while it is scanned.
         let (mut keys, mut rest) = (Vec::new(), None);
-        let chains = deletion
-            .rest
-            .range
-            .bounds()
-            .map(|bounds| self.keys.range(bounds));
+        let chains = deletion.rest.range.bounds().map(|bounds| self.keys.range(bounds));
         for (key, chain) in chains.into_iter().flatten() {
             if *budget == 0 || (deletion.rest.prev_kv && must_wait_for(chain.live(), values)) {
                 let range = rest.insert(deletion.rest.range.starting_at(key));

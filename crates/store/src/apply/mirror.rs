@@ -21,19 +21,13 @@ impl Store {
         first: &WriteBatch,
     ) -> Result<(), Refusal> {
         match change {
-            Change::Begin {
-                source,
-                complete_at,
-                attempt,
-            } => self.begin_mirror(source, complete_at, attempt),
+            Change::Begin { source, complete_at, attempt } => {
+                self.begin_mirror(source, complete_at, attempt)
+            }
             Change::Write(batch) => self.repeat(batch, first),
             Change::WriteV2(batch) => self.repeat_v2(batch, first),
             Change::Leases(leases) => self.repeat_leases(leases),
-            Change::End {
-                revision,
-                v2,
-                attempt,
-            } => self.end_mirror(revision, v2, attempt, first),
+            Change::End { revision, v2, attempt } => self.end_mirror(revision, v2, attempt, first),
             Change::Freeze => self.freeze(),
             Change::Users(auth) => self.repeat_users(*auth),
             Change::ResumeExpiry => self.resume_expiry(),
@@ -100,10 +94,7 @@ impl Store {
             let ends = is_paused.then_some(ClusterTime::NEVER);
             self.set_lease_end(lease.id, ends);
         }
-        let mut ended = Mirror {
-            is_frozen: false,
-            ..mirror
-        };
+        let mut ended = Mirror { is_frozen: false, ..mirror };
         // A cancelled return keeps the revision of the original end.
         if !mirror.is_frozen {
             ended.ended_at = revision;
@@ -162,10 +153,7 @@ impl Store {
             return Err(Refusal::OwnUsers);
         }
         self.auth.replace(auth);
-        self.mirror = Some(Mirror {
-            has_users: true,
-            ..mirror
-        });
+        self.mirror = Some(Mirror { has_users: true, ..mirror });
         Ok(())
     }
 
@@ -174,11 +162,7 @@ impl Store {
     }
 
     fn check_latest(&self, revision: Revision) -> Result<(), Refusal> {
-        if self.revision == revision {
-            Ok(())
-        } else {
-            Err(Refusal::OtherRevision(self.revision))
-        }
+        if self.revision == revision { Ok(()) } else { Err(Refusal::OtherRevision(self.revision)) }
     }
 
     /// MIRROR-1.
@@ -198,11 +182,7 @@ impl Store {
         }
         for write in batch.writes {
             // When the versions of the first copy were written is unknown.
-            let wall = if write.revision <= mirror.complete_at {
-                UnixMs(0)
-            } else {
-                first.wall
-            };
+            let wall = if write.revision <= mirror.complete_at { UnixMs(0) } else { first.wall };
             self.repeat_write(write, wall, first.position);
         }
         // The source may have revisions without writes, or whose writes it has compacted.
@@ -220,10 +200,7 @@ impl Store {
     /// # Panics
     /// If the batch is not the next revision, or uses a lease that does not exist.
     pub fn import_revision(&mut self, batch: Batch, position: LogPosition) {
-        assert_eq!(
-            (batch.after, batch.revision),
-            (self.revision, self.revision.next())
-        );
+        assert_eq!((batch.after, batch.revision), (self.revision, self.revision.next()));
         for write in batch.writes {
             self.repeat_write(write, UnixMs(0), position);
         }
@@ -233,10 +210,7 @@ impl Store {
         let mirror = self.current_mirror()?;
         // MIRROR-2
         self.check_latest(batch.after)?;
-        self.mirror = Some(Mirror {
-            is_v2: true,
-            ..mirror
-        });
+        self.mirror = Some(Mirror { is_v2: true, ..mirror });
         tree::repeat(self, &batch.writes, first);
         self.revision = batch.revision;
         // The events between the two states are unknown, so no watch may start before this
@@ -249,18 +223,12 @@ impl Store {
         // MIRROR-1: revision and order are the source's, not the next ones of this store.
         let mut batch = WriteBatch::of(write.revision, write.sub, wall, position);
         // Only an update or a deletion can share the name with a live key.
-        let found = (write.version != 1)
-            .then(|| self.keys.get_key_value(&write.key[..]))
-            .flatten();
+        let found = (write.version != 1).then(|| self.keys.get_key_value(&write.key[..])).flatten();
         let key: Key = found.map_or_else(|| Key::from(&write.key[..]), |(key, _)| key.clone());
         let is_deletion = write.version == 0;
         let version = KeyVersion {
             revision: write.revision,
-            create: if is_deletion {
-                write.revision
-            } else {
-                write.create
-            },
+            create: if is_deletion { write.revision } else { write.create },
             count: write.version,
             sub: self.record(&mut batch, KeyKind::Key, &key),
             v2_event: V2Event::of_count(write.version),

@@ -74,12 +74,7 @@ impl Store {
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
-        let Paused {
-            remainder,
-            batch,
-            totals,
-            ..
-        } = paused;
+        let Paused { remainder, batch, totals, .. } = paused;
         assert!(core::mem::take(&mut self.is_paused), "it is of this store");
         let before = self.replace_totals(totals);
         self.run(remainder, batch, before, values, budget)
@@ -108,14 +103,7 @@ impl Store {
         }
         self.is_paused = true;
         let store = StoreId::DEFAULT;
-        reply.map(|_| {
-            Sliced::Paused(Box::new(Paused {
-                store,
-                remainder,
-                batch,
-                totals,
-            }))
-        })
+        reply.map(|_| Sliced::Paused(Box::new(Paused { store, remainder, batch, totals })))
     }
 
     /// Returns the reply once the remainder is complete.

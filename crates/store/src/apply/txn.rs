@@ -50,11 +50,7 @@ impl Branch {
     fn of(txn: Txn, path: &mut Path) -> Self {
         let succeeded = path.pop_front().expect("one step for each txn");
         let ops = if succeeded { txn.success } else { txn.failure };
-        Self {
-            responses: Vec::with_capacity(ops.len()),
-            ops: ops.into(),
-            succeeded,
-        }
+        Self { responses: Vec::with_capacity(ops.len()), ops: ops.into(), succeeded }
     }
 }
 
@@ -233,11 +229,7 @@ impl Store {
             }
             kvs.push(kv);
         }
-        Ok(RangeReply {
-            kvs,
-            more: result.more,
-            count: result.count,
-        })
+        Ok(RangeReply { kvs, more: result.more, count: result.count })
     }
 
     /// Executes a read-only txn, which needs no log entry.
@@ -271,10 +263,7 @@ impl Store {
             };
             responses.push((self.revision, reply));
         }
-        Ok(TxnReply {
-            succeeded,
-            responses,
-        })
+        Ok(TxnReply { succeeded, responses })
     }
 
     fn holds(&self, compare: &Compare, values: &dyn Values) -> Result<bool, ValueError> {

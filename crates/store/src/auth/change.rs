@@ -101,11 +101,7 @@ impl Auth {
             Change::RevokeRole { user, role } => self.revoke_role(user, role)?,
             Change::AddRole { name } => self.add_role(name)?,
             Change::DeleteRole { name } => self.delete_role(&name)?,
-            Change::GrantPermission {
-                role: name,
-                range,
-                access,
-            } => {
+            Change::GrantPermission { role: name, range, access } => {
                 if range.start.is_empty() || range.is_empty() {
                     return Err(Refusal::Invalid);
                 }

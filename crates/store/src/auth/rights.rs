@@ -33,11 +33,8 @@ impl Auth {
 
 impl Rights {
     /// All rights. Every client has them while auth is disabled.
-    pub const ALL: &'static Self = &Self {
-        everything: true,
-        read: KeySet::EMPTY,
-        write: KeySet::EMPTY,
-    };
+    pub const ALL: &'static Self =
+        &Self { everything: true, read: KeySet::EMPTY, write: KeySet::EMPTY };
 
     /// The union of the permissions of some `roles`.
     pub(super) fn of<'a>(

@@ -41,10 +41,7 @@ pub fn check_copied_size(
 /// The size of the permissions of each role.
 pub(crate) fn role_sizes(roles: &BTreeMap<String, Role>) -> BTreeMap<&String, usize> {
     let size = |role: &Role| role.keys().map(range_bytes).sum();
-    roles
-        .iter()
-        .map(|(name, role)| (name, size(role)))
-        .collect()
+    roles.iter().map(|(name, role)| (name, size(role))).collect()
 }
 
 pub(crate) fn range_bytes(range: &KeyRange) -> usize {

@@ -89,13 +89,7 @@ impl Auth {
                 let disabled = self.disable();
                 disabled.then_some(Reply::Done).ok_or(Refusal::Disabled)?
             }
-            Write::PutUser {
-                name,
-                password,
-                roles,
-                grant,
-                revoke,
-            } => {
+            Write::PutUser { name, password, roles, grant, revoke } => {
                 // v2 has one request for creating and updating. The fields tell which one is meant.
                 if !self.users.contains_key(&name) {
                     let is_update = !(grant.is_empty() && revoke.is_empty());
@@ -129,11 +123,7 @@ impl Auth {
                 return Err(Refusal::RootRole.into());
             }
             Write::CreateRole { name, permissions } => self.create_role(name, &permissions)?,
-            Write::UpdateRole {
-                name,
-                grant,
-                revoke,
-            } => self.update_role(name, &grant, &revoke)?,
+            Write::UpdateRole { name, grant, revoke } => self.update_role(name, &grant, &revoke)?,
             Write::DeleteRole { name } => {
                 if !self.roles.contains_key(&name) {
                     return Err(Refusal::RoleNotFound(name).into());
@@ -162,10 +152,7 @@ impl Auth {
         let has_guest = self.roles.contains_key(GUEST);
         if !has_guest {
             // Clients without a user name keep their access until the operator restricts this role.
-            let everything = Access {
-                read: true,
-                write: true,
-            };
+            let everything = Access { read: true, write: true };
             let guest = Role::from([(range_of("/*"), everything)]);
             self.set_role(GUEST, Some(guest));
         }
@@ -279,11 +266,7 @@ impl Auth {
 
 impl Access {
     fn of(&mut self, write: bool) -> &mut bool {
-        if write {
-            &mut self.write
-        } else {
-            &mut self.read
-        }
+        if write { &mut self.write } else { &mut self.read }
     }
 }
 
@@ -297,19 +280,13 @@ impl Patterns {
                 ranges.filter_map(|(range, _)| pattern_of(range)).collect();
             patterns.into_iter().collect()
         };
-        Self {
-            read: list(|access| access.read),
-            write: list(|access| access.write),
-        }
+        Self { read: list(|access| access.read), write: list(|access| access.write) }
     }
 
     /// The role root, as v2 shows it.
     pub fn of_root() -> Self {
         let all = || Vec::from(["/*".to_string()]);
-        Self {
-            read: all(),
-            write: all(),
-        }
+        Self { read: all(), write: all() }
     }
 
     /// The ranges of the patterns; true for writing, false for reading.

@@ -42,9 +42,7 @@ impl Requester {
             ([], 2) => Self::Job(JobId(read.u64()?)),
             ([], _) => return Err(DecodeError::Bad("requester")),
             (name, revision) => Self::User {
-                name: core::str::from_utf8(name)
-                    .map_err(|_| DecodeError::Bad("text"))?
-                    .into(),
+                name: core::str::from_utf8(name).map_err(|_| DecodeError::Bad("text"))?.into(),
                 revision,
             },
         })
@@ -90,11 +88,7 @@ impl Change {
             Self::RevokeRole { user, role } => texts(out, REVOKE_ROLE, [user, role]),
             Self::AddRole { name } => texts(out, ADD_ROLE, [name]),
             Self::DeleteRole { name } => texts(out, DELETE_ROLE, [name]),
-            Self::GrantPermission {
-                role,
-                range,
-                access,
-            } => {
+            Self::GrantPermission { role, range, access } => {
                 texts(out, GRANT_PERMISSION, [role]);
                 range.encode(out);
                 access.encode(out);
@@ -116,40 +110,21 @@ impl Change {
                 token: Arc::from(read.string()?),
                 revision: read.u64()?,
             }),
-            ADD_USER => Self::AddUser {
-                name: read.string()?,
-                password: read_optional(read)?,
-            },
-            DELETE_USER => Self::DeleteUser {
-                name: read.string()?,
-            },
-            SET_PASSWORD => Self::SetPassword {
-                name: read.string()?,
-                password: read.string()?,
-            },
-            GRANT_ROLE => Self::GrantRole {
-                user: read.string()?,
-                role: read.string()?,
-            },
-            REVOKE_ROLE => Self::RevokeRole {
-                user: read.string()?,
-                role: read.string()?,
-            },
-            ADD_ROLE => Self::AddRole {
-                name: read.string()?,
-            },
-            DELETE_ROLE => Self::DeleteRole {
-                name: read.string()?,
-            },
+            ADD_USER => Self::AddUser { name: read.string()?, password: read_optional(read)? },
+            DELETE_USER => Self::DeleteUser { name: read.string()? },
+            SET_PASSWORD => Self::SetPassword { name: read.string()?, password: read.string()? },
+            GRANT_ROLE => Self::GrantRole { user: read.string()?, role: read.string()? },
+            REVOKE_ROLE => Self::RevokeRole { user: read.string()?, role: read.string()? },
+            ADD_ROLE => Self::AddRole { name: read.string()? },
+            DELETE_ROLE => Self::DeleteRole { name: read.string()? },
             GRANT_PERMISSION => Self::GrantPermission {
                 role: read.string()?,
                 range: owned_range(read)?,
                 access: Access::decode(read)?,
             },
-            REVOKE_PERMISSION => Self::RevokePermission {
-                role: read.string()?,
-                range: owned_range(read)?,
-            },
+            REVOKE_PERMISSION => {
+                Self::RevokePermission { role: read.string()?, range: owned_range(read)? }
+            }
             // The remaining tags are v2's. Its decoder refuses unknown ones.
             tag => Self::Tree(tree::Write::decode(tag, read)?),
         })
@@ -161,13 +136,7 @@ impl tree::Write {
         match self {
             Self::Enable => out.u8(TREE_ENABLE),
             Self::Disable => out.u8(TREE_DISABLE),
-            Self::PutUser {
-                name,
-                password,
-                roles,
-                grant,
-                revoke,
-            } => {
+            Self::PutUser { name, password, roles, grant, revoke } => {
                 texts(out, TREE_PUT_USER, [name]);
                 optional(out, password.as_deref());
                 for names in [roles, grant, revoke] {
@@ -179,11 +148,7 @@ impl tree::Write {
                 texts(out, TREE_CREATE_ROLE, [name]);
                 permissions.encode(out);
             }
-            Self::UpdateRole {
-                name,
-                grant,
-                revoke,
-            } => {
+            Self::UpdateRole { name, grant, revoke } => {
                 texts(out, TREE_UPDATE_ROLE, [name]);
                 grant.encode(out);
                 revoke.encode(out);
@@ -203,21 +168,16 @@ impl tree::Write {
                 grant: read.list(Read::string)?,
                 revoke: read.list(Read::string)?,
             },
-            TREE_DELETE_USER => Self::DeleteUser {
-                name: read.string()?,
-            },
-            TREE_CREATE_ROLE => Self::CreateRole {
-                name: read.string()?,
-                permissions: Patterns::decode(read)?,
-            },
+            TREE_DELETE_USER => Self::DeleteUser { name: read.string()? },
+            TREE_CREATE_ROLE => {
+                Self::CreateRole { name: read.string()?, permissions: Patterns::decode(read)? }
+            }
             TREE_UPDATE_ROLE => Self::UpdateRole {
                 name: read.string()?,
                 grant: Patterns::decode(read)?,
                 revoke: Patterns::decode(read)?,
             },
-            TREE_DELETE_ROLE => Self::DeleteRole {
-                name: read.string()?,
-            },
+            TREE_DELETE_ROLE => Self::DeleteRole { name: read.string()? },
             _ => return Err(DecodeError::Bad("change of users")),
         })
     }
@@ -230,10 +190,7 @@ impl Patterns {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            read: read.list(Read::string)?,
-            write: read.list(Read::string)?,
-        })
+        Ok(Self { read: read.list(Read::string)?, write: read.list(Read::string)? })
     }
 }
 
@@ -245,10 +202,7 @@ impl Access {
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         match read.u8()? {
-            bits @ 1..=3 => Ok(Self {
-                read: bits & 1 != 0,
-                write: bits & 2 != 0,
-            }),
+            bits @ 1..=3 => Ok(Self { read: bits & 1 != 0, write: bits & 2 != 0 }),
             _ => Err(DecodeError::Bad("access")),
         }
     }

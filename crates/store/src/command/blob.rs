@@ -16,10 +16,6 @@ pub struct Blob {
 impl Blob {
     /// A value to encode.
     pub fn new(bytes: Bytes) -> Self {
-        Self {
-            crc: crc_fast::crc32_iscsi(&bytes),
-            bytes,
-            at: 0,
-        }
+        Self { crc: crc_fast::crc32_iscsi(&bytes), bytes, at: 0 }
     }
 }

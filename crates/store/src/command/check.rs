@@ -89,11 +89,7 @@ impl Txn {
     /// Checks a txn that may have `budget` operations and `depth` levels of nested txns.
     fn check_ops(&self, budget: usize, depth: usize) -> Result<(), Refusal> {
         // As in etcd, the longest list counts, and nested txns get what is left of the budget.
-        let ops = self
-            .compare
-            .len()
-            .max(self.success.len())
-            .max(self.failure.len());
+        let ops = self.compare.len().max(self.success.len()).max(self.failure.len());
         let left = budget.checked_sub(ops).ok_or(Refusal::TooManyOps)?;
         for op in self.success.iter().chain(&self.failure) {
             match op {

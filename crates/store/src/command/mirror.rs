@@ -154,19 +154,12 @@ impl Change {
             |key: &[u8], value: &Blob| VERSION_BYTES + (key.len() + value.bytes.len()) as u64;
         match self {
             Self::Write(batch) => {
-                let writes = batch
-                    .writes
-                    .iter()
-                    .map(|write| bytes(&write.key, &write.value));
+                let writes = batch.writes.iter().map(|write| bytes(&write.key, &write.value));
                 Some(writes.sum::<u64>() + LEASE_BYTES * batch.leases.len() as u64)
             }
             Self::WriteV2(batch) => {
                 let nodes = batch.writes.iter().map(|write| &write.node);
-                Some(
-                    nodes
-                        .map(|node| bytes(node.path.as_bytes(), &node.value))
-                        .sum(),
-                )
+                Some(nodes.map(|node| bytes(node.path.as_bytes(), &node.value)).sum())
             }
             Self::Begin { .. }
             | Self::Leases(_)
@@ -192,17 +185,9 @@ impl Batch {
             write.check()?;
         }
         // CHAIN-1 is asserted when the batch is applied, so it must be checked here.
-        let revisions = self
-            .writes
-            .chunk_by(|one, next| one.revision == next.revision);
+        let revisions = self.writes.chunk_by(|one, next| one.revision == next.revision);
         for writes in revisions.filter(|writes| writes.len() > 1) {
-            if writes
-                .iter()
-                .map(|write| &write.key)
-                .collect::<BTreeSet<_>>()
-                .len()
-                < writes.len()
-            {
+            if writes.iter().map(|write| &write.key).collect::<BTreeSet<_>>().len() < writes.len() {
                 return Err(Refusal::Invalid("key that is written twice at a revision"));
             }
         }
@@ -224,12 +209,7 @@ impl V2Batch {
         let mut last = (self.after.next(), &[][..]);
         // Keys and deleted nodes of the current revision.
         let mut leaves = BTreeSet::new();
-        for V2Write {
-            revision,
-            create,
-            node,
-        } in &self.writes
-        {
+        for V2Write { revision, create, node } in &self.writes {
             let path = node.path.as_bytes();
             if (*revision, path) <= last || *revision > self.revision || create > revision {
                 return Err(Refusal::Invalid("order of writes"));
@@ -253,9 +233,8 @@ impl V2Batch {
 impl V2Tree {
     fn check(&self, after: Revision) -> Result<(), Refusal> {
         let nodes = self.nodes.iter();
-        let is_dir: BTreeMap<_, _> = nodes
-            .map(|node| (node.path.as_bytes(), node.is_dir))
-            .collect();
+        let is_dir: BTreeMap<_, _> =
+            nodes.map(|node| (node.path.as_bytes(), node.is_dir)).collect();
         let is_valid = |path: &&[u8]| {
             !path.is_empty()
                 && !path::ancestors(path).any(|above| is_dir.get(above) == Some(&false))
@@ -297,9 +276,5 @@ impl Write {
 
 fn check_leases(leases: &[(i64, i64)]) -> Result<(), Refusal> {
     let is_valid = |(id, ttl_s): &(i64, i64)| *id != 0 && *ttl_s > 0;
-    if leases.iter().all(is_valid) {
-        Ok(())
-    } else {
-        Err(Refusal::Invalid("lease"))
-    }
+    if leases.iter().all(is_valid) { Ok(()) } else { Err(Refusal::Invalid("lease")) }
 }

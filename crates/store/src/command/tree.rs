@@ -122,11 +122,7 @@ impl Request {
                 out.bool(*dir);
                 write.encode(out);
             }
-            Op::Create {
-                dir,
-                in_order,
-                write,
-            } => {
+            Op::Create { dir, in_order, write } => {
                 out.bool(*dir);
                 out.bool(*in_order);
                 write.encode(out);
@@ -152,29 +148,19 @@ impl Request {
         let tag = read.u8()?;
         let path = Path::parse(read.bytes()?).map_err(|_| DecodeError::Bad("path"))?;
         let op = match tag {
-            SET => Op::Set {
-                dir: read.bool()?,
-                write: Write::decode(read)?,
-            },
+            SET => Op::Set { dir: read.bool()?, write: Write::decode(read)? },
             CREATE => Op::Create {
                 dir: read.bool()?,
                 in_order: read.bool()?,
                 write: Write::decode(read)?,
             },
-            UPDATE => Op::Update {
-                write: Write::decode(read)?,
-            },
+            UPDATE => Op::Update { write: Write::decode(read)? },
             COMPARE_AND_SWAP => Op::CompareAndSwap {
                 condition: Condition::decode(read)?,
                 write: Write::decode(read)?,
             },
-            DELETE => Op::Delete {
-                dir: read.bool()?,
-                recursive: read.bool()?,
-            },
-            COMPARE_AND_DELETE => Op::CompareAndDelete {
-                condition: Condition::decode(read)?,
-            },
+            DELETE => Op::Delete { dir: read.bool()?, recursive: read.bool()? },
+            COMPARE_AND_DELETE => Op::CompareAndDelete { condition: Condition::decode(read)? },
             _ => return Err(DecodeError::Bad("tree operation")),
         };
         Ok(Self { path, op })
@@ -189,11 +175,7 @@ impl Write {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            value: Blob::decode(read)?,
-            ttl_s: read.optional()?,
-            refresh: read.bool()?,
-        })
+        Ok(Self { value: Blob::decode(read)?, ttl_s: read.optional()?, refresh: read.bool()? })
     }
 }
 
@@ -206,9 +188,6 @@ impl Condition {
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         // An empty value encodes `None`: v2 cannot compare with an empty value.
         let value = Some(read.bytes()?).filter(|value| !value.is_empty());
-        Ok(Self {
-            value,
-            index: read.u64()?,
-        })
+        Ok(Self { value, index: read.u64()? })
     }
 }

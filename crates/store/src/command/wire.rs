@@ -205,11 +205,7 @@ impl Command {
     pub fn store_of(entry: &[u8]) -> StoreId {
         let has_store = entry.first().is_some_and(|format| *format >= TENANT_FORMAT);
         let field = entry.get(STORE_AT..).filter(|_| has_store);
-        StoreId(
-            field
-                .and_then(|mut bytes| bytes.try_get_u64_le().ok())
-                .unwrap_or(0),
-        )
+        StoreId(field.and_then(|mut bytes| bytes.try_get_u64_le().ok()).unwrap_or(0))
     }
 
     /// Whether an encoded command changes the members. The store of a tenant refuses that.
@@ -246,18 +242,10 @@ impl Command {
         if level > 0 {
             return Err(DecodeError::Newer(u8::try_from(level).unwrap_or(u8::MAX)));
         }
-        let id = RequestId {
-            member: read.u64()?,
-            incarnation: read.u64()?,
-            counter: read.u64()?,
-        };
+        let id = RequestId { member: read.u64()?, incarnation: read.u64()?, counter: read.u64()? };
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
-        let store = if format >= TENANT_FORMAT {
-            StoreId(read.u64()?)
-        } else {
-            StoreId::DEFAULT
-        };
+        let store = if format >= TENANT_FORMAT { StoreId(read.u64()?) } else { StoreId::DEFAULT };
         let requester = Requester::decode(&mut read)?;
         let operation = Operation::decode(kind, &mut read)?;
         // Trailing bytes are refused: they could be a field whose meaning this version would
@@ -266,20 +254,9 @@ impl Command {
         // Members propose only valid commands, but these bytes may come from elsewhere.
         // The configured limit does not apply: members may differ in it, but must all apply the
         // entry.
-        let limits = Limits {
-            max_txn_ops: usize::MAX,
-        };
-        operation
-            .check(limits)
-            .map_err(|_| DecodeError::Bad("request"))?;
-        Ok(Self {
-            id,
-            time,
-            wall,
-            store,
-            requester,
-            operation,
-        })
+        let limits = Limits { max_txn_ops: usize::MAX };
+        operation.check(limits).map_err(|_| DecodeError::Bad("request"))?;
+        Ok(Self { id, time, wall, store, requester, operation })
     }
 }
 
@@ -338,10 +315,7 @@ impl Operation {
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,
-            Self::Tenant(_)
-            | Self::Alarm {
-                by: AlarmBy::Quota, ..
-            } => TENANT_FORMAT,
+            Self::Tenant(_) | Self::Alarm { by: AlarmBy::Quota, .. } => TENANT_FORMAT,
             _ => 1,
         }
     }
@@ -400,18 +374,11 @@ impl Operation {
             PUT => Self::Put(Put::decode(read)?),
             DELETE_RANGE => Self::DeleteRange(DeleteRange::decode(read)?),
             TXN => Self::Txn(Box::new(Txn::decode(read, 0)?)),
-            COMPACT => Self::Compact {
-                revision: read.i64()?,
-            },
-            LEASE_GRANT => Self::LeaseGrant {
-                id: read.i64()?,
-                ttl_s: read.i64()?,
-            },
+            COMPACT => Self::Compact { revision: read.i64()? },
+            LEASE_GRANT => Self::LeaseGrant { id: read.i64()?, ttl_s: read.i64()? },
             LEASE_REVOKE => Self::LeaseRevoke { id: read.i64()? },
             LEASE_RENEW => Self::LeaseRenew { id: read.i64()? },
-            LEASE_RENEW_BATCH => Self::LeaseRenewBatch {
-                ids: read.list(Read::i64)?,
-            },
+            LEASE_RENEW_BATCH => Self::LeaseRenewBatch { ids: read.list(Read::i64)? },
             LEASE_ENDS => Self::LeaseEnds {
                 leases: read.list(|read| Ok((read.i64()?, ClusterTime(read.u64()?))))?,
             },
@@ -423,10 +390,7 @@ impl Operation {
             TREE => Self::Tree(tree::Request::decode(read)?),
             EXPIRE => Self::Expire,
             TICK => Self::Tick,
-            MEMBER => Self::Member {
-                id: read.u64()?,
-                change: MemberChange::decode(read)?,
-            },
+            MEMBER => Self::Member { id: read.u64()?, change: MemberChange::decode(read)? },
             AUTH => Self::Auth(auth::Change::decode(read)?),
             MIRROR => Self::Mirror(mirror::Change::decode(read)?),
             TENANT => Self::Tenant(tenant::Change::decode(read)?),
@@ -453,11 +417,7 @@ impl Blob {
         let bytes = read.bytes()?;
         // With the location of the entry, this gives that of the value in the log (COMMAND-2).
         let at = u32::try_from(read.offset() - bytes.len());
-        Ok(Self {
-            bytes,
-            crc,
-            at: at.map_err(|_| DecodeError::Bad("entry length"))?,
-        })
+        Ok(Self { bytes, crc, at: at.map_err(|_| DecodeError::Bad("entry length"))? })
     }
 }
 
@@ -514,10 +474,7 @@ impl DeleteRange {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            range: KeyRange::decode(read)?,
-            prev_kv: read.bool()?,
-        })
+        Ok(Self { range: KeyRange::decode(read)?, prev_kv: read.bool()? })
     }
 }
 

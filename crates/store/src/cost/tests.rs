@@ -6,18 +6,12 @@ use crate::command::{Blob, Relation};
 use crate::tree::tests::put;
 
 fn exceeds_work(store: &Store, txn: &Txn, steps: u64) -> bool {
-    let limits = CostLimits {
-        steps,
-        ..CostLimits::WIDE
-    };
+    let limits = CostLimits { steps, ..CostLimits::WIDE };
     store.txn_cost(txn, limits).is_too_much_work
 }
 
 fn response_bytes(store: &Store, operation: &Operation, response_bytes: u64) -> u64 {
-    let limits = CostLimits {
-        response_bytes,
-        ..CostLimits::WIDE
-    };
+    let limits = CostLimits { response_bytes, ..CostLimits::WIDE };
     store.cost(operation, limits).response_bytes
 }
 
@@ -37,10 +31,7 @@ fn range(start: &'static str, end: &'static str) -> KeyRange {
 }
 
 fn txn(success: Vec<Op>) -> Txn {
-    Txn {
-        success,
-        ..Txn::default()
-    }
+    Txn { success, ..Txn::default() }
 }
 
 #[test]
@@ -54,14 +45,8 @@ fn every_kind_of_scan_counts_beyond_one_pass_over_the_store() {
         relation: Relation::Greater,
         operand: Operand::Version(0),
     };
-    let comparing = Txn {
-        compare: vec![compare],
-        ..Txn::default()
-    };
-    let delete = DeleteRange {
-        range: range("/", "0"),
-        prev_kv: false,
-    };
+    let comparing = Txn { compare: vec![compare], ..Txn::default() };
+    let delete = DeleteRange { range: range("/", "0"), prev_kv: false };
     for op in [
         Op::Range(Range::all(range("/", "0"))),
         Op::DeleteRange(delete),
@@ -84,10 +69,7 @@ fn ranges_see_the_puts_of_their_own_txn() {
     let ranges = [("a", ""), ("b", "\0"), ("a", "c"), ("c", "a"), ("d", "")];
     let rows = ranges.map(|(start, end)| writes.bytes_in(&range(start, end)) / row);
     assert_eq!(rows, [1, 2, 2, 0, 0]);
-    assert_eq!(
-        store.txn_cost(&txn, CostLimits::WIDE).response_bytes,
-        200 * row
-    );
+    assert_eq!(store.txn_cost(&txn, CostLimits::WIDE).response_bytes, 200 * row);
     assert!(exceeds_work(&store, &txn, 100));
 }
 
@@ -97,15 +79,8 @@ fn estimate_uses_the_larger_branch_and_stops_at_the_limit() {
     let _ = ["/a", "/b", "/c"].map(|key| put(&mut store, key));
     let range = KeyRange::from_parts(Bytes::from_static(b"/a"), Bytes::from_static(b"/z"));
     let all = Range::all(range.clone());
-    let one = Range {
-        limit: 1,
-        keys_only: true,
-        ..all.clone()
-    };
-    let delete = DeleteRange {
-        range,
-        prev_kv: true,
-    };
+    let one = Range { limit: 1, keys_only: true, ..all.clone() };
+    let delete = DeleteRange { range, prev_kv: true };
     let txn = Txn {
         success: vec![Op::Range(one.clone()), Op::Range(one)],
         failure: vec![Op::Range(all)],
@@ -116,18 +91,10 @@ fn estimate_uses_the_larger_branch_and_stops_at_the_limit() {
     assert_eq!(total, 3 * row);
     let deleted = Operation::DeleteRange(delete.clone());
     assert_eq!(response_bytes(&store, &deleted, u64::MAX), total);
-    let shorter = Txn {
-        failure: vec![],
-        ..txn.clone()
-    };
-    assert_eq!(
-        store.txn_cost(&shorter, CostLimits::WIDE).response_bytes,
-        2 * row
-    );
-    let nested = Txn {
-        success: vec![Op::Txn(Box::new(txn)), Op::DeleteRange(delete)],
-        ..Txn::default()
-    };
+    let shorter = Txn { failure: vec![], ..txn.clone() };
+    assert_eq!(store.txn_cost(&shorter, CostLimits::WIDE).response_bytes, 2 * row);
+    let nested =
+        Txn { success: vec![Op::Txn(Box::new(txn)), Op::DeleteRange(delete)], ..Txn::default() };
     let nested = Operation::Txn(Box::new(nested));
     assert_eq!(response_bytes(&store, &nested, u64::MAX), 2 * total);
     assert!((row..total).contains(&response_bytes(&store, &nested, 1)));

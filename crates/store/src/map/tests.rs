@@ -6,10 +6,7 @@ struct Rng(u64);
 
 impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.0 >> 33) % bound
     }
 
@@ -54,10 +51,7 @@ impl Lifetime for Vec<u64> {
 
 impl<V: Lifetime> KeyMap<V> {
     fn all_blocks(&self) -> impl Iterator<Item = &(Key, Block<V>)> {
-        self.groups
-            .entries
-            .iter()
-            .flat_map(|(_, group)| &group.blocks.entries)
+        self.groups.entries.iter().flat_map(|(_, group)| &group.blocks.entries)
     }
 
     fn add(&mut self, key: Key, value: V, revision: Revision) {
@@ -95,11 +89,7 @@ fn check_array<T>(array: &SortedArray<T>) {
     assert!(keys().is_sorted_by(|a, b| a < b));
     // MAP-3
     assert!(keys().all(|key| key.starts_with(&array.start)));
-    assert!(
-        keys()
-            .map(|key| next_four(key, array.start.len()))
-            .eq(array.next.iter().copied())
-    );
+    assert!(keys().map(|key| next_four(key, array.start.len())).eq(array.next.iter().copied()));
 }
 
 #[test]
@@ -116,9 +106,7 @@ fn map_matches_a_btree_under_random_inserts_and_removals() {
                 if model.insert(key.clone(), step).is_none() {
                     map.add(key, step, Revision::new(step));
                 } else {
-                    map.update(map.find(&key).unwrap(), Revision::new(step), |value| {
-                        *value = step
-                    });
+                    map.update(map.find(&key).unwrap(), Revision::new(step), |value| *value = step);
                 }
             } else {
                 assert_eq!(map.remove(&key), model.remove(&key));
@@ -151,27 +139,17 @@ fn map_matches_a_btree_under_random_inserts_and_removals() {
 fn sequential_inserts_fill_blocks_and_random_inserts_fill_two_thirds() {
     let mut map = KeyMap::default();
     for number in 0..6400_u64 {
-        map.add(
-            Key::from(std::format!("{number:05}").as_bytes()),
-            (),
-            Revision::ZERO,
-        );
+        map.add(Key::from(std::format!("{number:05}").as_bytes()), (), Revision::ZERO);
     }
     assert_eq!(map.all_blocks().count(), 6400 / MAX_ENTRIES);
     let mut map = KeyMap::default();
     for number in 0..6400_u64 {
         let number = number * 2_654_435_761 % 100_000_007;
-        map.add(
-            Key::from(std::format!("{number:09}").as_bytes()),
-            (),
-            Revision::ZERO,
-        );
+        map.add(Key::from(std::format!("{number:09}").as_bytes()), (), Revision::ZERO);
     }
     let blocks = map.all_blocks().count();
     assert!(blocks < 85, "{blocks}");
-    let slots = map
-        .all_blocks()
-        .map(|(_, block)| block.keys.entries.capacity());
+    let slots = map.all_blocks().map(|(_, block)| block.keys.entries.capacity());
     let slots: usize = slots.sum();
     assert!(slots < 7500, "{slots}");
 }
@@ -181,11 +159,7 @@ fn sequential_inserts_fill_blocks_and_random_inserts_fill_two_thirds() {
 fn bulk_load_varies_block_lengths_and_wastes_little_capacity() {
     let mut map = KeyMap::default();
     for number in 0..64_000_u64 {
-        map.push(
-            Key::from(std::format!("{number:05}").as_bytes()),
-            [0_u64; 9],
-            Revision::ZERO,
-        );
+        map.push(Key::from(std::format!("{number:05}").as_bytes()), [0_u64; 9], Revision::ZERO);
     }
     let mut lengths = [0; 4];
     for (_, block) in map.all_blocks().take(map.all_blocks().count() - 1) {
@@ -193,10 +167,7 @@ fn bulk_load_varies_block_lengths_and_wastes_little_capacity() {
         lengths[(entries.len() - MAX_ENTRIES / 2).min(MAX_ENTRIES / 2 - 1) / 16] += 1;
         assert!(entries.capacity() <= entries.len() * 5 / 4);
     }
-    assert!(
-        lengths.is_sorted_by(|a, b| a > b) && lengths[3] > 80,
-        "{lengths:?}"
-    );
+    assert!(lengths.is_sorted_by(|a, b| a > b) && lengths[3] > 80, "{lengths:?}");
 }
 
 /// Counts in as many calls as needed, and returns their number, too.
@@ -248,9 +219,8 @@ fn counts_match_a_scan_at_every_unpurged_revision() {
                 let range = (bounds(rng.below(2), &a), bounds(rng.below(3), &b));
                 let age = [0, 3, 300, steps][rng.below(4) as usize];
                 let revision = step.saturating_sub(rng.below(age + 1)).max(oldest);
-                let live = map
-                    .range(range)
-                    .filter(|(_, key)| key.was_live(Revision::new(revision)));
+                let live =
+                    map.range(range).filter(|(_, key)| key.was_live(Revision::new(revision)));
                 let max_steps = [0, 50, usize::MAX][rng.below(3) as usize];
                 assert_eq!(
                     count_all(&map, range, revision, max_steps).0,

@@ -151,13 +151,7 @@ impl Tenants {
                 self.prepare(&mut job, revision, &tenant)?
             }
             (Action::Prepare { .. }, Step::Prepared) => return Ok(None),
-            (
-                Action::Commit {
-                    revision,
-                    bump_revision,
-                },
-                Step::Copying,
-            ) if !is_move_in => {
+            (Action::Commit { revision, bump_revision }, Step::Copying) if !is_move_in => {
                 self.check_copy(&job, revision)?;
                 self.serve(&job, bump_revision)?
             }
@@ -229,11 +223,7 @@ impl Tenants {
             id,
             plan,
             store,
-            step: if is_move_out {
-                Step::Holding
-            } else {
-                Step::Copying
-            },
+            step: if is_move_out { Step::Holding } else { Step::Copying },
             deadline: None,
             progress: Progress::default(),
             started_at: wall,
@@ -279,11 +269,7 @@ impl Tenants {
         // v2 nodes take revisions that the source does not have.
         let can_follow = old.plan.tenant.instance == plan.tenant.instance
             && !self.store(store).mirror.is_some_and(|mirror| mirror.is_v2);
-        self.jobs.put(Job {
-            step: Step::Finished(Outcome::Superseded),
-            updated_at: wall,
-            ..old
-        });
+        self.jobs.put(Job { step: Step::Finished(Outcome::Superseded), updated_at: wall, ..old });
         if !can_follow {
             self.delete(store);
             return self.add_store(copy);
@@ -335,11 +321,7 @@ impl Tenants {
         if revision > Revision::MAX_LOADED.max(copy.revision).get() {
             return Err(Refusal::Invalid("revision").into());
         }
-        let tenant = Tenant {
-            instance: job.id.0,
-            phase: Phase::Serving,
-            ..tenant.clone()
-        };
+        let tenant = Tenant { instance: job.id.0, phase: Phase::Serving, ..tenant.clone() };
         if let Some(replaced) = replaced {
             self.delete(replaced);
         }
@@ -399,10 +381,7 @@ impl Tenants {
                 _ => return false,
             };
             let planned = &job.plan.tenant;
-            let tenant = self
-                .stores
-                .get(&job.store)
-                .and_then(|(store, _)| store.tenant());
+            let tenant = self.stores.get(&job.store).and_then(|(store, _)| store.tenant());
             let namesakes = self.jobs.running();
             let namesakes = namesakes.filter(|other| other.plan.tenant.name == planned.name);
             tenant.is_some_and(|tenant| (tenant.id, tenant.phase) == (planned.id, phase))
@@ -424,11 +403,7 @@ fn copy_for(job: JobId, tenant: &Tenant) -> Tenant {
     (copy.instance, copy.phase) = (job.0, Phase::Filling(job));
     copy.limits = tenant.limits;
     // They are meant for the tenant's clients, and must not slow the worker.
-    copy.limits.set([
-        (Limit::Watches, 0),
-        (Limit::Connections, 0),
-        (Limit::LogBytesPerSecond, 0),
-    ]);
+    copy.limits.set([(Limit::Watches, 0), (Limit::Connections, 0), (Limit::LogBytesPerSecond, 0)]);
     copy
 }
 
@@ -445,9 +420,7 @@ fn new_copy_for(job: JobId, tenant: &Tenant) -> Tenant {
 }
 
 fn check_text(text: &str, field: &'static str) -> Result<(), Refusal> {
-    (text.len() <= MAX_TEXT_BYTES)
-        .then_some(())
-        .ok_or(Refusal::Invalid(field))
+    (text.len() <= MAX_TEXT_BYTES).then_some(()).ok_or(Refusal::Invalid(field))
 }
 
 /// Checks that `copy` may replace the `old` store of `tenant`. The commands of a mirror may
@@ -459,11 +432,9 @@ fn check_replacement(old: &Store, tenant: &Tenant, copy: &Store) -> Result<(), R
     }
     // Writes through several members can together exceed the limit on memory (IMPORT-2).
     let memory_bytes = copy.live_memory / crate::tenant::import::HEADROOM;
-    for (limit, count) in [
-        (Limit::Keys, keys),
-        (Limit::Leases, leases),
-        (Limit::MemoryBytes, memory_bytes),
-    ] {
+    for (limit, count) in
+        [(Limit::Keys, keys), (Limit::Leases, leases), (Limit::MemoryBytes, memory_bytes)]
+    {
         if count > tenant.limits.max(limit) {
             return Err(Refusal::Exceeds(limit, count));
         }
@@ -502,9 +473,7 @@ impl ReplicatedState {
     /// The deadlines of the jobs that have one.
     pub fn job_deadlines(&self) -> BTreeMap<JobId, ClusterTime> {
         let running = self.tenants.jobs.running();
-        running
-            .filter_map(|job| Some((job.id, job.deadline?)))
-            .collect()
+        running.filter_map(|job| Some((job.id, job.deadline?))).collect()
     }
 
     /// The existing stores that a change may affect: first the one whose time may start or stop,

@@ -174,12 +174,7 @@ impl Tenants {
                 self.jobs.check_idle(&tenant)?;
                 self.add_store(tenant);
             }
-            Change::Set {
-                id,
-                is_open,
-                is_suspended,
-                limits,
-            } => {
+            Change::Set { id, is_open, is_suspended, limits } => {
                 let (store, tenant) = self.find_unmoved(id)?;
                 // PHASE-2: the target of the move has copied the settings. But the operator must
                 // be able to lock clients out at any time, so a suspension cancels the move.
@@ -209,10 +204,7 @@ impl Tenants {
 /// The digest of a tenant's identity and settings.
 fn settings(store: &Store) -> u64 {
     let mut row = Vec::with_capacity(192);
-    store
-        .tenant
-        .iter()
-        .for_each(|tenant| tenant.encode(&mut row));
+    store.tenant.iter().for_each(|tenant| tenant.encode(&mut row));
     xxhash_rust::xxh3::xxh3_64(&row)
 }
 

@@ -59,9 +59,7 @@ impl Store {
 
     /// Gives all leases their full TTL again: clients cannot renew them while they are refused.
     pub(crate) fn restart_leases(&mut self) {
-        let logged = self
-            .lease_times()
-            .filter(|lease| lease.ends.is_some() && !lease.is_paused());
+        let logged = self.lease_times().filter(|lease| lease.ends.is_some() && !lease.is_paused());
         for lease in logged.collect::<Vec<_>>() {
             self.set_lease_end(lease.id, None);
         }

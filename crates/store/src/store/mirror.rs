@@ -34,15 +34,12 @@ impl Store {
 
     /// Refuses to read or end a mirror that lacks keys.
     pub(crate) fn check_complete(&self) -> Result<(), Refusal> {
-        self.incomplete_until()
-            .map_or(Ok(()), |revision| Err(Refusal::Incomplete(revision)))
+        self.incomplete_until().map_or(Ok(()), |revision| Err(Refusal::Incomplete(revision)))
     }
 
     /// The ids of the copied leases that do not expire yet (MIRROR-3).
     pub fn paused_leases(&self) -> impl Iterator<Item = i64> {
-        self.lease_times()
-            .filter(LeaseTime::is_paused)
-            .map(|lease| lease.id)
+        self.lease_times().filter(LeaseTime::is_paused).map(|lease| lease.id)
     }
 
     /// The number of copied v2 nodes that do not expire yet (MIRROR-3).

@@ -99,10 +99,7 @@ impl Tenant {
         out.bool(self.is_open);
         out.bool(self.is_suspended);
         self.phase.encode(out);
-        encode_limits(
-            &Limit::ALL.map(|limit| (limit, self.limits.get(limit))),
-            out,
-        );
+        encode_limits(&Limit::ALL.map(|limit| (limit, self.limits.get(limit))), out);
     }
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {

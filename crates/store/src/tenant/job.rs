@@ -223,11 +223,7 @@ impl Progress {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            activity: read.string()?,
-            done: read.u64()?,
-            total: read.u64()?,
-        })
+        Ok(Self { activity: read.string()?, done: read.u64()?, total: read.u64()? })
     }
 }
 
@@ -279,10 +275,7 @@ impl Action {
                 out.u64(revision.get());
                 tenant.encode(out);
             }
-            Self::Commit {
-                revision,
-                bump_revision,
-            } => {
+            Self::Commit { revision, bump_revision } => {
                 out.u8(4);
                 out.u64(revision.get());
                 out.u64(*bump_revision);
@@ -303,10 +296,7 @@ impl Action {
                 revision: read.revision()?,
                 tenant: Box::new(Tenant::decode(read)?),
             },
-            4 => Self::Commit {
-                revision: read.revision()?,
-                bump_revision: read.u64()?,
-            },
+            4 => Self::Commit { revision: read.revision()?, bump_revision: read.u64()? },
             5 => Self::Cancel,
             6 => Self::Expire,
             7 => Self::Serve,

@@ -6,10 +6,8 @@ use alloc::string::String;
 /// The limits whose default is the quota divided by a number, and their minimum. `apply` uses this
 /// table, so it is part of the log's format. Checkpoints copy the memory of the state, and a member
 /// keeps three of them.
-const FOLLOW_QUOTA: [(Limit, u64, u64); 2] = [
-    (Limit::MemoryBytes, 4, 16 << 20),
-    (Limit::LogBytesPerSecond, 1_024, 64 << 10),
-];
+const FOLLOW_QUOTA: [(Limit, u64, u64); 2] =
+    [(Limit::MemoryBytes, 4, 16 << 20), (Limit::LogBytesPerSecond, 1_024, 64 << 10)];
 
 /// A limit of a tenant. The number is its code in commands and rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -73,11 +71,9 @@ impl Limit {
             // three of them with 1,600 CRDs.
             Self::Connections => ("max-connections", 5_000, "close connections"),
             Self::MemoryBytes => ("memory-bytes", 512 << 20, "delete keys and directories"),
-            Self::LogBytesPerSecond => (
-                "log-bytes-per-second",
-                2 << 20,
-                "reduce the write rate, retry later",
-            ),
+            Self::LogBytesPerSecond => {
+                ("log-bytes-per-second", 2 << 20, "reduce the write rate, retry later")
+            }
         }
     }
 
@@ -149,17 +145,11 @@ mod tests {
             (&[(QuotaBytes, 8 << 30)][..], [2 << 30, 8 << 20]),
             (&[(QuotaBytes, 0)], [0, 0]),
             (&[(QuotaBytes, 1)], [16 << 20, 64 << 10]),
-            (
-                &[(MemoryBytes, 16 << 20), (QuotaBytes, 1 << 30)],
-                [16 << 20, 1 << 20],
-            ),
+            (&[(MemoryBytes, 16 << 20), (QuotaBytes, 1 << 30)], [16 << 20, 1 << 20]),
             (&[(QuotaBytes, 2 << 30)], [16 << 20, 2 << 20]),
         ] {
             limits.set(values.iter().copied());
-            assert_eq!(
-                [MemoryBytes, LogBytesPerSecond].map(|limit| limits.get(limit)),
-                expected
-            );
+            assert_eq!([MemoryBytes, LogBytesPerSecond].map(|limit| limits.get(limit)), expected);
         }
     }
 }

@@ -44,11 +44,7 @@ pub(crate) fn apply(
     let path = &request.path;
     let done = match &request.op {
         Op::Set { dir, write } => tree.set(path, *dir, write),
-        Op::Create {
-            dir,
-            in_order,
-            write,
-        } => tree.create(path, *dir, *in_order, write),
+        Op::Create { dir, in_order, write } => tree.create(path, *dir, *in_order, write),
         Op::Update { write } => tree.update(path, write),
         Op::CompareAndSwap { condition, write } => {
             tree.compare_and_swap(path, condition, write, values)?
@@ -152,11 +148,7 @@ pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Resul
     store.revision = store.revision.max(Revision::new(v2.index));
     for node in v2.nodes {
         let batch = &mut store.begin(first.wall, first.time, first.position);
-        let write = Write {
-            value: node.value,
-            ttl_s: node.ttl_s,
-            refresh: false,
-        };
+        let write = Write { value: node.value, ttl_s: node.ttl_s, refresh: false };
         let v2_event = V2Event::visible(Action::Set);
         Tree { store, batch }.make(&node.path, node.is_dir, &write, v2_event, None);
         store.finish(batch);
@@ -231,10 +223,7 @@ impl Tree<'_> {
             Err(Refusal::NotFound(_)) => {}
             Err(refusal) => return Err(refusal),
         }
-        let write = Write {
-            refresh: false,
-            ..write.clone()
-        };
+        let write = Write { refresh: false, ..write.clone() };
         self.make(path, dir, &write, V2Event::visible(Action::Create), None);
         Ok(())
     }
@@ -257,8 +246,7 @@ impl Tree<'_> {
             FileOrDir::Dir(image) => {
                 let (v2_event, times) = (event(write, Action::Update), image.times());
                 let deadline = self.deadline(write.ttl_s);
-                self.store
-                    .put_dir(self.batch, &key, v2_event, times, deadline);
+                self.store.put_dir(self.batch, &key, v2_event, times, deadline);
                 // If only keys implied the directory, it has just got its first entry (TREE-1).
                 self.make_ancestors(&key);
             }
@@ -290,8 +278,7 @@ impl Tree<'_> {
     ) -> Result<Result<(), Refusal>, ValueError> {
         Ok(self.expected(path, condition, values)?.map(|_| {
             let key = Key::from(path.as_bytes());
-            self.store
-                .delete_key(self.batch, &key, V2Event::visible(Action::CompareAndDelete));
+            self.store.delete_key(self.batch, &key, V2Event::visible(Action::CompareAndDelete));
         }))
     }
 
@@ -340,11 +327,9 @@ impl Tree<'_> {
         let (deadline, v2_event) = (self.deadline(node.ttl_s), V2Event::visible(Action::Set));
         if node.is_dir {
             if self.view().file(&key).is_some() {
-                self.store
-                    .delete_key(self.batch, &key, V2Event::covered(Action::Set));
+                self.store.delete_key(self.batch, &key, V2Event::covered(Action::Set));
             }
-            self.store
-                .put_dir(self.batch, &key, v2_event, (*create, *create), deadline);
+            self.store.put_dir(self.batch, &key, v2_event, (*create, *create), deadline);
         } else {
             let version = KeyVersion {
                 revision: self.batch.revision,
@@ -376,12 +361,10 @@ impl Tree<'_> {
         if dir {
             if old.is_some() {
                 // The directory replaces the file. Watchers get one event, that of the directory.
-                self.store
-                    .delete_key(self.batch, &key, V2Event::covered(v2_event.action));
+                self.store.delete_key(self.batch, &key, V2Event::covered(v2_event.action));
             }
             let revision = self.batch.revision;
-            self.store
-                .put_dir(self.batch, &key, v2_event, (revision, revision), deadline);
+            self.store.put_dir(self.batch, &key, v2_event, (revision, revision), deadline);
         } else {
             let value = self.value(write, old);
             let expiry = Expiry::from_deadline(deadline);
@@ -422,8 +405,7 @@ impl Tree<'_> {
         for ancestor in ancestors.drain(known..) {
             let v2_event = V2Event::covered(Action::Create);
             let path = Key::from(ancestor);
-            self.store
-                .put_dir(self.batch, &path, v2_event, (revision, revision), None);
+            self.store.put_dir(self.batch, &path, v2_event, (revision, revision), None);
         }
     }
 
@@ -433,17 +415,15 @@ impl Tree<'_> {
         let view = self.view();
         let keys: Vec<Key> = view.keys_below(path).map(|(key, _)| key.clone()).collect();
         for key in &keys {
-            self.store
-                .delete_key(self.batch, key, V2Event::covered(action));
+            self.store.delete_key(self.batch, key, V2Event::covered(action));
         }
         self.delete_dirs_below(path, action);
     }
 
     fn delete_dirs_below(&mut self, path: &[u8], action: Action) {
         let dirs = self.view().entries_below(path);
-        let dirs: Vec<_> = dirs
-            .map(|(key, dir)| (key.clone(), DirImage::of(dir).times()))
-            .collect();
+        let dirs: Vec<_> =
+            dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).times())).collect();
         let v2_event = V2Event::covered(action);
         for (key, times) in &dirs {
             self.store.delete_dir(self.batch, key, v2_event, *times);
@@ -503,8 +483,5 @@ impl Tree<'_> {
 }
 
 fn event(write: &Write, action: Action) -> V2Event {
-    V2Event {
-        refresh: write.refresh,
-        ..V2Event::visible(action)
-    }
+    V2Event { refresh: write.refresh, ..V2Event::visible(action) }
 }

@@ -79,9 +79,7 @@ impl Event {
         let before = View::new(store, revision.previous());
         let (node, previous) = match change.kind {
             KeyKind::Key => {
-                let version = store
-                    .version_written_at(key, revision)
-                    .expect("a change's version");
+                let version = store.version_written_at(key, revision).expect("a change's version");
                 let mut node = EventNode::of_file(key, version, values)?;
                 if version.count == 0 {
                     // A deletion has no value, which is not the same as an empty one.
@@ -97,9 +95,7 @@ impl Event {
                 // one.
                 node.modified = revision;
                 // If the directory replaced a file, the previous node is the file.
-                let replaced = store
-                    .version_written_at(key, revision)
-                    .and(before.file(key));
+                let replaced = store.version_written_at(key, revision).and(before.file(key));
                 let found = replaced.map(FileOrDir::File);
                 (node, found.or_else(|| before.dir(key).map(FileOrDir::Dir)))
             }
@@ -110,13 +106,7 @@ impl Event {
             (_, Some(FileOrDir::File(version))) => Some(EventNode::of_file(key, version, values)?),
             (_, Some(FileOrDir::Dir(image))) => Some(EventNode::of_dir(key, image)),
         };
-        Ok(Some(Self {
-            action: v2_event.action,
-            revision,
-            wall: change.wall,
-            node,
-            previous,
-        }))
+        Ok(Some(Self { action: v2_event.action, revision, wall: change.wall, node, previous }))
     }
 }
 
@@ -208,10 +198,7 @@ impl Watch {
             }
             // Advance before the match is returned, so that the next scan does not repeat it.
             *budget -= 1;
-            *position = Position {
-                revision: change.revision,
-                sub: change.sub + 1,
-            };
+            *position = Position { revision: change.revision, sub: change.sub + 1 };
             if self.matches(store, change) {
                 return Scan::Match(change);
             }
@@ -275,10 +262,7 @@ impl Watch {
         // What is left is a change above the watched path, or an unrelated one.
         path::below(watched, key).is_some()
             && removes_directory(store, change)
-            && (past
-                || View::new(store, change.revision.previous())
-                    .get(watched)
-                    .is_some())
+            && (past || View::new(store, change.revision.previous()).get(watched).is_some())
     }
 }
 
@@ -302,10 +286,7 @@ mod tests {
             path: Key::from(&b"/a"[..]),
             value: None,
             dir: false,
-            deadline: Some(Deadline {
-                at: ClusterTime(at),
-                expiration: UnixMs(expiration),
-            }),
+            deadline: Some(Deadline { at: ClusterTime(at), expiration: UnixMs(expiration) }),
             modified: Revision::ZERO,
             created: Revision::ZERO,
         };

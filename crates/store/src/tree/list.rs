@@ -65,12 +65,7 @@ pub enum Step<'a> {
 impl Lister {
     /// A walk below `path`, of all levels or only its children.
     pub fn new(path: &[u8], at: Revision, recursive: bool) -> Self {
-        Self {
-            at,
-            recursive,
-            open: Vec::from([Open::new(path)]),
-            entered: None,
-        }
+        Self { at, recursive, open: Vec::from([Open::new(path)]), entered: None }
     }
 
     /// Skips this child of the top directory, and all children before it.
@@ -98,10 +93,7 @@ impl Lister {
 
 impl Open {
     fn new(path: &[u8]) -> Self {
-        Self {
-            prefix: [path, b"/"].concat(),
-            last: Vec::new(),
-        }
+        Self { prefix: [path, b"/"].concat(), last: Vec::new() }
     }
 }
 
@@ -149,11 +141,7 @@ impl<'a> Walk<'_, 'a> {
             return Step::Open { path: child, found };
         }
         // The top directory was not opened by a step, so it is not closed by one.
-        if self.lister.open.is_empty() {
-            Step::End
-        } else {
-            Step::Close
-        }
+        if self.lister.open.is_empty() { Step::End } else { Step::Close }
     }
 
     /// The next child of a directory. Its name may be invalid in a path.
@@ -170,11 +158,7 @@ impl<'a> Walk<'_, 'a> {
             }
             // `name` is `last` or a prefix of it: skip this key, or everything below it.
             // A zero byte gives the next key. `0` is the byte after `/`, so it ends the keys below.
-            let past: &[u8] = if name.len() == relative.len() {
-                b"\0"
-            } else {
-                b"0"
-            };
+            let past: &[u8] = if name.len() == relative.len() { b"\0" } else { b"0" };
             from = [&prefix[..], name, past].concat();
         };
         let relative = &key[prefix.len()..];
@@ -182,9 +166,7 @@ impl<'a> Walk<'_, 'a> {
         // The key `a-b` comes before `a/c`, but the name `a` before `a-b`. So each prefix that is
         // followed by a byte below `/` may be an earlier directory that has not been found yet.
         // Only those that fit into a path are searched: a key may be far longer.
-        let end = name
-            .len()
-            .min((path::MAX_BYTES + 1).saturating_sub(prefix.len()));
+        let end = name.len().min((path::MAX_BYTES + 1).saturating_sub(prefix.len()));
         let earlier = (1..end).filter(|&at| name[at] < b'/' && name[..at] > last[..]);
         let mut implied = earlier.map(|at| &name[..at]).filter_map(|name| {
             self.examined += KEYS_PER_SEARCH;
@@ -233,10 +215,7 @@ impl<'a> Walk<'_, 'a> {
 }
 
 fn first_element(relative: &[u8]) -> &[u8] {
-    relative
-        .split(|&byte| byte == b'/')
-        .next()
-        .unwrap_or_default()
+    relative.split(|&byte| byte == b'/').next().unwrap_or_default()
 }
 
 /// An iterator over an ordered map. It is reused, because the next search usually starts a few
@@ -250,10 +229,7 @@ struct Near<'a, V> {
 
 impl<V> Default for Near<'_, V> {
     fn default() -> Self {
-        Self {
-            from: None,
-            range: Range::default().peekable(),
-        }
+        Self { from: None, range: Range::default().peekable() }
     }
 }
 
@@ -322,15 +298,7 @@ mod tests {
     #[test]
     fn children_are_sorted_by_name_and_not_by_key() {
         let mut store = Store::default();
-        for key in [
-            "/d/a-b",
-            "/d/a/c",
-            "/d/a",
-            "/d/a.b/x",
-            "/d/b",
-            "/d/b-/y",
-            "/d/ab/c/d",
-        ] {
+        for key in ["/d/a-b", "/d/a/c", "/d/a", "/d/a.b/x", "/d/b", "/d/b-/y", "/d/ab/c/d"] {
             put(&mut store, key);
         }
         let names = ["/d/a", "/d/a-b", "/d/a.b", "/d/ab", "/d/b", "/d/b-"];
@@ -356,9 +324,7 @@ mod tests {
     #[test]
     fn hidden_and_unclean_names_are_left_out() {
         let mut store = Store::default();
-        for key in [
-            "k", "/", "/_h", "/a//b", "/b/./c", "/c/_h/x", "/../x", "/e/",
-        ] {
+        for key in ["k", "/", "/_h", "/a//b", "/b/./c", "/c/_h/x", "/../x", "/e/"] {
             put(&mut store, key);
         }
         assert_eq!(listed(&store, "", true), ["/a", "/b", "/c", "/e"]);
@@ -374,11 +340,7 @@ mod tests {
             let mut model = BTreeSet::new();
             for _ in 0..draw.below(12) {
                 let elements: Vec<String> = (0..=draw.below(3))
-                    .map(|_| {
-                        (0..=draw.below(3))
-                            .map(|_| *draw.of(&['a', 'b', '-', '!']))
-                            .collect()
-                    })
+                    .map(|_| (0..=draw.below(3)).map(|_| *draw.of(&['a', 'b', '-', '!'])).collect())
                     .collect();
                 let key = std::format!("/{}", elements.join("/"));
                 let made = draw.below(3) == 0 && mkdir(&mut store, &key);
@@ -389,10 +351,8 @@ mod tests {
                     model.insert(elements[..=depth].to_vec());
                 }
             }
-            let expected: Vec<String> = model
-                .iter()
-                .map(|elements| std::format!("/{}", elements.join("/")))
-                .collect();
+            let expected: Vec<String> =
+                model.iter().map(|elements| std::format!("/{}", elements.join("/"))).collect();
             assert_eq!(listed(&store, "", true), expected);
         }
     }

@@ -31,10 +31,7 @@ pub(crate) struct Draw(pub(crate) u64);
 
 impl Draw {
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.0 >> 33) as usize % bound
     }
 
@@ -74,26 +71,17 @@ fn put_of(key: &str, value: &str) -> Put {
 }
 
 pub(crate) fn put(store: &mut Store, key: &str) {
-    apply_at(store, 0, Operation::Put(put_of(key, "")))
-        .result
-        .unwrap();
+    apply_at(store, 0, Operation::Put(put_of(key, ""))).result.unwrap();
 }
 
 /// Creates a directory, unless that is refused.
 pub(super) fn mkdir(store: &mut Store, path: &str) -> bool {
-    let op = Op::Set {
-        dir: true,
-        write: write("", None),
-    };
+    let op = Op::Set { dir: true, write: write("", None) };
     apply_at(store, 0, request(path, op)).result.is_ok()
 }
 
 fn write(value: &str, ttl_s: Option<u64>) -> Write {
-    Write {
-        value: Blob::new(Bytes::copy_from_slice(value.as_bytes())),
-        ttl_s,
-        refresh: false,
-    }
+    Write { value: Blob::new(Bytes::copy_from_slice(value.as_bytes())), ttl_s, refresh: false }
 }
 
 fn request(path: &str, op: Op) -> Operation {
@@ -102,10 +90,7 @@ fn request(path: &str, op: Op) -> Operation {
 }
 
 fn set_with_ttl(store: &mut Store, path: &str, dir: bool, ttl_s: u64) {
-    let op = Op::Set {
-        dir,
-        write: write("v", Some(ttl_s)),
-    };
+    let op = Op::Set { dir, write: write("v", Some(ttl_s)) };
     apply_at(store, 0, request(path, op)).result.unwrap();
 }
 
@@ -113,9 +98,7 @@ fn ended_since(store: &Store, from: Revision) -> Vec<String> {
     let changes = store.changes(from.next());
     let events = changes.filter_map(|change| Event::of(store, change, &NoLog).unwrap());
     let text = |path: &[u8]| String::from_utf8(path.to_vec()).unwrap();
-    events
-        .map(|event| format!("{} {}", event.revision, text(&event.node.path)))
-        .collect()
+    events.map(|event| format!("{} {}", event.revision, text(&event.node.path))).collect()
 }
 
 #[test]
@@ -149,11 +132,7 @@ fn a_listing_passes_each_deleted_key_once() {
     (0..1_000).for_each(|number| put(&mut store, &format!("/d/z{number}")));
     let range = KeyRange::from_parts("/d/z".into(), "/d0".into());
     let prev_kv = false;
-    apply_at(
-        &mut store,
-        0,
-        Operation::DeleteRange(DeleteRange { range, prev_kv }),
-    );
+    apply_at(&mut store, 0, Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let mut lister = Lister::new(b"/d", store.revision(), true);
     let (mut walk, mut steps) = (lister.resume(&store), 0);
     while !matches!(walk.step(), Step::End) {
@@ -186,44 +165,17 @@ fn expire_is_bounded_but_never_splits_a_directory() {
 
 #[test]
 fn requests_round_trip_and_truncated_ones_are_refused() {
-    let refresh = Write {
-        refresh: true,
-        ..write("", Some(5))
-    };
-    let condition = Condition {
-        value: Some(Bytes::from("old")),
-        index: 7,
-    };
+    let refresh = Write { refresh: true, ..write("", Some(5)) };
+    let condition = Condition { value: Some(Bytes::from("old")), index: 7 };
     for op in [
-        Op::Set {
-            dir: true,
-            write: refresh.clone(),
-        },
-        Op::Create {
-            dir: false,
-            in_order: true,
-            write: write("v", None),
-        },
+        Op::Set { dir: true, write: refresh.clone() },
+        Op::Create { dir: false, in_order: true, write: write("v", None) },
         Op::Update { write: refresh },
-        Op::CompareAndSwap {
-            condition: condition.clone(),
-            write: write("v", Some(0)),
-        },
-        Op::Delete {
-            dir: false,
-            recursive: true,
-        },
-        Op::CompareAndDelete {
-            condition: Condition {
-                value: None,
-                ..condition
-            },
-        },
+        Op::CompareAndSwap { condition: condition.clone(), write: write("v", Some(0)) },
+        Op::Delete { dir: false, recursive: true },
+        Op::CompareAndDelete { condition: Condition { value: None, ..condition } },
     ] {
-        let request = Request {
-            path: Path::parse(Bytes::from("/a/b")).unwrap(),
-            op,
-        };
+        let request = Request { path: Path::parse(Bytes::from("/a/b")).unwrap(), op };
         let operation = Operation::Tree(request.clone());
         let entry =
             Proposal::new(RequestId::default(), UnixMs(1), &operation).stamp(ClusterTime(2));
@@ -237,11 +189,7 @@ fn requests_round_trip_and_truncated_ones_are_refused() {
         request.encode(&mut bytes);
         for len in 0..bytes.len() {
             let mut read = Read::new(Bytes::copy_from_slice(&bytes[..len]));
-            assert!(
-                Request::decode(&mut read).is_err(),
-                "{len} of {}",
-                bytes.len()
-            );
+            assert!(Request::decode(&mut read).is_err(), "{len} of {}", bytes.len());
         }
     }
 }
@@ -288,42 +236,20 @@ pub(crate) fn random_operation(draw: &mut Draw) -> Operation {
     let value = *draw.of(&["", "x", "y"]);
     let ttl_s = *draw.of(&[None, None, None, Some(1), Some(3)]);
     let refresh = draw.below(6) == 0;
-    let write = Write {
-        refresh,
-        ..write(if refresh { "" } else { value }, ttl_s)
-    };
-    let condition = Condition {
-        value: Some(Bytes::from(*draw.of(&["x", "y"]))),
-        index: 0,
-    };
+    let write = Write { refresh, ..write(if refresh { "" } else { value }, ttl_s) };
+    let condition = Condition { value: Some(Bytes::from(*draw.of(&["x", "y"]))), index: 0 };
     let dir = draw.below(3) == 0;
     let end = format!("{path}0");
     let range = KeyRange::from_parts(path.clone().into(), end.into());
     match draw.below(13) {
         0..=2 => request(&path, Op::Set { dir, write }),
-        3 => request(
-            &path,
-            Op::Create {
-                dir,
-                in_order: draw.below(3) == 0,
-                write,
-            },
-        ),
+        3 => request(&path, Op::Create { dir, in_order: draw.below(3) == 0, write }),
         4 => request(&path, Op::Update { write }),
         5 => request(&path, Op::CompareAndSwap { condition, write }),
-        6 => request(
-            &path,
-            Op::Delete {
-                dir,
-                recursive: draw.below(2) == 0,
-            },
-        ),
+        6 => request(&path, Op::Delete { dir, recursive: draw.below(2) == 0 }),
         7 => request(&path, Op::CompareAndDelete { condition }),
         8 | 9 => Operation::Put(put_of(&path, value)),
-        10 => Operation::DeleteRange(DeleteRange {
-            range,
-            prev_kv: false,
-        }),
+        10 => Operation::DeleteRange(DeleteRange { range, prev_kv: false }),
         11 => Operation::Txn(alloc::boxed::Box::new(Txn {
             success: Vec::from([
                 TxnOp::Put(put_of("/t/x", value)),
@@ -349,9 +275,8 @@ fn past_revisions_and_their_events_never_change() {
             let is_tree = matches!(operation, Operation::Tree(_));
             let outcome = apply_at(&mut store, step * 100, operation);
             let new = store.changes(before.next());
-            let events: Vec<Event> = new
-                .filter_map(|change| Event::of(&store, change, &NoLog).unwrap())
-                .collect();
+            let events: Vec<Event> =
+                new.filter_map(|change| Event::of(&store, change, &NoLog).unwrap()).collect();
             if let (true, Ok(crate::Reply::Tree(reply))) = (is_tree, &outcome.result) {
                 assert_eq!(
                     events,
@@ -364,38 +289,22 @@ fn past_revisions_and_their_events_never_change() {
             seen.push((store.revision(), image(&store, store.revision())));
         }
         for (revision, expected) in &seen {
-            assert_eq!(
-                image(&store, *revision),
-                *expected,
-                "seed {seed} revision {revision}"
-            );
+            assert_eq!(image(&store, *revision), *expected, "seed {seed} revision {revision}");
         }
         let replayed = store.changes(Revision::FIRST);
-        let replayed: Vec<Event> = replayed
-            .filter_map(|change| Event::of(&store, change, &NoLog).unwrap())
-            .collect();
+        let replayed: Vec<Event> =
+            replayed.filter_map(|change| Event::of(&store, change, &NoLog).unwrap()).collect();
         assert_eq!(replayed, delivered, "seed {seed}");
 
         let compacted = Revision::new(store.revision().get() / 2);
-        apply_at(
-            &mut store,
-            20_000,
-            Operation::Compact {
-                revision: compacted.to_wire(),
-            },
-        );
+        apply_at(&mut store, 20_000, Operation::Compact { revision: compacted.to_wire() });
         while store.purge(7) {}
         for (revision, expected) in seen.iter().filter(|(revision, _)| *revision >= compacted) {
-            assert_eq!(
-                image(&store, *revision),
-                *expected,
-                "seed {seed} revision {revision}"
-            );
+            assert_eq!(image(&store, *revision), *expected, "seed {seed} revision {revision}");
         }
         let replayed = store.changes(compacted.next());
-        let replayed: Vec<Event> = replayed
-            .filter_map(|change| Event::of(&store, change, &NoLog).unwrap())
-            .collect();
+        let replayed: Vec<Event> =
+            replayed.filter_map(|change| Event::of(&store, change, &NoLog).unwrap()).collect();
         delivered.retain(|event| event.revision > compacted);
         assert_eq!(replayed, delivered, "seed {seed} after compaction");
     }

@@ -46,11 +46,7 @@ impl<'a> DirImage<'a> {
 
     /// For a directory without an entry, from the first key below it.
     pub(super) fn implied(first: &KeyVersion) -> Self {
-        Self {
-            created: first.create,
-            modified: first.create,
-            deadline: None,
-        }
+        Self { created: first.create, modified: first.create, deadline: None }
     }
 
     /// The revisions of its creation and of its last change.
@@ -80,19 +76,13 @@ impl<'a> View<'a> {
         // The root always exists, and has no entry.
         if path.is_empty() {
             let zero = Revision::ZERO;
-            return Some(DirImage {
-                created: zero,
-                modified: zero,
-                deadline: None,
-            });
+            return Some(DirImage { created: zero, modified: zero, deadline: None });
         }
         if let Some(entry) = self.entry(path) {
             return Some(DirImage::of(entry));
         }
         // v3 writes no directory entries, so a directory also exists if any key is below it.
-        self.keys_below(path)
-            .next()
-            .map(|(_, first)| DirImage::implied(first))
+        self.keys_below(path).next().map(|(_, first)| DirImage::implied(first))
     }
 
     /// Whether a directory above `path` has a deadline.
@@ -104,9 +94,7 @@ impl<'a> View<'a> {
 
     /// The node at a path. A file takes precedence over a directory.
     pub fn get(&self, path: &[u8]) -> Option<FileOrDir<'a>> {
-        self.file(path)
-            .map(FileOrDir::File)
-            .or_else(|| self.dir(path).map(FileOrDir::Dir))
+        self.file(path).map(FileOrDir::File).or_else(|| self.dir(path).map(FileOrDir::Dir))
     }
 
     /// The node at a path, or why there is none.
@@ -130,11 +118,7 @@ impl<'a> View<'a> {
             let rest = found.and_then(|key| key.strip_prefix(ancestor));
             if !rest.is_some_and(|rest| rest.starts_with(b"/")) && self.entry(ancestor).is_none() {
                 let first = self.keys_below(ancestor).next();
-                found = Some(
-                    first
-                        .ok_or_else(|| Refusal::NotFound(Key::from(ancestor)))?
-                        .0,
-                );
+                found = Some(first.ok_or_else(|| Refusal::NotFound(Key::from(ancestor)))?.0);
             }
         }
         Err(Refusal::NotFound(Key::from(path)))

@@ -32,10 +32,7 @@ fn golden(name: &str) -> Vec<(String, Bytes)> {
     let lines = text.lines().map(|line| {
         let (name, hex) = line.rsplit_once(": ").expect("a name and hex");
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
-        (
-            name.to_owned(),
-            (0..hex.len()).step_by(2).map(byte).collect(),
-        )
+        (name.to_owned(), (0..hex.len()).step_by(2).map(byte).collect())
     });
     lines.collect()
 }
@@ -46,12 +43,7 @@ fn variants(bytes: &[u8]) -> Vec<Bytes> {
     for number in EXTREMES {
         let (fixed, mut varint) = (number.to_le_bytes(), Vec::new());
         varint.varint(number);
-        for (new, old_len) in [
-            (&fixed[..], 8),
-            (&fixed[..4], 4),
-            (&varint, 1),
-            (&varint, 2),
-        ] {
+        for (new, old_len) in [(&fixed[..], 8), (&fixed[..4], 4), (&varint, 1), (&varint, 2)] {
             let replace = |at| [&bytes[..at], new, &bytes[at + old_len..]].concat().into();
             variants.extend((0..(bytes.len() + 1).saturating_sub(old_len)).map(replace));
         }
@@ -82,11 +74,7 @@ fn ordinary_world() -> World {
 fn mirror_at(revision: u64) -> World {
     let mut world = World::default();
     let (source, complete_at) = (1, Revision::FIRST);
-    let begin = mirror::Change::Begin {
-        source,
-        complete_at,
-        attempt: 0,
-    };
+    let begin = mirror::Change::Begin { source, complete_at, attempt: 0 };
     let write = mirror::Change::Write(mirror::Batch {
         after: Revision::FIRST,
         revision: Revision::new(revision),
@@ -95,10 +83,7 @@ fn mirror_at(revision: u64) -> World {
         writes: Vec::new(),
     });
     for change in [begin, write] {
-        world
-            .apply(&Operation::Mirror(change))
-            .result
-            .expect("no refusal");
+        world.apply(&Operation::Mirror(change)).result.expect("no refusal");
     }
     world
 }
@@ -107,11 +92,7 @@ fn mirror_at(revision: u64) -> World {
 fn keep_working(world: &mut World) {
     let (revision, v2) = (world.store().revision(), mirror::V2Tree::default());
     let attempt = world.store().mirror().map_or(0, |mirror| mirror.attempt);
-    let end = Operation::Mirror(mirror::Change::End {
-        revision,
-        v2,
-        attempt,
-    });
+    let end = Operation::Mirror(mirror::Change::End { revision, v2, attempt });
     let name = "new role".to_owned();
     let (range, prev_kv) = (KeyRange::from_parts("".into(), "\0".into()), false);
     let mut operations = vec![end, put("key"), put("key"), put("key"), Operation::Expire];
@@ -125,12 +106,8 @@ fn keep_working(world: &mut World) {
         assert!(change.sub < u32::MAX, "no position follows {change:?}");
     }
     for operation in operations {
-        let proposal = Proposal::requested_by(
-            &Requester::Member,
-            RequestId::default(),
-            UnixMs(0),
-            &operation,
-        );
+        let proposal =
+            Proposal::requested_by(&Requester::Member, RequestId::default(), UnixMs(0), &operation);
         apply(world, &proposal.stamp(ClusterTime(u64::MAX)));
     }
     while world.state.purge(100) {}
@@ -142,9 +119,7 @@ fn apply(world: &mut World, entry: &Bytes) -> bool {
         return false;
     };
     let position = world.log.append(entry);
-    world
-        .store()
-        .cost(&command.operation, quorate_store::CostLimits::TENANT);
+    world.store().cost(&command.operation, quorate_store::CostLimits::TENANT);
     let outcome = world.state.apply(command, position, &world.log);
     outcome.is_ok_and(|outcome| outcome.result.is_ok())
 }

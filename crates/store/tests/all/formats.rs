@@ -25,11 +25,7 @@ use quorate_store::{
 use crate::support::{World, everything, load, rows};
 use users::user_changes;
 
-const ID: RequestId = RequestId {
-    member: 1,
-    incarnation: 2,
-    counter: 3,
-};
+const ID: RequestId = RequestId { member: 1, incarnation: 2, counter: 3 };
 const WALL: UnixMs = UnixMs(1_800_000_000_000);
 const TIME: ClusterTime = ClusterTime(60_000);
 
@@ -46,27 +42,12 @@ fn command_encoding_is_stable() {
     newer.extend(changes.map(|(name, change)| (name, Operation::Auth(change))));
     commands_are(Golden::open("golden_v2/commands"), newer);
     let mut newest = mirror_bodies();
-    newest.push((
-        "renew leases",
-        Operation::LeaseRenewBatch { ids: vec![7, id] },
-    ));
+    newest.push(("renew leases", Operation::LeaseRenewBatch { ids: vec![7, id] }));
     commands_are(Golden::open("golden_v3/commands"), newest);
     let (name, peer_urls) = ("q-0".to_owned(), vec!["https://a:2380".to_owned()]);
     let changes = [
-        (
-            "announce",
-            MemberChange::Announce {
-                peer_urls: peer_urls.clone(),
-            },
-        ),
-        (
-            "join",
-            MemberChange::Join {
-                is_replica: false,
-                name,
-                peer_urls,
-            },
-        ),
+        ("announce", MemberChange::Announce { peer_urls: peer_urls.clone() }),
+        ("join", MemberChange::Join { is_replica: false, name, peer_urls }),
         ("resize", MemberChange::Resize { voters: 5 }),
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Member { id: 9, change }));
@@ -89,22 +70,9 @@ fn commands_and_rows_of_tenants_are_stable() {
         tenant.limits.set([(Limit::Connections, 1_000)]);
         tenant
     };
-    let job = |id, action| Change::Job {
-        id: JobId(id),
-        action,
-    };
-    let start = |kind, tenant| {
-        Action::Start(Box::new(Plan {
-            kind,
-            tenant,
-            command: "c".into(),
-        }))
-    };
-    let progress = Progress {
-        activity: "keys".into(),
-        done: 1,
-        total: 2,
-    };
+    let job = |id, action| Change::Job { id: JobId(id), action };
+    let start = |kind, tenant| Action::Start(Box::new(Plan { kind, tenant, command: "c".into() }));
+    let progress = Progress { activity: "keys".into(), done: 1, total: 2 };
     let (revision, tenant) = (Revision::FIRST, Box::new(new_tenant(8, "b")));
     let move_out = start(Kind::MoveOut, new_tenant(7, "a"));
     let changes = [
@@ -113,21 +81,9 @@ fn commands_and_rows_of_tenants_are_stable() {
         ("delete", Change::Delete { id: 8 }),
         ("start a move out", job(9, move_out)),
         ("renew", job(9, Action::Renew(progress))),
-        (
-            "commit",
-            job(
-                9,
-                Action::Commit {
-                    revision,
-                    bump_revision: 5,
-                },
-            ),
-        ),
+        ("commit", job(9, Action::Commit { revision, bump_revision: 5 })),
         ("acknowledge", job(9, Action::Acknowledge)),
-        (
-            "start a move in",
-            job(10, start(Kind::MoveIn, new_tenant(8, "b"))),
-        ),
+        ("start a move in", job(10, start(Kind::MoveIn, new_tenant(8, "b")))),
         ("prepare", job(10, Action::Prepare { revision, tenant })),
         ("serve", job(10, Action::Serve)),
         ("abort", job(10, Action::Abort)),
@@ -171,10 +127,7 @@ fn commands_are(mut golden: Golden, operations: Vec<(&'static str, Operation)>) 
         for operation in [&mut operation, &mut command.operation] {
             for_each_blob(operation, &mut |blob| blob.at = 0);
         }
-        assert_eq!(
-            command.operation, operation,
-            "{name} is read back as it was"
-        );
+        assert_eq!(command.operation, operation, "{name} is read back as it was");
         assert_eq!(entry, stored, "{name} is written as it was");
     }
     golden.close();
@@ -265,12 +218,7 @@ impl Golden {
             (name.to_owned(), hex.to_owned())
         });
         let lines: BTreeMap<_, _> = lines.collect();
-        Self {
-            path,
-            unseen: lines.len(),
-            lines,
-            added: String::new(),
-        }
+        Self { path, unseen: lines.len(), lines, added: String::new() }
     }
 
     /// The stored bytes of that name.
@@ -320,10 +268,7 @@ fn for_each_blob(operation: &mut Operation, act: &mut dyn FnMut(&mut Blob)) {
             writes.for_each(|write| act(&mut write.node.value));
         }
         Operation::Mirror(mirror::Change::Write(batch)) => {
-            batch
-                .writes
-                .iter_mut()
-                .for_each(|write| act(&mut write.value));
+            batch.writes.iter_mut().for_each(|write| act(&mut write.value));
         }
         _ => {}
     }
@@ -360,25 +305,15 @@ fn request(path: &str, op: tree::Op) -> Operation {
 }
 
 fn write(value: &str, ttl_s: Option<u64>, refresh: bool) -> tree::Write {
-    tree::Write {
-        value: Blob::new(text(value)),
-        ttl_s,
-        refresh,
-    }
+    tree::Write { value: Blob::new(text(value)), ttl_s, refresh }
 }
 
 fn condition(value: Option<&str>, index: u64) -> tree::Condition {
-    tree::Condition {
-        value: value.map(text),
-        index,
-    }
+    tree::Condition { value: value.map(text), index }
 }
 
 fn delete(start: &str, end: &str) -> DeleteRange {
-    DeleteRange {
-        range: KeyRange::from_parts(text(start), text(end)),
-        prev_kv: true,
-    }
+    DeleteRange { range: KeyRange::from_parts(text(start), text(end)), prev_kv: true }
 }
 
 fn alarm(kind: AlarmKind, raise: bool, by: AlarmBy) -> Operation {
@@ -406,9 +341,8 @@ fn row_of_a_lease_with_a_logged_end_is_stable() {
     let leases = vec![(id, ClusterTime(0x1234))];
     world.apply(&Operation::LeaseEnds { leases });
     let rows = rows(&world.state, 1);
-    let row: &[u8] = &[
-        2, 7, 0, 0, 0, 0, 0, 0, 0, 60, 0, 0, 0, 0, 0, 0, 0, 0x34, 0x12, 0, 0, 0, 0, 0, 0,
-    ];
+    let row: &[u8] =
+        &[2, 7, 0, 0, 0, 0, 0, 0, 0, 60, 0, 0, 0, 0, 0, 0, 0, 0x34, 0x12, 0, 0, 0, 0, 0, 0];
     assert_eq!(&rows[1][..], row);
     let loaded = load(&rows).expect("rows");
     assert_eq!(loaded.default_store().leases(), world.store().leases());
@@ -429,21 +363,11 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ),
         (
             "put that keeps",
-            Operation::Put(Put {
-                ignore_value: true,
-                ignore_lease: true,
-                ..put("key", "")
-            }),
+            Operation::Put(Put { ignore_value: true, ignore_lease: true, ..put("key", "") }),
         ),
         ("delete of a key", Operation::DeleteRange(delete("key", ""))),
-        (
-            "delete of a range",
-            Operation::DeleteRange(delete("a", "b")),
-        ),
-        (
-            "delete from a key on",
-            Operation::DeleteRange(delete("a", "\0")),
-        ),
+        ("delete of a range", Operation::DeleteRange(delete("a", "b"))),
+        ("delete from a key on", Operation::DeleteRange(delete("a", "\0"))),
         ("empty txn", Operation::Txn(Box::default())),
         ("txn", Operation::Txn(Box::new(txn()))),
         ("compact", Operation::Compact { revision: 77 }),
@@ -451,14 +375,8 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("revoke", Operation::LeaseRevoke { id: -7 }),
         ("expire", Operation::Expire),
         ("tick", Operation::Tick),
-        (
-            "raise an alarm",
-            alarm(AlarmKind::NoSpace, true, AlarmBy::Member),
-        ),
-        (
-            "clear an alarm",
-            alarm(AlarmKind::Corrupt, false, AlarmBy::Client),
-        ),
+        ("raise an alarm", alarm(AlarmKind::NoSpace, true, AlarmBy::Member)),
+        ("clear an alarm", alarm(AlarmKind::Corrupt, false, AlarmBy::Client)),
     ];
     all.extend(member_changes().map(|(name, change)| {
         let id = 0x8e9e_05c5_2164_694d;
@@ -489,11 +407,7 @@ fn mirror_bodies() -> Vec<(&'static str, Operation)> {
         value: Blob::new(Bytes::new()),
         ..write.clone()
     };
-    let begin = Change::Begin {
-        source: 0xcdf8_1818_e3a3_5c2b,
-        complete_at: revision,
-        attempt: 0,
-    };
+    let begin = Change::Begin { source: 0xcdf8_1818_e3a3_5c2b, complete_at: revision, attempt: 0 };
     let batch = Batch {
         after: Revision::new(2),
         revision,
@@ -524,39 +438,16 @@ fn mirror_bodies() -> Vec<(&'static str, Operation)> {
         ("begin a mirror", begin),
         ("write to a mirror", Change::Write(batch)),
         ("leases of a mirror", Change::Leases(vec![(7, 60), (-7, 5)])),
-        (
-            "end a mirror",
-            Change::End {
-                revision,
-                v2,
-                attempt: 0,
-            },
-        ),
+        ("end a mirror", Change::End { revision, v2, attempt: 0 }),
         ("freeze a mirror", Change::Freeze),
         ("users of a mirror", Change::Users(auth.into())),
         ("write v2 nodes to a mirror", Change::WriteV2(v2_batch)),
-        (
-            "begin an attempt",
-            Change::Begin {
-                source: 7,
-                complete_at: revision,
-                attempt: 2,
-            },
-        ),
-        (
-            "end an attempt",
-            Change::End {
-                revision,
-                v2: V2Tree::default(),
-                attempt: 2,
-            },
-        ),
+        ("begin an attempt", Change::Begin { source: 7, complete_at: revision, attempt: 2 }),
+        ("end an attempt", Change::End { revision, v2: V2Tree::default(), attempt: 2 }),
         ("resume expiry", Change::ResumeExpiry),
     ];
     let changes = changes.into_iter();
-    changes
-        .map(|(name, change)| (name, Operation::Mirror(change)))
-        .collect()
+    changes.map(|(name, change)| (name, Operation::Mirror(change))).collect()
 }
 
 #[test]
@@ -585,12 +476,7 @@ fn member_changes() -> [(&'static str, MemberChange); 6] {
             },
         ),
         ("remove a member", MemberChange::Remove),
-        (
-            "update a member",
-            MemberChange::Update {
-                peer_urls: urls("http://localhost:2380"),
-            },
-        ),
+        ("update a member", MemberChange::Update { peer_urls: urls("http://localhost:2380") }),
         ("promote a member", MemberChange::Promote),
         ("go on alone", MemberChange::Alone),
         (
@@ -611,75 +497,30 @@ fn tree_bodies() -> Vec<(&'static str, Operation)> {
     use tree::Op::{CompareAndDelete, CompareAndSwap, Create, Delete, Set, Update};
     let write_once = write("value", Some(5), false);
     vec![
-        (
-            "v2 set",
-            request(
-                "/a/b",
-                Set {
-                    dir: false,
-                    write: write_once.clone(),
-                },
-            ),
-        ),
+        ("v2 set", request("/a/b", Set { dir: false, write: write_once.clone() })),
         (
             "v2 create in order",
-            request(
-                "",
-                Create {
-                    dir: true,
-                    in_order: true,
-                    write: write("", None, false),
-                },
-            ),
+            request("", Create { dir: true, in_order: true, write: write("", None, false) }),
         ),
-        (
-            "v2 refresh",
-            request(
-                "/a",
-                Update {
-                    write: write("", Some(u64::MAX), true),
-                },
-            ),
-        ),
+        ("v2 refresh", request("/a", Update { write: write("", Some(u64::MAX), true) })),
         (
             "v2 compare and swap",
             request(
                 "/a",
-                CompareAndSwap {
-                    condition: condition(Some("old"), 9),
-                    write: write_once,
-                },
+                CompareAndSwap { condition: condition(Some("old"), 9), write: write_once },
             ),
         ),
-        (
-            "v2 delete",
-            request(
-                "/a",
-                Delete {
-                    dir: true,
-                    recursive: false,
-                },
-            ),
-        ),
+        ("v2 delete", request("/a", Delete { dir: true, recursive: false })),
         (
             "v2 compare and delete",
-            request(
-                "/a",
-                CompareAndDelete {
-                    condition: condition(None, 9),
-                },
-            ),
+            request("/a", CompareAndDelete { condition: condition(None, 9) }),
         ),
     ]
 }
 
 fn txn() -> Txn {
     let key = || KeyRange::point(text("key"));
-    let compare = |relation, operand| Compare {
-        range: key(),
-        relation,
-        operand,
-    };
+    let compare = |relation, operand| Compare { range: key(), relation, operand };
     let range = |target, descending| {
         Op::Range(Range {
             sort: Sort { target, descending },
@@ -697,10 +538,8 @@ fn txn() -> Txn {
         count_only: true,
         ..Range::all(KeyRange::from_parts(text("a"), text("b")))
     });
-    let inner = Txn {
-        failure: vec![Op::Put(put("nested", "value in a txn in a txn"))],
-        ..Txn::default()
-    };
+    let inner =
+        Txn { failure: vec![Op::Put(put("nested", "value in a txn in a txn"))], ..Txn::default() };
     Txn {
         compare: vec![
             compare(Relation::Equal, Operand::Version(1)),
@@ -726,14 +565,8 @@ fn txn() -> Txn {
 fn lived() -> World {
     let mut world = World::default();
     world.time = TIME;
-    let set = |value, ttl_s| tree::Op::Set {
-        dir: false,
-        write: write(value, ttl_s, false),
-    };
-    let mkdir = |ttl_s| tree::Op::Set {
-        dir: true,
-        write: write("", ttl_s, false),
-    };
+    let set = |value, ttl_s| tree::Op::Set { dir: false, write: write(value, ttl_s, false) };
+    let mkdir = |ttl_s| tree::Op::Set { dir: true, write: write("", ttl_s, false) };
     let mut done: Vec<Operation> = operations()
         .into_iter()
         .filter(|(name, _)| matches!(*name, "add a member" | "publish" | "grant"))
@@ -752,19 +585,11 @@ fn lived() -> World {
         Operation::DeleteRange(delete("gone", "")),
         Operation::Put(put("a", "value of more bytes than the index takes")),
         Operation::Compact { revision: 5 },
-        Operation::Put(Put {
-            lease: 7,
-            ..put("leased", "")
-        }),
+        Operation::Put(Put { lease: 7, ..put("leased", "") }),
         Operation::Put(put("gone", "again")),
         Operation::DeleteRange(delete("gone", "")),
         request("/d/f", set("v", Some(5))),
-        request(
-            "/d/f",
-            tree::Op::Update {
-                write: write("", Some(6), true),
-            },
-        ),
+        request("/d/f", tree::Op::Update { write: write("", Some(6), true) }),
         request(
             "/d/f",
             tree::Op::CompareAndSwap {
@@ -772,21 +597,10 @@ fn lived() -> World {
                 write: write("w", None, false),
             },
         ),
-        request(
-            "/d/f",
-            tree::Op::CompareAndDelete {
-                condition: condition(Some("w"), 0),
-            },
-        ),
+        request("/d/f", tree::Op::CompareAndDelete { condition: condition(Some("w"), 0) }),
         request("/d/ttl", mkdir(Some(5))),
         request("/e", mkdir(None)),
-        request(
-            "/e",
-            tree::Op::Delete {
-                dir: true,
-                recursive: true,
-            },
-        ),
+        request("/e", tree::Op::Delete { dir: true, recursive: true }),
         request("/short", set("v", Some(1))),
         request("/long", set("v", Some(1000))),
     ]);

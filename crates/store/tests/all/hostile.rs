@@ -47,11 +47,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
     }
     for path in ["/d/e", "/d/f", "/g"] {
         let path = tree::Path::parse(Bytes::from_static(path.as_bytes())).expect("a path");
-        let write = tree::Write {
-            value: Blob::new(Bytes::new()),
-            ttl_s: Some(5),
-            refresh: false,
-        };
+        let write = tree::Write { value: Blob::new(Bytes::new()), ttl_s: Some(5), refresh: false };
         let op = tree::Op::Set { dir: true, write };
         let entry = world.append(&Operation::Tree(tree::Request { path, op }));
         crate::support::apply(&mut world.state, &entry, &world.log);
@@ -94,9 +90,7 @@ fn damage(rng: &mut Rng, bytes: &[u8]) -> Bytes {
             3 => {
                 let large = rng.pick(&[0, 1, 33, 0x7fff_ffff, u32::MAX]);
                 let there = bytes.iter_mut().skip(at);
-                there
-                    .zip(large.to_le_bytes())
-                    .for_each(|(old, new)| *old = new);
+                there.zip(large.to_le_bytes()).for_each(|(old, new)| *old = new);
             }
             4 => {
                 bytes.get_mut(at).into_iter().for_each(|byte| *byte = 0);
@@ -152,9 +146,7 @@ fn rows_are_loaded_or_refused() {
         let valid = &rows[rng.below(rows.len() as u64) as usize];
         let bytes = match case % 4 {
             0 => noise(&mut rng),
-            1 => [&[1 + case as u8 % 5], &noise(&mut rng)[..]]
-                .concat()
-                .into(),
+            1 => [&[1 + case as u8 % 5], &noise(&mut rng)[..]].concat().into(),
             _ => damage(&mut rng, valid),
         };
         let mut loader = Loader::default();
@@ -200,18 +192,12 @@ fn use_up(mut world: World) {
         Operation::Put(put("a")),
         Operation::Tree(tree::Request {
             path: tree::Path::parse(Bytes::from_static(b"/d")).expect("a path"),
-            op: tree::Op::Delete {
-                dir: true,
-                recursive: true,
-            },
+            op: tree::Op::Delete { dir: true, recursive: true },
         }),
     ];
     operations.extend(leases.into_iter().map(|id| Operation::LeaseRevoke { id }));
     operations.push(Operation::Expire);
-    operations.push(Operation::DeleteRange(DeleteRange {
-        range: all(),
-        prev_kv: false,
-    }));
+    operations.push(Operation::DeleteRange(DeleteRange { range: all(), prev_kv: false }));
     for operation in &operations {
         let (position, entry) = world.append(operation);
         let command = Command::decode(&entry).expect("a command");
@@ -219,19 +205,10 @@ fn use_up(mut world: World) {
         let _ = world.state.apply(command, position, &world.log);
     }
     let again = load(&rows(&world.state, 3)).expect("a walk's rows");
-    assert_eq!(
-        again.default_store().live_bytes() > 0,
-        again.default_store().key_count() > 0
-    );
+    assert_eq!(again.default_store().live_bytes() > 0, again.default_store().key_count() > 0);
     compact(&mut world);
     while world.state.purge(1) {}
-    assert_eq!(
-        world
-            .store()
-            .changes(world.store().revision().next())
-            .count(),
-        0
-    );
+    assert_eq!(world.store().changes(world.store().revision().next()).count(), 0);
 }
 
 fn compact(world: &mut World) {
@@ -301,14 +278,8 @@ fn corrupt_values_are_never_returned() {
     let mut sorted = Range::all(all());
     sorted.sort.target = SortTarget::Value;
     let needs_it = [
-        Operation::Put(Put {
-            prev_kv: true,
-            ..put("k")
-        }),
-        Operation::DeleteRange(DeleteRange {
-            range: all(),
-            prev_kv: true,
-        }),
+        Operation::Put(Put { prev_kv: true, ..put("k") }),
+        Operation::DeleteRange(DeleteRange { range: all(), prev_kv: true }),
         Operation::Txn(Box::new(Txn {
             compare: vec![Compare {
                 range: all(),
@@ -330,10 +301,7 @@ fn corrupt_values_are_never_returned() {
             let command = Command::decode(&entry).expect("a command");
             let mut store = world.reloaded(1);
             let refused = store.apply(command, position, &corrupt);
-            assert!(
-                matches!(refused, Err(ValueError::Corrupt(_))),
-                "{operation:?}"
-            );
+            assert!(matches!(refused, Err(ValueError::Corrupt(_))), "{operation:?}");
             let refused = world.store().range(&sorted, &corrupt).map(drop);
             assert!(matches!(refused, Err(ReadError::Value(_))), "{refused:?}");
         }

@@ -57,14 +57,9 @@ impl Target {
         let id = RequestId::default();
         let proposal = Proposal::for_store(store, requester, id, UnixMs(1), operation);
         let entry = proposal.stamp(ClusterTime(0));
-        let (command, position) = (
-            Command::decode(&entry).expect("the test is valid"),
-            self.log.append(&entry),
-        );
-        let outcome = self
-            .state
-            .apply(command, position, &self.log)
-            .expect("the test is valid");
+        let (command, position) =
+            (Command::decode(&entry).expect("the test is valid"), self.log.append(&entry));
+        let outcome = self.state.apply(command, position, &self.log).expect("the test is valid");
         match outcome.result {
             Ok(_) => Ok(()),
             Err(quorate_store::Refusal::Tenant(refusal)) => Err(refusal),
@@ -116,18 +111,10 @@ impl Target {
         let writes = nodes.into_iter().map(|node| {
             revision = revision.next();
             let create = Revision::new(u64::from(!is_deletion));
-            V2Write {
-                revision,
-                create,
-                node,
-            }
+            V2Write { revision, create, node }
         });
         let writes = writes.collect();
-        self.copy(Change::WriteV2(V2Batch {
-            after,
-            revision,
-            writes,
-        }))
+        self.copy(Change::WriteV2(V2Batch { after, revision, writes }))
     }
 
     fn end(&mut self, index: u64, nodes: Vec<V2Node>) -> Result<(), Refusal> {
@@ -140,11 +127,7 @@ impl Target {
 }
 
 fn begin() -> Change {
-    Change::Begin {
-        source: 9,
-        complete_at: Revision::FIRST,
-        attempt: 1,
-    }
+    Change::Begin { source: 9, complete_at: Revision::FIRST, attempt: 1 }
 }
 
 fn keys(numbers: Range<u64>) -> impl Iterator<Item = String> {
@@ -205,10 +188,7 @@ fn an_expensive_hash_is_refused_in_a_copy_and_from_a_client() {
         assert_eq!(Target::mirror(&[]).copy(copy), expected, "{hash}");
 
         let (mut target, name) = (Target::new(&[]), "slow".to_owned());
-        let add = auth::Change::AddUser {
-            name: name.clone(),
-            password: Some(String::new()),
-        };
+        let add = auth::Change::AddUser { name: name.clone(), password: Some(String::new()) };
         target.request(add).unwrap();
         let password = hash;
         let result = target.request(auth::Change::SetPassword { name, password });
@@ -222,21 +202,9 @@ fn copied_users_need_names_valid_ranges_and_a_root() {
     let empty_range = Refusal::EmptyRange("\"r\"".into());
     for (roles, members, expected) in [
         // v2 can grant the empty prefix, and keeps the names of deleted roles.
-        (
-            vec![role("r", "", "\0")],
-            vec![root(), user("u", "", &["gone"])],
-            Ok(()),
-        ),
-        (
-            vec![],
-            vec![root(), user("", "", &[])],
-            Err(Refusal::EmptyName),
-        ),
-        (
-            vec![role("", "a", "")],
-            vec![root()],
-            Err(Refusal::EmptyName),
-        ),
+        (vec![role("r", "", "\0")], vec![root(), user("u", "", &["gone"])], Ok(())),
+        (vec![], vec![root(), user("", "", &[])], Err(Refusal::EmptyName)),
+        (vec![role("", "a", "")], vec![root()], Err(Refusal::EmptyName)),
         (vec![role("r", "b", "a")], vec![root()], Err(empty_range)),
         (vec![], vec![user("u", "", &["root"])], Err(Refusal::NoRoot)),
         (vec![], vec![user("root", "", &[])], Err(Refusal::NoRoot)),
@@ -289,17 +257,14 @@ fn copied_keys_and_values_are_limited_in_length() {
     }
     let long_value = Refusal::LongValue("\"k\\n\"".into());
     let bytes = Bytes::from(vec![0; MAX_VALUE_BYTES + 1]);
-    for (value, expected) in [
-        (bytes.slice(1..), Ok(())),
-        (bytes, Err(tenant::Refusal::Import(long_value).into())),
-    ] {
+    for (value, expected) in
+        [(bytes.slice(1..), Ok(())), (bytes, Err(tenant::Refusal::Import(long_value).into()))]
+    {
         let mut batch = target.batch(["k\n".into()], 1, 0);
         batch.writes[0].value = Blob::new(value);
         let operation = Operation::Mirror(Change::Write(batch));
-        let result = target
-            .store()
-            .admit(&Requester::Member, &operation, CostLimits::WIDE)
-            .map(drop);
+        let result =
+            target.store().admit(&Requester::Member, &operation, CostLimits::WIDE).map(drop);
         assert_eq!(result, expected);
     }
 }
@@ -327,11 +292,7 @@ fn a_copy_leaves_revisions_for_later_restores() {
     let mut batch = target.batch([], 1, 0);
     batch.revision = max;
     assert_eq!(target.copy(Change::Write(batch.clone())), expected);
-    let v2_batch = V2Batch {
-        after: Revision::FIRST,
-        revision: max,
-        writes: Vec::new(),
-    };
+    let v2_batch = V2Batch { after: Revision::FIRST, revision: max, writes: Vec::new() };
     assert_eq!(target.copy(Change::WriteV2(v2_batch)), expected);
     assert_eq!(target.end(max.get(), Vec::new()), expected);
     batch.revision = MAX_REVISION;
@@ -380,10 +341,7 @@ fn the_keys_of_a_copied_lease_are_limited_across_batches() {
 
 #[test]
 fn the_number_of_copied_keys_is_limited() {
-    let (target, count) = (
-        Target::mirror(&[(Limit::KeysPerWrite, 0)]),
-        bound(Limit::Keys) + 1,
-    );
+    let (target, count) = (Target::mirror(&[(Limit::KeysPerWrite, 0)]), bound(Limit::Keys) + 1);
     let mut batch = target.batch(keys(0..1), 1, 0);
     // Slices of one buffer, and no command, keep two million writes cheap.
     let names: Bytes = (0..count).flat_map(u64::to_be_bytes).collect();
@@ -395,10 +353,7 @@ fn the_number_of_copied_keys_is_limited() {
     });
     batch.writes = writes.collect();
     let operation = Operation::Mirror(Change::Write(batch));
-    let result = target
-        .store()
-        .admit(&Requester::Member, &operation, CostLimits::WIDE)
-        .map(drop);
+    let result = target.store().admit(&Requester::Member, &operation, CostLimits::WIDE).map(drop);
     let expected = exceeded("the copy", Limit::Keys, count).map_err(tenant::Refusal::Import);
     assert_eq!(result, expected.map_err(Into::into));
 }
@@ -490,20 +445,11 @@ fn the_copy_of_a_job_is_checked_with_the_limits_of_its_tenant() {
     let (job, keys_per_write) = (JobId(5), 11_000);
     for (quota, copy_quota) in [(0, 0), (1, MIN_COPY_QUOTA_BYTES), (1 << 42, 1 << 43)] {
         let (mut target, mut tenant) = (Target::default(), Tenant::new(1, "a"));
-        tenant.limits.set([
-            (Limit::QuotaBytes, quota),
-            (Limit::KeysPerWrite, keys_per_write),
-        ]);
+        tenant.limits.set([(Limit::QuotaBytes, quota), (Limit::KeysPerWrite, keys_per_write)]);
         let (kind, command) = (Kind::Clone, String::new());
-        let action = Action::Start(Box::new(Plan {
-            kind,
-            tenant,
-            command,
-        }));
+        let action = Action::Start(Box::new(Plan { kind, tenant, command }));
         let start = Operation::Tenant(tenant::Change::Job { id: job, action });
-        target
-            .apply(StoreId::DEFAULT, &Requester::Member, &start)
-            .unwrap();
+        target.apply(StoreId::DEFAULT, &Requester::Member, &start).unwrap();
         let limits = target.store().tenant().unwrap().limits;
         assert_eq!(limits.get(Limit::QuotaBytes), copy_quota);
 

@@ -28,18 +28,11 @@ fn tenant(id: u64) -> Tenant {
 
 fn start(kind: Kind, tenant: Tenant) -> Action {
     let command = String::new();
-    Action::Start(Box::new(Plan {
-        kind,
-        tenant,
-        command,
-    }))
+    Action::Start(Box::new(Plan { kind, tenant, command }))
 }
 
 fn commit(revision: u64) -> Action {
-    Action::Commit {
-        revision: Revision::new(revision),
-        bump_revision: 0,
-    }
+    Action::Commit { revision: Revision::new(revision), bump_revision: 0 }
 }
 
 fn prepare(revision: u64, tenant: Tenant) -> Action {
@@ -52,12 +45,7 @@ fn renew() -> Action {
 }
 
 fn set(id: u64, is_suspended: Option<bool>, limits: &[(Limit, u64)]) -> Change {
-    Change::Set {
-        id,
-        is_open: None,
-        is_suspended,
-        limits: limits.to_vec(),
-    }
+    Change::Set { id, is_open: None, is_suspended, limits: limits.to_vec() }
 }
 
 fn put() -> Operation {
@@ -138,11 +126,7 @@ impl Cluster {
         let outcome = self.state.apply(command.clone(), position, &self.log);
         let outcome = outcome.expect("values of the log");
         if let Some(model) = &mut self.model {
-            assert_eq!(
-                outcome,
-                model.apply(&command, Times::default()),
-                "{command:?}"
-            );
+            assert_eq!(outcome, model.apply(&command, Times::default()), "{command:?}");
         }
         let is_unchanged = self.state.digest() == digest;
         assert!(outcome.result.is_ok() || is_unchanged, "STORE-5");
@@ -206,10 +190,7 @@ fn restore_swaps_the_store_keeps_the_settings_and_compacts_earlier_revisions() {
     let settings = set(1, Some(true), &[(Limit::Keys, 5)]);
     cluster.change(settings).unwrap();
     let (instance, before) = (ONE, cluster.store_of(1).revision());
-    let expected = Tenant {
-        instance,
-        ..cluster.tenant(1).clone()
-    };
+    let expected = Tenant { instance, ..cluster.tenant(1).clone() };
     assert!(cluster.store_of(1).live_version(b"old").is_some());
 
     cluster.act(ONE, commit(3)).unwrap();
@@ -242,10 +223,7 @@ fn commit_refuses_a_copy_that_is_incomplete_empty_or_beyond_the_limits() {
         assert_eq!(cluster.act(ONE, commit(3)), exceeds);
         cluster.change(set(1, None, &[(limit, 2)])).unwrap();
     }
-    let overflow = Action::Commit {
-        revision: Revision::new(3),
-        bump_revision: u64::MAX,
-    };
+    let overflow = Action::Commit { revision: Revision::new(3), bump_revision: u64::MAX };
     let invalid = refused(Refusal::Invalid("revision"));
     assert_eq!(cluster.act(ONE, overflow), invalid);
     assert_eq!(cluster.act(ONE, commit(3)), Ok(()));
@@ -269,10 +247,7 @@ fn clone_is_no_tenant_until_its_commit_but_reserves_name_and_id() {
     let exists = refused(tenant::Refusal::NameExists("t1".into()));
     assert_eq!(cluster.act(TWO, start(Kind::Clone, tenant(1))), exists);
 
-    let bump = Action::Commit {
-        revision: Revision::new(3),
-        bump_revision: 7,
-    };
+    let bump = Action::Commit { revision: Revision::new(3), bump_revision: 7 };
     cluster.act(ONE, bump).unwrap();
     clone.instance = ONE;
     assert_eq!(cluster.tenant(2), &clone);
@@ -288,10 +263,7 @@ fn job_needs_an_idle_tenant_with_its_instance_that_is_no_mirror() {
         let mut cluster = Cluster::new();
         let not_found = refused(tenant::Refusal::NotFound(2));
         assert_eq!(cluster.act(ONE, start(kind, tenant(2))), not_found);
-        let earlier = Tenant {
-            instance: 9,
-            ..tenant(1)
-        };
+        let earlier = Tenant { instance: 9, ..tenant(1) };
         let changed = refused(Refusal::OtherInstance("t1".into()));
         assert_eq!(cluster.act(ONE, start(kind, earlier)), changed);
         cluster.change(Change::Create(tenant(2))).unwrap();
@@ -326,10 +298,7 @@ fn only_the_copy_of_its_running_job_changes_a_filling_store() {
         (Requester::Member, closed.clone()),
         (Requester::Anonymous, closed),
     ] {
-        assert_eq!(
-            cluster.apply(StoreId(2), &requester, &copy_key(4)),
-            expected
-        );
+        assert_eq!(cluster.apply(StoreId(2), &requester, &copy_key(4)), expected);
     }
     cluster.act(ONE, commit(3)).unwrap();
     assert_eq!(cluster.work(ONE, &begin(1)), fenced(ONE));
@@ -344,19 +313,13 @@ fn job_expires_only_at_the_deadline_of_its_last_renewal() {
     cluster.time = 10 * TTL_MS;
     cluster.act(ONE, renew()).unwrap();
     let deadline = ClusterTime(11 * TTL_MS);
-    assert_eq!(
-        cluster.state.job_deadlines(),
-        [(JobId(ONE), deadline)].into()
-    );
+    assert_eq!(cluster.state.job_deadlines(), [(JobId(ONE), deadline)].into());
     let expired = Step::Finished(Outcome::Expired);
     for (time, step) in [(deadline.0 - 1, Step::Copying), (deadline.0, expired)] {
         cluster.time = time;
         cluster.act(ONE, Action::Expire).unwrap();
         cluster.act(TWO, Action::Expire).unwrap();
-        assert_eq!(
-            [cluster.step(ONE), cluster.step(TWO)],
-            [step, Step::Copying]
-        );
+        assert_eq!([cluster.step(ONE), cluster.step(TWO)], [step, Step::Copying]);
     }
     assert!(cluster.state.get(StoreId(2)).is_none());
     assert!(cluster.store_of(1).live_version(b"old").is_some());
@@ -370,10 +333,8 @@ fn held_tenant_accepts_no_change_and_returns_to_its_own_suspension() {
     for is_suspended in [false, true] {
         let mut cluster = Cluster::new();
         let (id, leases) = (7, vec![(7, ClusterTime(5))]);
-        for operation in [
-            Operation::LeaseGrant { id, ttl_s: 60 },
-            Operation::LeaseEnds { leases },
-        ] {
+        for operation in [Operation::LeaseGrant { id, ttl_s: 60 }, Operation::LeaseEnds { leases }]
+        {
             cluster.operate(1, &operation).unwrap();
         }
         cluster.change(set(1, Some(is_suspended), &[])).unwrap();
@@ -389,11 +350,7 @@ fn held_tenant_accepts_no_change_and_returns_to_its_own_suspension() {
         cluster.time = TTL_MS;
         cluster.act(ONE, Action::Expire).unwrap();
         assert_eq!(cluster.tenant(1), &before);
-        let ends: Vec<_> = cluster
-            .store_of(1)
-            .lease_times()
-            .map(|lease| lease.ends)
-            .collect();
+        let ends: Vec<_> = cluster.store_of(1).lease_times().map(|lease| lease.ends).collect();
         assert_eq!(ends, [None], "it has its full TTL again");
     }
 }
@@ -414,10 +371,7 @@ fn suspension_of_a_held_tenant_cancels_its_move() {
 #[test]
 fn recovery_suspends_a_held_tenant_because_its_commit_may_be_lost() {
     let mut cluster = Cluster {
-        state: ReplicatedState::with_members([MemberInfo {
-            id: 1,
-            ..MemberInfo::default()
-        }]),
+        state: ReplicatedState::with_members([MemberInfo { id: 1, ..MemberInfo::default() }]),
         ..Cluster::default()
     };
     for id in [1, 2] {
@@ -425,15 +379,10 @@ fn recovery_suspends_a_held_tenant_because_its_commit_may_be_lost() {
     }
     cluster.act(ONE, start(Kind::MoveOut, tenant(1))).unwrap();
     let change = MemberChange::Alone;
-    cluster
-        .operate(0, &Operation::Member { id: 1, change })
-        .unwrap();
+    cluster.operate(0, &Operation::Member { id: 1, change }).unwrap();
     cluster.time = TTL_MS;
     cluster.act(ONE, Action::Expire).unwrap();
-    assert_eq!(
-        [1, 2].map(|id| cluster.tenant(id).is_served()),
-        [false, true]
-    );
+    assert_eq!([1, 2].map(|id| cluster.tenant(id).is_served()), [false, true]);
 }
 
 /// TENANT-3, PHASE-4
@@ -448,10 +397,7 @@ fn moved_tenant_never_returns_and_its_verdict_outlives_it() {
     for kind in [Kind::Restore, Kind::MoveOut] {
         assert_eq!(cluster.act(TWO, start(kind, tenant(1))), moved);
     }
-    assert_eq!(
-        cluster.operate(1, &begin(1)),
-        refused(tenant::Refusal::Closed)
-    );
+    assert_eq!(cluster.operate(1, &begin(1)), refused(tenant::Refusal::Closed));
     cluster.change(Change::Delete { id: 1 }).unwrap();
     cluster.reload();
     assert_eq!(cluster.step(ONE), Step::Delivering(Outcome::Done));
@@ -491,10 +437,7 @@ fn later_move_takes_over_a_copy_that_can_follow_and_fences_its_worker() {
         if has_v2_nodes {
             cluster.work(ONE, &copy_v2(4)).unwrap();
         }
-        let source = Tenant {
-            instance,
-            ..tenant(2)
-        };
+        let source = Tenant { instance, ..tenant(2) };
         cluster.act(TWO, start(Kind::MoveIn, source)).unwrap();
         cluster.reload();
         assert_eq!(cluster.step(ONE), Step::Finished(Outcome::Superseded));
@@ -578,20 +521,13 @@ fn unfinished_jobs_are_limited() {
     cluster.act(1, Action::Cancel).unwrap();
     let max = MAX_JOBS as u64;
     for id in 2..=5 * max {
-        let expected = if id <= max {
-            Ok(())
-        } else {
-            refused(Refusal::TooMany)
-        };
+        let expected = if id <= max { Ok(()) } else { refused(Refusal::TooMany) };
         assert_eq!(cluster.act(id, start(Kind::MoveIn, tenant(id))), expected);
     }
     let take_over = cluster.act(6 * max, start(Kind::MoveIn, tenant(2)));
     assert_eq!(take_over, Ok(()));
     cluster.act(1, Action::Acknowledge).unwrap();
-    assert_eq!(
-        cluster.act(7 * max, start(Kind::Restore, tenant(1))),
-        Ok(())
-    );
+    assert_eq!(cluster.act(7 * max, start(Kind::Restore, tenant(1))), Ok(()));
     cluster.reload();
 }
 
@@ -599,9 +535,7 @@ fn unfinished_jobs_are_limited() {
 #[test]
 fn only_the_last_finished_jobs_are_kept() {
     let mut cluster = Cluster::new();
-    cluster
-        .act(u64::MAX, start(Kind::MoveOut, tenant(1)))
-        .unwrap();
+    cluster.act(u64::MAX, start(Kind::MoveOut, tenant(1))).unwrap();
     cluster.act(u64::MAX, Action::Cancel).unwrap();
     let max = MAX_FINISHED_JOBS as u64;
     for id in (1..=10 * max).rev() {
@@ -619,15 +553,8 @@ fn only_the_last_finished_jobs_are_kept() {
 fn texts_of_a_job_are_limited() {
     for bytes in [MAX_TEXT_BYTES, MAX_TEXT_BYTES + 1, 1_000 * MAX_TEXT_BYTES] {
         let (mut cluster, text) = (Cluster::new(), "x".repeat(bytes));
-        let plan = Plan {
-            kind: Kind::Clone,
-            tenant: tenant(2),
-            command: text.clone(),
-        };
-        let progress = Progress {
-            activity: text,
-            ..Progress::default()
-        };
+        let plan = Plan { kind: Kind::Clone, tenant: tenant(2), command: text.clone() };
+        let progress = Progress { activity: text, ..Progress::default() };
         cluster.act(TWO, start(Kind::Restore, tenant(1))).unwrap();
         let results = [
             cluster.act(ONE, Action::Start(Box::new(plan))).is_ok(),
@@ -674,9 +601,7 @@ fn send_random_command(cluster: &mut Cluster, rng: &mut Rng, next_job: &mut u64)
     let known = cluster.state.job(JobId(job)).cloned();
     let store = known.as_ref().and_then(|job| cluster.state.get(job.store));
     let revision = store.map_or(1, |store| store.revision().get()) + u64::from(rng.one_in(10));
-    let planned = known
-        .as_ref()
-        .map_or(tenant(1), |job| job.plan.tenant.clone());
+    let planned = known.as_ref().map_or(tenant(1), |job| job.plan.tenant.clone());
     let kinds = [Kind::Restore, Kind::Clone, Kind::MoveIn, Kind::MoveOut];
     let start = start(kinds[rng.below(4) as usize], subject.clone());
     cluster.time += rng.below(TTL_MS / 4);
@@ -711,10 +636,7 @@ fn send_random_command(cluster: &mut Cluster, rng: &mut Rng, next_job: &mut u64)
 fn random_actions_have_the_effects_that_the_model_predicts() {
     let mut steps = std::collections::BTreeSet::new();
     for seed in 1..=200 {
-        let mut cluster = Cluster {
-            model: Some(Model::default()),
-            ..Cluster::default()
-        };
+        let mut cluster = Cluster { model: Some(Model::default()), ..Cluster::default() };
         let (mut rng, mut next_job) = (Rng(seed), ONE);
         for _ in 0..200 {
             send_random_command(&mut cluster, &mut rng, &mut next_job);

@@ -34,14 +34,7 @@ fn mirror_returns_the_same_reads_as_its_source() {
         }
         let revision = source.store().revision();
         let v2 = V2Tree::default();
-        mirror(
-            &mut copy,
-            Change::End {
-                revision,
-                v2,
-                attempt: 0,
-            },
-        );
+        mirror(&mut copy, Change::End { revision, v2, attempt: 0 });
         assert_eq!(copy.store().mirror(), None);
     }
     assert!(gaps > 30, "only {gaps} gaps were closed");
@@ -54,14 +47,7 @@ fn every_valid_v2_batch_leaves_a_valid_tree() {
     for seed in 0..SEEDS {
         let (mut rng, mut copy) = (Rng(seed), World::default());
         let (source, complete_at) = (7, Revision::FIRST);
-        mirror(
-            &mut copy,
-            Change::Begin {
-                source,
-                complete_at,
-                attempt: 0,
-            },
-        );
+        mirror(&mut copy, Change::Begin { source, complete_at, attempt: 0 });
         for _ in 0..4 * ROUNDS {
             let change = Change::WriteV2(v2_batch(copy.store().revision(), &mut rng));
             if change.check().is_err() {
@@ -70,11 +56,7 @@ fn every_valid_v2_batch_leaves_a_valid_tree() {
             mirror(&mut copy, change);
             applied += 1;
             copy.state.purge(rng.below(9) as usize);
-            assert_eq!(
-                copy.reloaded(3).digest(),
-                copy.state.digest(),
-                "seed {seed}"
-            );
+            assert_eq!(copy.reloaded(3).digest(), copy.state.digest(), "seed {seed}");
             // TREE-1
             let view = View::new(copy.store(), copy.store().revision());
             let entries: BTreeSet<_> = view.entries_below(b"").map(|(path, _)| &path[..]).collect();
@@ -100,11 +82,7 @@ fn v2_batch(after: Revision, rng: &mut Rng) -> V2Batch {
         })
         .collect();
     writes.sort_by_key(|write| (write.revision, write.node.path.clone()));
-    V2Batch {
-        after,
-        revision: Revision::new(after.get() + 3),
-        writes,
-    }
+    V2Batch { after, revision: Revision::new(after.get() + 3), writes }
 }
 
 /// Applies a random v3 request.
@@ -112,10 +90,7 @@ fn change(source: &mut World, rng: &mut Rng) {
     let revision = source.store().revision().to_wire();
     let operation = Generator { rng, revision }.operation();
     let operation = match operation {
-        Operation::LeaseGrant { id, ttl_s } => Operation::LeaseGrant {
-            id,
-            ttl_s: ttl_s.max(1),
-        },
+        Operation::LeaseGrant { id, ttl_s } => Operation::LeaseGrant { id, ttl_s: ttl_s.max(1) },
         Operation::Put(_)
         | Operation::DeleteRange(_)
         | Operation::Txn(_)
@@ -137,25 +112,17 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
     let compacted = store.compacted();
     let has_gap = after.to_wire() < compacted;
     let mut writes = versions(source);
-    let retained = writes
-        .iter()
-        .filter(|write| write.revision.to_wire() <= compacted);
+    let retained = writes.iter().filter(|write| write.revision.to_wire() <= compacted);
     let retained: BTreeSet<Bytes> = retained.map(|write| write.key.clone()).collect();
     writes.retain(|write| write.revision > after);
     if has_gap || copy.store().mirror().is_none() {
-        let begin = Change::Begin {
-            source: 7,
-            complete_at: store.revision(),
-            attempt: 0,
-        };
+        let begin = Change::Begin { source: 7, complete_at: store.revision(), attempt: 0 };
         let deleted = live(copy.store()).into_iter();
         mirror(copy, begin);
         let deleted = deleted.filter(|key| !retained.contains(&key[..]));
         let revision = after.next();
-        let mut all: Vec<Write> = deleted
-            .zip(1000..)
-            .map(|(key, sub)| deletion(&key, revision, sub))
-            .collect();
+        let mut all: Vec<Write> =
+            deleted.zip(1000..).map(|(key, sub)| deletion(&key, revision, sub)).collect();
         all.append(&mut writes);
         all.sort_by_key(|write| (write.revision, write.sub));
         writes = all;
@@ -171,18 +138,10 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
 fn send(source: &World, copy: &mut World, mut writes: Vec<Write>, rng: &mut Rng) {
     let latest = source.store().revision();
     loop {
-        let end = writes
-            .get(rng.below(5) as usize)
-            .map_or(latest, |write| write.revision);
+        let end = writes.get(rng.below(5) as usize).map_or(latest, |write| write.revision);
         let later = writes.split_off(writes.partition_point(|write| write.revision <= end));
         let leases = writes.iter().map(|write| write.lease).filter(|id| *id != 0);
-        let ttl = |id| {
-            source
-                .store()
-                .leases()
-                .get(&id)
-                .map_or(99, |lease| lease.ttl_s)
-        };
+        let ttl = |id| source.store().leases().get(&id).map_or(99, |lease| lease.ttl_s);
         mirror(
             copy,
             Change::Write(Batch {
@@ -220,9 +179,7 @@ fn deletion(key: &Key, revision: Revision, sub: u32) -> Write {
 /// All versions that the source has kept, as in a snapshot.
 fn versions(source: &World) -> Vec<Write> {
     let rows = rows(&source.state, 100);
-    let keys = rows
-        .iter()
-        .filter_map(|row| key_versions(row).expect("a row"));
+    let keys = rows.iter().filter_map(|row| key_versions(row).expect("a row"));
     let mut writes = Vec::new();
     for (key, versions) in keys {
         writes.extend(versions.into_iter().map(|version| Write {
@@ -252,10 +209,7 @@ fn live(store: &Store) -> Vec<Key> {
 
 fn all_keys(revision: i64) -> Range {
     let zero = || Bytes::from_static(b"\0");
-    Range {
-        revision,
-        ..Range::all(KeyRange::from_parts(zero(), zero()))
-    }
+    Range { revision, ..Range::all(KeyRange::from_parts(zero(), zero())) }
 }
 
 /// All that v3 clients can see, as text.
@@ -275,11 +229,7 @@ fn all_reads(world: &World) -> String {
         let version = version.filter(|version| version.count > 0);
         let version = version.map(|version| (version.create, version.count));
         let (revision, sub) = (change.revision, change.sub);
-        let _ = writeln!(
-            out,
-            "{revision}.{sub} {} {version:?}",
-            print::bytes(&change.key)
-        );
+        let _ = writeln!(out, "{revision}.{sub} {} {version:?}", print::bytes(&change.key));
     }
     for (id, lease) in store.leases() {
         let _ = writeln!(out, "lease {id}: {} s, {:?}", lease.ttl_s, lease.keys);

@@ -63,26 +63,9 @@ struct Seen {
 
 impl Seen {
     fn check(&self) {
-        let Self {
-            applied,
-            refused_before,
-            refused,
-            expired,
-            compacted,
-            purged,
-            loaded,
-            freed,
-        } = self;
-        let counts = [
-            applied,
-            refused_before,
-            refused,
-            expired,
-            compacted,
-            purged,
-            loaded,
-            freed,
-        ];
+        let Self { applied, refused_before, refused, expired, compacted, purged, loaded, freed } =
+            self;
+        let counts = [applied, refused_before, refused, expired, compacted, purged, loaded, freed];
         assert!(counts.iter().all(|&&count| count > 100), "{self:?}");
     }
 }
@@ -144,11 +127,7 @@ impl Run {
         let rng = &mut self.rng;
         let operation = Generator { rng, revision }.operation();
         let checked = operation.check(LIMITS);
-        assert_eq!(
-            checked,
-            quorate_model::check_shape(&operation, LIMITS),
-            "{operation:?}"
-        );
+        assert_eq!(checked, quorate_model::check_shape(&operation, LIMITS), "{operation:?}");
         if checked.is_err() {
             seen.refused_before += 1;
             return;
@@ -161,8 +140,7 @@ impl Run {
         let expected = self.model.apply(&command, Times { sent: now, now });
         assert_eq!(outcome, expected, "{operation:?}");
         let revisions = revision + 1..=self.model.revision;
-        self.segments
-            .extend(revisions.map(|revision| (revision, entry.0.segment)));
+        self.segments.extend(revisions.map(|revision| (revision, entry.0.segment)));
         seen.applied += 1;
         seen.refused += u64::from(expected.result.is_err());
         seen.expired += match operation {

@@ -16,14 +16,7 @@ use std::path::{Path, PathBuf};
 use session::Session;
 
 /// Folders of `testdata` that hold other things.
-const OTHERS: [&str; 6] = [
-    "tree",
-    "golden_v1",
-    "golden_v2",
-    "golden_v3",
-    "golden_v4",
-    "golden_v5",
-];
+const OTHERS: [&str; 6] = ["tree", "golden_v1", "golden_v2", "golden_v3", "golden_v4", "golden_v5"];
 
 #[test]
 fn scripts() {
@@ -71,13 +64,8 @@ fn run(script: &str, path: &Path) -> String {
         }
         let rest = lines.by_ref().take_while(|line| *line != "---");
         let commands: Vec<&str> = std::iter::once(first).chain(rest).collect();
-        lines
-            .by_ref()
-            .take_while(|line| !line.is_empty())
-            .for_each(drop);
-        let output = session
-            .run(&commands)
-            .unwrap_or_else(|reason| panic!("{path:?}: {reason}"));
+        lines.by_ref().take_while(|line| !line.is_empty()).for_each(drop);
+        let output = session.run(&commands).unwrap_or_else(|reason| panic!("{path:?}: {reason}"));
         blocks.push(format!("{}\n---\n{output}", commands.join("\n")));
     }
     printed.push_str(&blocks.join("\n"));
@@ -89,8 +77,5 @@ fn difference(script: &Path, expected: &str, printed: &str) -> String {
     let pairs = expected.lines().map(Some).chain(std::iter::repeat(None));
     let mut pairs = printed.lines().map(Some).zip(pairs);
     let (new, old) = pairs.find(|(new, old)| new != old).unwrap_or_default();
-    format!(
-        "{}\n  expected: {old:?}\n  printed:  {new:?}",
-        script.display()
-    )
+    format!("{}\n  expected: {old:?}\n  printed:  {new:?}", script.display())
 }

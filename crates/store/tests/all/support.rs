@@ -26,9 +26,7 @@ pub(crate) struct FakeLog {
 impl FakeLog {
     pub(crate) fn append(&mut self, entry: &[u8]) -> LogPosition {
         let is_full = |segment: &Option<Vec<u8>>| {
-            segment
-                .as_ref()
-                .is_none_or(|bytes| bytes.len() >= SEGMENT_BYTES)
+            segment.as_ref().is_none_or(|bytes| bytes.len() >= SEGMENT_BYTES)
         };
         if self.segments.last().is_none_or(is_full) {
             self.segments.push(Some(b"head of a segment".to_vec()));
@@ -36,10 +34,7 @@ impl FakeLog {
         let number = self.segments.len() as u32;
         let segment = self.segments.last_mut().and_then(Option::as_mut);
         let segment = segment.expect("one was pushed if there was none");
-        let position = LogPosition {
-            segment: number,
-            offset: segment.len() as u32,
-        };
+        let position = LogPosition { segment: number, offset: segment.len() as u32 };
         segment.extend_from_slice(entry);
         position
     }
@@ -100,11 +95,7 @@ impl World {
 
     pub(crate) fn append(&mut self, operation: &Operation) -> Entry {
         self.count += 1;
-        let id = RequestId {
-            member: 1,
-            incarnation: 2,
-            counter: self.count,
-        };
+        let id = RequestId { member: 1, incarnation: 2, counter: self.count };
         let wall = UnixMs(self.time.0.saturating_add(1_800_000_000_000));
         let entry = Proposal::requested_by(&self.requester, id, wall, operation).stamp(self.time);
         assert_eq!(Command::stamp_of(&entry), Some(self.time));
@@ -129,14 +120,9 @@ pub(crate) fn apply(
 ) -> Outcome {
     let command = Command::decode(bytes).expect("it was decoded before");
     let before = state.default_store().revision();
-    let outcome = state
-        .apply(command, *position, values)
-        .expect("values of the log");
+    let outcome = state.apply(command, *position, values).expect("values of the log");
     assert_eq!(outcome.revision, state.default_store().revision());
-    assert!(
-        outcome.result.is_ok() || before == state.default_store().revision(),
-        "STORE-5"
-    );
+    assert!(outcome.result.is_ok() || before == state.default_store().revision(), "STORE-5");
     outcome
 }
 
@@ -159,10 +145,7 @@ pub(crate) fn load(rows: &[Bytes]) -> Result<ReplicatedState, quorate_store::com
         checked.as_ref().map(ReplicatedState::digest),
         loaded.as_ref().map(ReplicatedState::digest)
     );
-    for (_, store) in checked
-        .iter()
-        .flat_map(|checked| checked.stores(Default::default()))
-    {
+    for (_, store) in checked.iter().flat_map(|checked| checked.stores(Default::default())) {
         assert_eq!(store.key_count() + store.history_len(), 0);
     }
     loaded
@@ -181,10 +164,7 @@ pub(crate) fn contents(store: &Store, membership: &Membership, log: &FakeLog) ->
     for revision in oldest.get().max(1)..=latest.get() {
         let request = Range {
             revision: revision as i64,
-            ..Range::all(KeyRange::from_parts(
-                Bytes::new(),
-                Bytes::from_static(b"\0"),
-            ))
+            ..Range::all(KeyRange::from_parts(Bytes::new(), Bytes::from_static(b"\0")))
         };
         let found = store.range_reply(&request, log).expect("a kept revision");
         let _ = writeln!(out, "at {revision}: {}", found.count);

@@ -49,9 +49,7 @@ impl Cluster {
     fn apply(&mut self, store: u64, operation: &Operation) -> Outcome {
         let (position, entry) = self.append(store, operation);
         let command = Command::decode(&entry).expect("it was encoded");
-        self.state
-            .apply(command, position, &self.log)
-            .expect("values of the log")
+        self.state.apply(command, position, &self.log).expect("values of the log")
     }
 
     /// The result of a command that only a tenant's rules may refuse.
@@ -74,12 +72,7 @@ impl Cluster {
         limits: &[(Limit, u64)],
     ) -> Result<(), Refusal> {
         let (is_open, limits) = (None, limits.to_vec());
-        self.change(Change::Set {
-            id,
-            is_open,
-            is_suspended,
-            limits,
-        })
+        self.change(Change::Set { id, is_open, is_suspended, limits })
     }
 
     fn store(&self, id: u64) -> &Store {
@@ -124,27 +117,17 @@ fn each_store_behaves_as_if_it_were_alone() {
         for _ in 0..300 {
             let id = rng.below(4);
             let revision = cluster.store(id).revision().to_wire();
-            let operation = Generator {
-                rng: &mut rng,
-                revision,
-            }
-            .operation();
+            let operation = Generator { rng: &mut rng, revision }.operation();
             let is_valid = operation.check(Limits { max_txn_ops: 128 }).is_ok();
             if !is_valid || matches!(operation, Operation::Member { .. }) {
                 continue;
             }
             let (position, entry) = cluster.append(id, &operation);
             let command = Command::decode(&entry).unwrap();
-            let tenant_command = Command {
-                store: StoreId::DEFAULT,
-                ..command.clone()
-            };
-            let expected = alone[id as usize]
-                .apply(tenant_command, position, &cluster.log)
-                .unwrap();
-            let mut sliced = cluster
-                .state
-                .apply_slice(command, position, &cluster.log, &mut 1);
+            let tenant_command = Command { store: StoreId::DEFAULT, ..command.clone() };
+            let expected =
+                alone[id as usize].apply(tenant_command, position, &cluster.log).unwrap();
+            let mut sliced = cluster.state.apply_slice(command, position, &cluster.log, &mut 1);
             let outcome = loop {
                 sliced = match sliced.unwrap() {
                     Sliced::Done(outcome) => break outcome,
@@ -197,10 +180,7 @@ fn a_later_tenant_of_the_same_name_gets_no_command_of_the_earlier_one() {
     cluster.create(1);
     assert_eq!(cluster.state.find_by_name("t1"), Some(StoreId(2)));
     assert_eq!(cluster.attempt(1, &put("a")), Err(Refusal::Closed));
-    assert_eq!(
-        cluster.store(2).key_count() + cluster.store(0).key_count(),
-        0
-    );
+    assert_eq!(cluster.store(2).key_count() + cluster.store(0).key_count(), 0);
 }
 
 #[test]
@@ -274,15 +254,10 @@ fn a_full_quota_stops_its_own_store_and_a_full_disk_stops_all() {
 #[test]
 fn keys_and_leases_are_limited() {
     let mut cluster = Cluster::with_tenants(1);
-    cluster
-        .set(1, None, &[(Limit::Keys, 2), (Limit::Leases, 1)])
-        .unwrap();
+    cluster.set(1, None, &[(Limit::Keys, 2), (Limit::Leases, 1)]).unwrap();
     let keys = Err(Refusal::Exceeded(Limit::Keys, 2));
     let puts = ["a", "b", "c"].map(|key| Op::Put(put_with(key, 0)));
-    let txn = Operation::Txn(Box::new(Txn {
-        success: puts.into(),
-        ..Txn::default()
-    }));
+    let txn = Operation::Txn(Box::new(Txn { success: puts.into(), ..Txn::default() }));
     for (operation, expected) in [
         (txn, keys.clone()),
         (put("a"), Ok(())),
@@ -312,14 +287,7 @@ fn the_keys_of_one_write_are_limited() {
         let key = format!("k{number:03}");
         let attached = cluster.attempt(1, &Operation::Put(put_with(&key, 7)));
         assert_eq!(attached.is_ok(), number < 100, "{key}");
-        cluster.apply(
-            1,
-            &if number < 100 {
-                Operation::Put(put_with(&key, 7))
-            } else {
-                put(&key)
-            },
-        );
+        cluster.apply(1, &if number < 100 { Operation::Put(put_with(&key, 7)) } else { put(&key) });
     }
     assert_eq!(cluster.store(1).revision().get(), 1 + 1_100);
     let compare = Compare {
@@ -327,10 +295,7 @@ fn the_keys_of_one_write_are_limited() {
         relation: Relation::Equal,
         operand: Operand::Version(1),
     };
-    let txn = Txn {
-        compare: vec![compare; 2],
-        ..Txn::default()
-    };
+    let txn = Txn { compare: vec![compare; 2], ..Txn::default() };
     assert_eq!(cluster.attempt(1, &Operation::Txn(Box::new(txn))), exceeded);
     assert_eq!(cluster.attempt(1, &delete("k", "k101")), exceeded);
     assert_eq!(cluster.attempt(1, &delete("k", "k100")), Ok(()));
@@ -346,11 +311,7 @@ fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
         let path = tree::Path::parse(path.to_owned().into()).unwrap();
         Operation::Tree(tree::Request { path, op })
     };
-    let write = |ttl_s| tree::Write {
-        value: Blob::new(Bytes::new()),
-        ttl_s,
-        refresh: false,
-    };
+    let write = |ttl_s| tree::Write { value: Blob::new(Bytes::new()), ttl_s, refresh: false };
     let make_dir = |path: &str, ttl_s| {
         let (dir, write) = (true, write(ttl_s));
         request(path, tree::Op::Set { dir, write })
@@ -367,10 +328,7 @@ fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
     }
     assert_eq!(cluster.attempt(1, &put("/ttl/0")), Ok(()));
     let (write, dir, recursive) = (write(Some(60)), true, true);
-    for op in [
-        tree::Op::Update { write },
-        tree::Op::Delete { dir, recursive },
-    ] {
+    for op in [tree::Op::Update { write }, tree::Op::Delete { dir, recursive }] {
         let permanent = request("/permanent", op.clone());
         assert_eq!(cluster.attempt(1, &permanent), exceeded);
         assert_eq!(cluster.attempt(1, &request("/ttl", op)), Ok(()));
@@ -380,9 +338,7 @@ fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
 #[test]
 fn only_the_operator_changes_a_suspended_tenant_and_its_leases_stand_still() {
     let mut cluster = Cluster::with_tenants(1);
-    let ends = Operation::LeaseEnds {
-        leases: vec![(7, ClusterTime(5))],
-    };
+    let ends = Operation::LeaseEnds { leases: vec![(7, ClusterTime(5))] };
     cluster.apply(1, &grant(7));
     cluster.apply(1, &ends);
     cluster.set(1, Some(true), &[]).unwrap();
@@ -390,33 +346,21 @@ fn only_the_operator_changes_a_suspended_tenant_and_its_leases_stand_still() {
     for (operation, expected) in [
         (put("a"), Ok(())),
         (Operation::Auth(auth::Change::AddRole { name }), Ok(())),
-        (
-            Operation::Mirror(mirror::Change::Leases(Vec::new())),
-            Ok(()),
-        ),
+        (Operation::Mirror(mirror::Change::Leases(Vec::new())), Ok(())),
         (grant(8), Err(Refusal::LeasesStopped)),
-        (
-            Operation::LeaseRevoke { id: 7 },
-            Err(Refusal::LeasesStopped),
-        ),
+        (Operation::LeaseRevoke { id: 7 }, Err(Refusal::LeasesStopped)),
         (Operation::LeaseRenew { id: 7 }, Err(Refusal::Closed)),
         (ends, Err(Refusal::Closed)),
         (Operation::Expire, Err(Refusal::Closed)),
     ] {
-        let checked = cluster
-            .store(1)
-            .admit(&Requester::Member, &operation, CostLimits::WIDE)
-            .map(drop);
+        let checked =
+            cluster.store(1).admit(&Requester::Member, &operation, CostLimits::WIDE).map(drop);
         assert_eq!(checked, expected.map_err(Into::into), "{operation:?}");
         assert_eq!(cluster.attempt(1, &operation), Err(Refusal::Closed));
     }
     assert_eq!(cluster.store(1).running_leases().count(), 0);
     cluster.set(1, Some(false), &[]).unwrap();
-    let leases: Vec<_> = cluster
-        .store(1)
-        .running_leases()
-        .map(|lease| lease.ends)
-        .collect();
+    let leases: Vec<_> = cluster.store(1).running_leases().map(|lease| lease.ends).collect();
     assert_eq!(leases, [None], "it has its full TTL again");
 }
 
@@ -427,19 +371,13 @@ fn a_deleted_store_completes_its_walk_and_is_then_freed_in_steps() {
     let (digest, mut cursor) = (cluster.state.digest(), cluster.state.begin_walk());
     cluster.change(Change::Delete { id: 1 }).unwrap();
     cluster.create(3);
-    assert!(
-        !cluster.state.bytes_by_segment().is_empty(),
-        "the walk refers to them"
-    );
+    assert!(!cluster.state.bytes_by_segment().is_empty(), "the walk refers to them");
     let mut walked = Vec::new();
     let mut take = |row: &[u8]| walked.push(Bytes::copy_from_slice(row));
     while cluster.state.walk(&mut cursor, 500, &mut take) {}
     assert_eq!(load(&walked).unwrap().digest(), digest);
 
-    assert_eq!(
-        cluster.state.purge_unless(10, |_, _| false),
-        Purged::Garbage
-    );
+    assert_eq!(cluster.state.purge_unless(10, |_, _| false), Purged::Garbage);
     // Nothing finds a store that is partly freed.
     assert!(cluster.state.get_walked(StoreId(1)).is_none());
     assert!(cluster.state.bytes_by_segment().is_empty());
@@ -457,14 +395,8 @@ fn a_read_in_one_store_does_not_block_the_purge_of_others() {
         cluster.apply(id, &put("a"));
         cluster.apply(id, &Operation::Compact { revision: 2 });
     }
-    assert_eq!(
-        cluster.state.purge_unless(10, |id, _| id.0 < 2),
-        Purged::Blocked
-    );
-    assert_eq!(
-        [0, 1, 2].map(|id| cluster.store(id).is_purged()),
-        [false, false, true]
-    );
+    assert_eq!(cluster.state.purge_unless(10, |id, _| id.0 < 2), Purged::Blocked);
+    assert_eq!([0, 1, 2].map(|id| cluster.store(id).is_purged()), [false, false, true]);
     for is_deleted in [false, true] {
         if is_deleted {
             cluster.change(Change::Delete { id: 1 }).unwrap();
@@ -511,10 +443,8 @@ fn a_role_that_v2_creates_again_counts_for_the_users_that_still_have_it() {
     }
     let mut write = |write| change(auth::Change::Tree(write));
     write(auth::tree::Write::DeleteRole { name: name() }).unwrap();
-    let permissions = auth::tree::Patterns {
-        read: vec!["/k".repeat(MAX_AUTH_BYTES / 10)],
-        write: Vec::new(),
-    };
+    let permissions =
+        auth::tree::Patterns { read: vec!["/k".repeat(MAX_AUTH_BYTES / 10)], write: Vec::new() };
     let name = name();
     let created = write(auth::tree::Write::CreateRole { name, permissions });
     assert_eq!(created, Err(Refusal::TooManyUsers));
@@ -524,30 +454,18 @@ fn a_role_that_v2_creates_again_counts_for_the_users_that_still_have_it() {
 fn the_values_that_a_committed_write_reads_are_limited() {
     let mut cluster = Cluster::with_tenants(1);
     cluster.apply(1, &put("a"));
-    let large = Put {
-        value: Blob::new(vec![0; 1 << 20].into()),
-        ..put_with("b", 0)
-    };
+    let large = Put { value: Blob::new(vec![0; 1 << 20].into()), ..put_with("b", 0) };
     cluster.apply(1, &Operation::Put(large));
-    let first = Range {
-        limit: 1,
-        ..Range::all(between("a", "c"))
-    };
+    let first = Range { limit: 1, ..Range::all(between("a", "c")) };
     let (mut last, mut filtered) = (first.clone(), first.clone());
     (last.sort.descending, filtered.min_mod) = (true, 3);
-    let ranges = |range| Txn {
-        success: vec![Op::Range(range); 1_000],
-        ..Txn::default()
-    };
+    let ranges = |range| Txn { success: vec![Op::Range(range); 1_000], ..Txn::default() };
     let compare = Compare {
         range: between("a", "c"),
         relation: Relation::Equal,
         operand: Operand::Value(Bytes::new()),
     };
-    let compares = Txn {
-        compare: vec![compare; 1_000],
-        ..Txn::default()
-    };
+    let compares = Txn { compare: vec![compare; 1_000], ..Txn::default() };
     let mut attempt = |txn| cluster.attempt(1, &Operation::Txn(Box::new(txn)));
     assert_eq!(attempt(ranges(first.clone())), Ok(()));
     let (mut uncovered, range) = (ranges(first), between("a", "b"));
@@ -580,10 +498,7 @@ fn a_range_counts_with_the_keys_of_its_revision() {
     let exceeded = Err(Refusal::Exceeded(Limit::KeysPerWrite, 10));
     for (revision, expected) in [(0, Ok(())), (11, Ok(())), (deleted - 1, exceeded)] {
         let range = Range::all(between("k", "l"));
-        let txn = Txn {
-            success: vec![Op::Range(Range { revision, ..range })],
-            ..Txn::default()
-        };
+        let txn = Txn { success: vec![Op::Range(Range { revision, ..range })], ..Txn::default() };
         assert_eq!(cluster.attempt(1, &Operation::Txn(txn.into())), expected);
     }
 }
@@ -593,27 +508,12 @@ fn reads_skip_deleted_keys_and_the_work_of_a_future_revision_is_measured() {
     let mut cluster = Cluster::with_tenants(1);
     (0..10_000).for_each(|number| _ = cluster.apply(1, &put(&format!("k{number}"))));
     let deleted = cluster.apply(1, &delete("k", "l")).revision.to_wire();
-    let at = |revision| Range {
-        revision,
-        ..Range::all(between("k", "l"))
-    };
+    let at = |revision| Range { revision, ..Range::all(between("k", "l")) };
     let store = cluster.store(1);
-    let read = |revision| {
-        store
-            .range_within(&at(revision), &cluster.log, 1, 0)
-            .unwrap()
-    };
+    let read = |revision| store.range_within(&at(revision), &cluster.log, 1, 0).unwrap();
     assert!(read(deleted).is_some() && read(deleted - 1).is_none());
-    let txn = Txn {
-        success: vec![Op::Range(at(deleted + 1)); 1_000],
-        ..Txn::default()
-    };
-    assert!(
-        store
-            .admit_read(&txn, CostLimits::TENANT)
-            .unwrap()
-            .is_too_much_work
-    );
+    let txn = Txn { success: vec![Op::Range(at(deleted + 1)); 1_000], ..Txn::default() };
+    assert!(store.admit_read(&txn, CostLimits::TENANT).unwrap().is_too_much_work);
 }
 
 /// COST-1
@@ -621,19 +521,10 @@ fn reads_skip_deleted_keys_and_the_work_of_a_future_revision_is_measured() {
 fn an_old_revision_behind_many_new_keys_is_refused_only_before_it_is_logged() {
     let mut cluster = Cluster::with_tenants(1);
     (0..10_000).for_each(|number| _ = cluster.apply(1, &put(&format!("k{number}"))));
-    let range = Range {
-        revision: 2,
-        ..Range::all(between("k", "l"))
-    };
-    let txn = Txn {
-        success: vec![Op::Range(range)],
-        ..Txn::default()
-    };
+    let range = Range { revision: 2, ..Range::all(between("k", "l")) };
+    let txn = Txn { success: vec![Op::Range(range)], ..Txn::default() };
     let operation = Operation::Txn(txn.into());
-    let limits = CostLimits {
-        steps: 100,
-        ..CostLimits::TENANT
-    };
+    let limits = CostLimits { steps: 100, ..CostLimits::TENANT };
     assert!(cluster.store(1).cost(&operation, limits).is_too_much_work);
     assert_eq!(cluster.attempt(1, &operation), Ok(()));
 }
@@ -646,19 +537,11 @@ fn only_ranges_with_a_common_key_overlap() {
         (&[("a", "z"), ("b", "c"), ("c", "d")], 2),
         (&[("a", "\0"), ("y", "z"), ("b", "\0")], 3),
     ] {
-        let ops = ranges
-            .iter()
-            .map(|bounds| Op::Range(Range::all(between(bounds.0, bounds.1))));
-        let txn = Txn {
-            failure: ops.collect(),
-            ..Txn::default()
-        };
+        let ops = ranges.iter().map(|bounds| Op::Range(Range::all(between(bounds.0, bounds.1))));
+        let txn = Txn { failure: ops.collect(), ..Txn::default() };
         let (store, operation) = (quorate_store::Store::default(), Operation::Txn(txn.into()));
         let fits = |overlap: &u64| {
-            let limits = CostLimits {
-                overlap: *overlap,
-                ..CostLimits::TENANT
-            };
+            let limits = CostLimits { overlap: *overlap, ..CostLimits::TENANT };
             !store.cost(&operation, limits).is_too_much_work
         };
         assert_eq!((0..9).find(fits), Some(expected), "{ranges:?}");

@@ -62,9 +62,7 @@ fn checked(
 ) -> Result<BTreeSet<String>> {
     let (declaration, label) = (Regex::new(DECLARED)?, Regex::new(LABEL)?);
     let check = Regex::new(CHECK)?;
-    let words = declarations
-        .keys()
-        .filter_map(|label| label.split('-').next());
+    let words = declarations.keys().filter_map(|label| label.split('-').next());
     let words: BTreeSet<&str> = words.collect();
     let mut checked = BTreeSet::new();
     for (file, text) in files {
@@ -140,10 +138,8 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a parent")).expect("created");
             fs::write(path, text).expect("written");
         }
-        let wrong: Vec<String> = check(crates, &["a", "b"])
-            .expect("readable")
-            .into_iter()
-            .collect();
+        let wrong: Vec<String> =
+            check(crates, &["a", "b"]).expect("readable").into_iter().collect();
         let expected = [
             format!("a/src/b.rs:4: {word}-9 is not declared"),
             format!("a/src/lib.rs:2: {word}-2 is declared in a/src/b.rs:1, too"),

@@ -94,9 +94,7 @@ fn the_core_does_not_use_std() -> Result<()> {
     let mut violations = std_in_dependencies(&packages)?;
     for name in CORE {
         let package = packages.iter().find(|package| package.name == *name);
-        let lib = package
-            .and_then(library)
-            .context("a core crate is a library")?;
+        let lib = package.and_then(library).context("a core crate is a library")?;
         for file in rust_files(lib.parent().context("it has a directory")?)? {
             let name = file.display().to_string();
             violations.extend(std_in_source(&name, &fs::read_to_string(&file)?));
@@ -111,22 +109,13 @@ fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
     let table = |profile: &str| {
         let heading = format!("[profile.{profile}.package]");
         let lines = manifest.lines().skip_while(|line| *line != heading).skip(1);
-        lines
-            .take_while(|line| !line.is_empty())
-            .collect::<Vec<_>>()
+        lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>()
     };
-    ensure!(
-        manifest.matches("[profile.release.").count() == 1,
-        "the overrides are in one table"
-    );
+    ensure!(manifest.matches("[profile.release.").count() == 1, "the overrides are in one table");
     let restored = |line: &str| format!("{}.opt-level = 3", line.split('.').next().unwrap_or(line));
     let mut missing: Vec<_> = table("release").into_iter().map(restored).collect();
     missing.retain(|line| !table("dist").contains(&line.as_str()));
-    expect_none(
-        missing
-            .iter()
-            .map(|line| format!("[profile.dist.package] lacks {line}")),
-    )
+    expect_none(missing.iter().map(|line| format!("[profile.dist.package] lacks {line}")))
 }
 
 #[test]
@@ -134,10 +123,7 @@ fn the_product_does_not_grow() -> Result<()> {
     let mut total = 0;
     for package in ours(&packages()?) {
         let dir = package.manifest_path.with_file_name("");
-        if ["crates", "apps"]
-            .iter()
-            .any(|folder| dir.starts_with(root().join(folder)))
-        {
+        if ["crates", "apps"].iter().any(|folder| dir.starts_with(root().join(folder))) {
             total += size::product_lines(&dir.join("src"))?;
         }
     }
@@ -209,10 +195,7 @@ fn not_in_table(packages: &[&Package], table: &BTreeMap<String, String>) -> Vec<
             continue;
         };
         let allowed: BTreeSet<_> = row.split(',').map(str::trim).collect();
-        let ours = package
-            .dependencies
-            .iter()
-            .filter(|one| one.source.is_none());
+        let ours = package.dependencies.iter().filter(|one| one.source.is_none());
         let others = ours.filter(|one| !allowed.contains(one.name.as_str()));
         wrong.extend(others.map(|one| format!("{name} may not use {}", one.name)));
     }
@@ -236,10 +219,7 @@ fn unexplained(packages: &[&Package], reasons: &BTreeMap<String, String>) -> Vec
 fn read_table(path: &Path, heading: &str) -> Result<BTreeMap<String, String>> {
     let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let rows = table(&text, heading);
-    ensure!(
-        !rows.is_empty(),
-        "{path:?} has no table headed | crate | {heading} |"
-    );
+    ensure!(!rows.is_empty(), "{path:?} has no table headed | crate | {heading} |");
     Ok(rows)
 }
 

@@ -67,9 +67,7 @@ fn graphs(code: &Crate) -> BTreeMap<Segments, Graph> {
     for (path, module) in &code.modules {
         for item in imports(code, path, module) {
             // The import is an edge in the graph of the closest module that contains both ends.
-            let depth = (path.iter().zip(&item.module))
-                .take_while(|(a, b)| a == b)
-                .count();
+            let depth = (path.iter().zip(&item.module)).take_while(|(a, b)| a == b).count();
             let node = |path: &Segments| path.get(depth).map_or(PARENT, String::as_str).to_owned();
             let graph = graphs.entry(path[..depth].to_vec()).or_default();
             let edge = graph.entry((node(path), node(&item.module)));
@@ -86,11 +84,7 @@ fn imports(code: &Crate, path: &Segments, module: &Module) -> BTreeSet<Item> {
     // Code that calls the methods of a trait names the trait only in its `use`.
     let private = module.imports.iter().filter(|import| import.is_private);
     let is_trait = |item: &Item| code.modules[&item.module].traits.contains(&item.name);
-    items.extend(
-        private
-            .flat_map(|import| resolve(&import.path))
-            .filter(is_trait),
-    );
+    items.extend(private.flat_map(|import| resolve(&import.path)).filter(is_trait));
     // The exception for the methods of the parent's types.
     let in_parent = |item: &Item| path.len() > 1 && item.module == path[..path.len() - 1];
     for block in &module.impls {
@@ -107,10 +101,7 @@ fn components(graph: &Graph) -> BTreeSet<BTreeSet<&String>> {
     let reachable = |start: &String| {
         let (mut visited, mut queue) = (BTreeSet::new(), vec![start.clone()]);
         while let Some(node) = queue.pop() {
-            let next = graph
-                .keys()
-                .filter(|(from, _)| *from == node)
-                .map(|(_, to)| to);
+            let next = graph.keys().filter(|(from, _)| *from == node).map(|(_, to)| to);
             queue.extend(next.filter(|next| visited.insert(*next)).cloned());
         }
         visited
@@ -175,11 +166,7 @@ mod tests {
                  }}"
                 )
             };
-            assert_eq!(
-                cycles_in(&code("crate::a::A")),
-                ["crate::{a, b}"],
-                "{reference}"
-            );
+            assert_eq!(cycles_in(&code("crate::a::A")), ["crate::{a, b}"], "{reference}");
             assert_eq!(cycles_in(&code("u8")), [""; 0], "{reference}");
         }
     }
@@ -200,10 +187,7 @@ mod tests {
     fn a_cycle_of_nested_files_is_reported_with_its_imports() {
         let code = read(&[
             ("lib.rs", "mod p;"),
-            (
-                "p/mod.rs",
-                "mod a; mod b; mod c; mod outside; use c::inner::C;",
-            ),
+            ("p/mod.rs", "mod a; mod b; mod c; mod outside; use c::inner::C;"),
             ("p/a.rs", "pub struct A(super::b::B);"),
             ("p/b.rs", "pub struct B(super::C);"),
             ("p/c.rs", "pub mod inner;"),
@@ -235,10 +219,7 @@ mod tests {
         assert_eq!(cycles("", ""), [""; 0]);
         assert_eq!(cycles("pub", ""), ["crate::p::{a, self}"]);
         assert_eq!(cycles("", "fn g(_: Whole) {}"), ["crate::p::{a, self}"]);
-        assert_eq!(
-            cycles("", "impl Part { fn g(_: Whole) {} }"),
-            ["crate::p::{a, self}"]
-        );
+        assert_eq!(cycles("", "impl Part { fn g(_: Whole) {} }"), ["crate::p::{a, self}"]);
     }
 
     #[test]

@@ -26,13 +26,8 @@ pub(super) fn product_lines(src: &Path) -> Result<usize> {
     let (token, test_only) = (Regex::new(TOKEN)?, Regex::new(TEST_ONLY)?);
     let module = Regex::new(MODULE)?;
     let (mut lines, mut test_modules) = (BTreeMap::new(), Vec::new());
-    for file in walk(src)?
-        .into_iter()
-        .filter(|file| has_ending(file, &["rs"]))
-    {
-        let mut code = token
-            .replace_all(&read_to_string(&file)?, placeholder)
-            .into_owned();
+    for file in walk(src)?.into_iter().filter(|file| has_ending(file, &["rs"])) {
+        let mut code = token.replace_all(&read_to_string(&file)?, placeholder).into_owned();
         while let Some(attribute) = test_only.find(&code).map(|found| found.range()) {
             let end = attribute.end + item_length(&code[attribute.end..]);
             if let Some(declaration) = module.captures(&code[attribute.end..end]) {
@@ -50,11 +45,7 @@ pub(super) fn product_lines(src: &Path) -> Result<usize> {
 /// Replaces a comment with its line breaks, and each line of a literal with one letter.
 fn placeholder(token: &Captures) -> String {
     let breaks = token[0].matches('\n').count();
-    if token[0].starts_with('/') {
-        "\n".repeat(breaks)
-    } else {
-        "S\n".repeat(breaks) + "S"
-    }
+    if token[0].starts_with('/') { "\n".repeat(breaks) } else { "S\n".repeat(breaks) + "S" }
 }
 
 /// Returns the length in bytes of the item that `code` begins with.
@@ -76,14 +67,8 @@ fn item_length(code: &str) -> usize {
 
 /// Returns the directory of the modules that a file declares.
 fn children_of(file: &Path) -> PathBuf {
-    let is_root = ["lib.rs", "main.rs", "mod.rs"]
-        .iter()
-        .any(|name| file.ends_with(name));
-    if is_root {
-        file.with_file_name("")
-    } else {
-        file.with_extension("")
-    }
+    let is_root = ["lib.rs", "main.rs", "mod.rs"].iter().any(|name| file.ends_with(name));
+    if is_root { file.with_file_name("") } else { file.with_extension("") }
 }
 
 #[cfg(test)]
@@ -97,19 +82,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("a/tests")).unwrap();
         for (name, text) in [
-            (
-                "lib.rs",
-                "//! Header.\n\nmod a; // one\n/* two\nlines */\n#[cfg(test)]\nmod b;\n",
-            ),
-            (
-                "a.rs",
-                "#[cfg(test)]\nfn f() {\n'}';\n}\nconst A: &str = \"\n// text\n\";\n",
-            ),
+            ("lib.rs", "//! Header.\n\nmod a; // one\n/* two\nlines */\n#[cfg(test)]\nmod b;\n"),
+            ("a.rs", "#[cfg(test)]\nfn f() {\n'}';\n}\nconst A: &str = \"\n// text\n\";\n"),
             ("b.rs", "fn only_for_tests() {}\n"),
-            (
-                "a/c.rs",
-                "fn g() {}\n#[cfg(all(test, unix))]\nmod tests {\nfn h() {}\n}\n",
-            ),
+            ("a/c.rs", "fn g() {}\n#[cfg(all(test, unix))]\nmod tests {\nfn h() {}\n}\n"),
         ] {
             fs::write(dir.path().join(name), text).unwrap();
         }

@@ -81,10 +81,7 @@ impl Crate {
         items: &[syn::Item],
         dir: &Path,
     ) -> Result<()> {
-        let mut module = Module {
-            is_private: private,
-            ..Module::default()
-        };
+        let mut module = Module { is_private: private, ..Module::default() };
         for item in items.iter().filter(|item| !is_test(attributes(item))) {
             let syn::Item::Mod(child) = item else {
                 module.items.extend(name_of(item));
@@ -218,11 +215,7 @@ impl Module {
             UseTree::Rename(leaf) => (Some(leaf.rename.to_string()), extended(&leaf.ident)),
             UseTree::Glob(_) => (Some("*".to_owned()), prefix.to_vec()),
         };
-        let import = |name| Import {
-            name,
-            path,
-            is_private,
-        };
+        let import = |name| Import { name, path, is_private };
         self.imports.extend(name.map(import));
     }
 
@@ -327,11 +320,7 @@ fn parse(file: &Path) -> Result<Vec<syn::Item>> {
 /// Returns the file of the module whose children are in `dir`.
 fn file_of(dir: &Path) -> PathBuf {
     let file = dir.with_extension("rs");
-    if file.exists() {
-        file
-    } else {
-        dir.join("mod.rs")
-    }
+    if file.exists() { file } else { dir.join("mod.rs") }
 }
 
 fn segments(path: &syn::Path) -> Segments {

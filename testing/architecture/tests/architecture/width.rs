@@ -66,10 +66,7 @@ mod tests {
         );
         for (name, text) in [
             ("a.md", markdown),
-            (
-                "b.rs",
-                format!("f(\"{words}\");\n    /// {words}\n// `{words}`"),
-            ),
+            ("b.rs", format!("f(\"{words}\");\n    /// {words}\n// `{words}`")),
             ("c.js", format!("/** {words} */")),
             ("d.sh", format!("echo {words}\n# {words}")),
         ] {

@@ -28,9 +28,7 @@ struct Client {
 impl Client {
     fn command(&self) -> Command {
         let mut command = program(self.program);
-        self.group
-            .add(&mut command)
-            .args(["--endpoints", &self.endpoints]);
+        self.group.add(&mut command).args(["--endpoints", &self.endpoints]);
         command
     }
 }

@@ -36,9 +36,7 @@ fn wait_for_backup(member: &Member) {
 }
 
 fn wait_for_error(member: &Member) -> String {
-    wait_for("an error", || {
-        Some(status(member)["error"].as_str()?.to_owned())
-    })
+    wait_for("an error", || Some(status(member)["error"].as_str()?.to_owned()))
 }
 
 /// Restores the end of the backup, and starts a member with it.
@@ -46,10 +44,7 @@ fn restore(store: &S3, flags: &[&str]) -> Member {
     let [mut member] = Member::group();
     let mut command = program("quorate");
     command.args(["restore", "--from", LOCATION]).args(flags);
-    run(command
-        .args(member.identity_flags())
-        .envs(store.variables()))
-    .success();
+    run(command.args(member.identity_flags()).envs(store.variables())).success();
     member.start(&[]);
     member.wait_ready();
     member
@@ -109,13 +104,7 @@ fn a_new_backup_under_writes_has_one_period_and_one_copy() {
     let backup = member.call("inspect/backups", json!({}));
     let count = |name: &str| backup[name].as_array().unwrap().len();
     assert_eq!((count("copies"), count("periods")), (1, 1), "{backup}");
-    assert!(
-        store
-            .bucket()
-            .objects
-            .keys()
-            .any(|name| name.contains("/log/"))
-    );
+    assert!(store.bucket().objects.keys().any(|name| name.contains("/log/")));
 }
 
 #[test]
@@ -144,9 +133,7 @@ fn a_stalled_snapshot_client_does_not_block_purging() {
     let [mut restored] = Member::group();
     std::fs::write(restored.path("snapshot"), file).unwrap();
     let mut command = program("quorate");
-    command
-        .args(["restore", "--from"])
-        .arg(restored.path("snapshot"));
+    command.args(["restore", "--from"]).arg(restored.path("snapshot"));
     run(command.args(restored.identity_flags())).success();
     restored.start(&[]);
     restored.wait_ready();
@@ -211,23 +198,15 @@ fn a_store_without_conditional_writes_works_with_the_suggested_setting() {
     start(&mut member, &store, &[], &[]);
     assert!(wait_for_error(&member).contains("AWS_CONDITIONAL_PUT=disabled"));
     member.put("key", "value");
-    start(
-        &mut member,
-        &store,
-        &[("AWS_CONDITIONAL_PUT", "disabled")],
-        &[],
-    );
+    start(&mut member, &store, &[("AWS_CONDITIONAL_PUT", "disabled")], &[]);
     wait_for_backup(&member);
     assert_eq!(restore(&store, &[]).get("key").unwrap(), "value");
 }
 
 #[test]
 fn only_one_of_two_clusters_owns_a_store_that_ignores_conditional_writes() {
-    let store = S3::start(Bucket {
-        ignores_conditions: true,
-        stalls: Some("/owner"),
-        ..Bucket::default()
-    });
+    let store =
+        S3::start(Bucket { ignores_conditions: true, stalls: Some("/owner"), ..Bucket::default() });
     let ([mut first], [mut second]) = (Member::group(), Member::group());
     start(&mut first, &store, &[], &[]);
     wait_until("the first claim", || store.bucket().has_stalled);
@@ -244,12 +223,7 @@ fn only_one_of_two_clusters_owns_a_store_that_ignores_conditional_writes() {
 fn checksums_are_sent_unless_they_are_disabled() {
     let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));
     store.bucket().needs_checksums = true;
-    start(
-        &mut member,
-        &store,
-        &[("AWS_CHECKSUM_ALGORITHM", "disabled")],
-        &[],
-    );
+    start(&mut member, &store, &[("AWS_CHECKSUM_ALGORITHM", "disabled")], &[]);
     assert!(wait_for_error(&member).contains("400"));
     start(&mut member, &store, &[], &[]);
     wait_for_backup(&member);
@@ -269,12 +243,7 @@ fn logs_and_status_do_not_reveal_the_endpoint_password() {
     let url = "http://user:hunter2@127.0.0.1:1";
     let variables = [("AWS_ENDPOINT", url), ("AWS_PROXY_URL", url)];
     let proxy = format!("--discovery-proxy={url}");
-    let flags = [
-        &proxy,
-        "--discovery-password",
-        "hunter2",
-        "--log-level=debug",
-    ];
+    let flags = [&proxy, "--discovery-password", "hunter2", "--log-level=debug"];
     start(&mut member, &store, &variables, &flags);
     let error = wait_for_error(&member);
     member.process().wait_for_log("cannot write backup");
@@ -300,9 +269,7 @@ fn flag_errors_do_not_reveal_secrets_in_urls() {
     ] {
         let process = Process::spawn(program("quorate").args(arguments.split(' ')));
         // Not all of them exit.
-        let text = wait_for("an error", || {
-            Some(process.log()).filter(|log| log.ends_with('\n'))
-        });
+        let text = wait_for("an error", || Some(process.log()).filter(|log| log.ends_with('\n')));
         assert!(!text.contains("hunter2"), "{text}");
     }
 }
@@ -333,13 +300,7 @@ fn a_backup_catches_up_with_3_200_entries_and_copies_51_200_versions() {
     assert_eq!(hash(&restore(&store, &[])), hash(&member));
     // The member notices the loss, and takes a new copy.
     store.bucket().objects.clear();
-    let has_copy = || {
-        store
-            .bucket()
-            .objects
-            .keys()
-            .any(|name| name.contains("/full/"))
-    };
+    let has_copy = || store.bucket().objects.keys().any(|name| name.contains("/full/"));
     start(&mut member, &store, &[], &[]);
     wait_until("a new copy", has_copy);
     assert_eq!(hash(&restore(&store, &[])), hash(&member));

@@ -47,11 +47,7 @@ async fn run(keys: u32) -> Result<()> {
     // The usual temporary directory may be in memory.
     let dir = quorate_tools::workspace::empty_dir("bulk")?;
     let data_dir = format!("--data-dir={}", dir.display());
-    let flags = [
-        "--quota-backend-bytes=-1",
-        "--auto-compaction-retention=0",
-        &data_dir,
-    ];
+    let flags = ["--quota-backend-bytes=-1", "--auto-compaction-retention=0", &data_dir];
     let mut member = single(&server(), &flags);
     let port = member.client.number;
     let print = |step: &str, began: Instant, detail: String| {
@@ -76,9 +72,8 @@ async fn run(keys: u32) -> Result<()> {
     print("listed", began, format!(", {mib} MiB"));
 
     let (began, memory) = (Instant::now(), PeakMemory::of(&member));
-    let (before, stays) = (disk_mb(&dir)?, |number: u32| {
-        number.is_multiple_of(3) || number >= keys / 4 * 3
-    });
+    let (before, stays) =
+        (disk_mb(&dir)?, |number: u32| number.is_multiple_of(3) || number >= keys / 4 * 3);
     let revision = delete(port, (0..keys).filter(|n| !stays(*n))).await?;
     grpc::kv(port)?.compact(grpc::compaction(revision)).await?;
     let left = (0..keys).filter(|n| stays(*n)).count() as u64 * VALUE_BYTES as u64;
@@ -143,11 +138,7 @@ async fn list(port: u16, keys: u32, stays: impl Fn(u32) -> bool) -> Result<()> {
     let mut expected = (0..keys).filter(|number| stays(*number));
     let mut from = key(0).into_bytes();
     loop {
-        let request = RangeRequest {
-            range_end: "/bulk0".into(),
-            limit: PAGE,
-            ..grpc::range(from)
-        };
+        let request = RangeRequest { range_end: "/bulk0".into(), limit: PAGE, ..grpc::range(from) };
         let response = client.range(request).await?.into_inner();
         for kv in &response.kvs {
             let number = expected.next().context("a key too many")?;

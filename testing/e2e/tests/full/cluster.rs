@@ -19,10 +19,7 @@ const ROUNDS: usize = 20;
 
 /// Members whose disks can stall, if the system allows it.
 fn setup(members: usize) -> Setup {
-    Setup {
-        can_stall: cfg!(target_os = "linux"),
-        ..Setup::new(members)
-    }
+    Setup { can_stall: cfg!(target_os = "linux"), ..Setup::new(members) }
 }
 
 #[test]
@@ -72,15 +69,8 @@ fn eight_replicas_keep_the_promises_of_their_three_voters() -> Result<()> {
         Fault::CutOff(Follower),
         Fault::Delay,
     ];
-    let setup = Setup {
-        replicas: 8,
-        ..setup(11)
-    };
-    let load = Load {
-        v3_clients: 1,
-        v2_clients: 1,
-        ..Load::default()
-    };
+    let setup = Setup { replicas: 8, ..setup(11) };
+    let load = Load { v3_clients: 1, v2_clients: 1, ..Load::default() };
     chaos::survive_under(setup, &faults, load)
 }
 
@@ -93,22 +83,16 @@ fn clusters_keep_their_promises_under_random_faults() -> Result<()> {
 pub(crate) fn random_faults(network: NetworkKind) -> Result<()> {
     let deadline = Instant::now() + soak_time().unwrap_or_default();
     for members in [3, 5].into_iter().cycle() {
-        with_cluster(
-            Setup {
-                network,
-                ..setup(members)
-            },
-            async |cluster, rng| {
-                for _ in 0..ROUNDS {
-                    let fault = Fault::ALL[rng.usize(..Fault::ALL.len())];
-                    chaos::round(cluster, fault, Load::default(), rng).await?;
-                    if Instant::now() >= deadline {
-                        break;
-                    }
+        with_cluster(Setup { network, ..setup(members) }, async |cluster, rng| {
+            for _ in 0..ROUNDS {
+                let fault = Fault::ALL[rng.usize(..Fault::ALL.len())];
+                chaos::round(cluster, fault, Load::default(), rng).await?;
+                if Instant::now() >= deadline {
+                    break;
                 }
-                Ok(())
-            },
-        )?;
+            }
+            Ok(())
+        })?;
         if Instant::now() >= deadline {
             break;
         }

@@ -28,18 +28,8 @@ fn count(member: &Member, prefix: &str) -> i64 {
 /// Starts to mirror `from/` to `to/` within one cluster.
 fn mirror(member: &Member, flags: &[&str]) -> Process {
     let mut command = program("quoratectl");
-    command.args([
-        "--endpoints",
-        &member.url(),
-        TIMEOUT,
-        "make-mirror",
-        &member.url(),
-    ]);
-    Process::spawn(
-        command
-            .args(["--prefix=from/", "--dest-prefix=to/"])
-            .args(flags),
-    )
+    command.args(["--endpoints", &member.url(), TIMEOUT, "make-mirror", &member.url()]);
+    Process::spawn(command.args(["--prefix=from/", "--dest-prefix=to/"]).args(flags))
 }
 
 #[test]
@@ -50,20 +40,12 @@ fn endpoint_status_has_the_columns_and_fields_of_etcdctl_3_7() {
     assert_eq!(cells.len(), 16, "{line}");
     assert_eq!(cells[6..10], ["0%", "100 MB", "true", "false"]);
 
-    let fields = member
-        .ctl(&["endpoint", "status", "-w", "fields", "--hex"])
-        .success();
-    assert!(
-        fields.contains(&format!("\"MemberID\" : {}\n", cells[1])),
-        "{fields}"
-    );
+    let fields = member.ctl(&["endpoint", "status", "-w", "fields", "--hex"]).success();
+    assert!(fields.contains(&format!("\"MemberID\" : {}\n", cells[1])), "{fields}");
     assert!(fields.contains("\"DBSizeInUse\" : ") && fields.contains("\"DBSizeQuota\" : 1000"));
 
     let table = member.ctl(&["endpoint", "status", "-w", "table"]).success();
-    assert!(
-        table.starts_with("┌─") && table.contains("│ PERCENTAGE NOT IN USE │"),
-        "{table}"
-    );
+    assert!(table.starts_with("┌─") && table.contains("│ PERCENTAGE NOT IN USE │"), "{table}");
 }
 
 #[test]
@@ -71,27 +53,19 @@ fn members_can_be_selected_by_name() {
     let members: [Member; 3] = cluster(&[]);
     let endpoints = members.each_ref().map(Member::url).join(",");
     let ctl = |args: &[&str]| {
-        run(program("quoratectl")
-            .args(["--endpoints", &endpoints, TIMEOUT])
-            .args(args))
+        run(program("quoratectl").args(["--endpoints", &endpoints, TIMEOUT]).args(args))
     };
     wait_until("m0 leads", || {
         ctl(&["move-leader", "m0"]).code == Some(0) && members[0].is_leader()
     });
     let urls = format!("--peer-urls={}", members[1].peer.url());
-    assert!(
-        ctl(&["member", "update", "m1", &urls])
-            .success()
-            .contains(" updated in ")
-    );
+    assert!(ctl(&["member", "update", "m1", &urls]).success().contains(" updated in "));
     let error = ctl(&["member", "promote", "m1"]).failure();
     assert!(error.contains("can only promote a learner"), "{error}");
     assert_eq!(ctl(&["member", "remove", "m9"]).code, Some(128));
 
     // A removal is refused until the members have been connected for a while.
-    wait_until("m2 is removed", || {
-        ctl(&["member", "remove", "m2"]).code == Some(0)
-    });
+    wait_until("m2 is removed", || ctl(&["member", "remove", "m2"]).code == Some(0));
     let list = members[0].ctl(&["member", "list"]).success();
     assert!(list.contains(" m1,") && !list.contains(" m2,"), "{list}");
 }
@@ -100,26 +74,16 @@ fn members_can_be_selected_by_name() {
 fn message_size_flags_limit_requests_and_responses() {
     let [member] = cluster(&[]);
     let value = "v".repeat(10_000);
-    let error = member
-        .ctl(&["put", "k", &value, "--max-request-bytes=100"])
-        .failure();
+    let error = member.ctl(&["put", "k", &value, "--max-request-bytes=100"]).failure();
     assert!(error.contains("raise --max-request-bytes"), "{error}");
     assert_eq!(member.get("k"), None);
 
     member.put("k", &value);
-    for command in [
-        &["get", "k"][..],
-        &["get", "k", "--stream"],
-        &["watch", "k", "--rev=1"],
-    ] {
-        let error = member
-            .ctl(&[command, &["--max-recv-bytes=100"]].concat())
-            .failure();
+    for command in [&["get", "k"][..], &["get", "k", "--stream"], &["watch", "k", "--rev=1"]] {
+        let error = member.ctl(&[command, &["--max-recv-bytes=100"]].concat()).failure();
         assert!(error.contains("raise --max-recv-bytes"), "{error}");
     }
-    let error = member
-        .ctl(&["del", "k", "--prev-kv", "--max-recv-bytes=100"])
-        .failure();
+    let error = member.ctl(&["del", "k", "--prev-kv", "--max-recv-bytes=100"]).failure();
     assert!(error.contains("may have been executed"), "{error}");
 }
 
@@ -131,9 +95,7 @@ fn make_mirror_copies_a_hundred_pages_and_a_revision_of_a_hundred_batches() {
     wait_until("the last key", || member.get("to/100000").is_some());
     assert_eq!(count(&member, "to/"), 100_001);
 
-    member
-        .ctl(&["del", "from/000000", "from/013000", "--range", TIMEOUT])
-        .success();
+    member.ctl(&["del", "from/000000", "from/013000", "--range", TIMEOUT]).success();
     wait_until("the last delete", || member.get("to/012999").is_none());
     assert_eq!(count(&member, "to/"), 100_001 - 13_000);
 }
@@ -145,13 +107,7 @@ fn make_mirror_splits_pages_and_batches_of_large_values() {
     let value = "v".repeat(900_000);
     for number in 0..117 {
         let mut put = program("quoratectl");
-        put.args([
-            "--endpoints",
-            &member.url(),
-            TIMEOUT,
-            "put",
-            &format!("from/{number:03}"),
-        ]);
+        put.args(["--endpoints", &member.url(), TIMEOUT, "put", &format!("from/{number:03}")]);
         let mut put = Process::spawn(&mut put);
         put.write(&value);
         put.wait().success();
@@ -172,15 +128,10 @@ fn snapshot_and_stream_of_a_hundred_messages_arrive_complete() {
         member.put(&format!("k{number}"), &value);
     }
     let file = member.path("snapshot.db");
-    let text = member
-        .ctl(&["snapshot", "save", file.to_str().unwrap(), TIMEOUT])
-        .success();
+    let text = member.ctl(&["snapshot", "save", file.to_str().unwrap(), TIMEOUT]).success();
     assert!(text.ends_with("\nServer version 3.7.0\n"), "{text}");
     assert!(file.metadata().unwrap().len() > 100 * (64 << 10));
-    let status = run(program("quoratectl")
-        .args(["snapshot", "status"])
-        .arg(&file))
-    .success();
+    let status = run(program("quoratectl").args(["snapshot", "status"]).arg(&file)).success();
     assert_eq!(status.split(", ").nth(1), Some("101"));
 
     for format in ["simple", "json"] {
@@ -202,15 +153,10 @@ fn history_reads_a_thousand_versions_from_several_responses() {
         let response: Value = serde_json::from_str(&text.success()).unwrap();
         assert_eq!(response["more"], true);
         let versions = response["versions"].as_array().unwrap().iter();
-        versions
-            .map(|version| version["revision"].as_i64().unwrap())
-            .collect::<Vec<_>>()
+        versions.map(|version| version["revision"].as_i64().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!(revisions(&[]), (993..=1002).rev().collect::<Vec<_>>());
-    assert_eq!(
-        revisions(&["--limit=1000"]),
-        (3..=1002).rev().collect::<Vec<_>>()
-    );
+    assert_eq!(revisions(&["--limit=1000"]), (3..=1002).rev().collect::<Vec<_>>());
 }
 
 #[test]
@@ -223,10 +169,7 @@ fn du_prints_two_thousand_groups_and_a_very_long_name() {
     };
     // The heading and the total are additional lines.
     let text = member.ctl(&["du", TIMEOUT]).success();
-    assert_eq!(
-        (text.lines().count(), total_keys(&text)),
-        (22, "2000".into())
-    );
+    assert_eq!((text.lines().count(), total_keys(&text)), (22, "2000".into()));
     let text = member.ctl(&["du", TIMEOUT, "--limit=2000"]).success();
     assert_eq!(text.lines().count(), 2_002);
 

@@ -24,10 +24,7 @@ fn a_silent_object_store_is_logged_and_blocks_neither_writes_nor_the_stop() -> R
     member.process().wait_for_log("backup is stalled");
     member.put("key", "value");
     let log = member.stop().success();
-    assert!(
-        log.contains("before the latest writes were backed up"),
-        "{log}"
-    );
+    assert!(log.contains("before the latest writes were backed up"), "{log}");
     Ok(())
 }
 
@@ -81,16 +78,11 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     wait_until("an unready member", || !is_ready());
     hung.process().wait_for_log("disk sync stalled");
     let finding = format!("writing the log on {}", hung.name);
-    wait_until("a finding", || {
-        leader.ctl(&["doctor"]).text.contains(&finding)
-    });
+    wait_until("a finding", || leader.ctl(&["doctor"]).text.contains(&finding));
 
     let create = json!({"create_request": {"key": "YQ=="}}).to_string();
     let mut watch = hung.stream("watch", &create)?;
-    assert_eq!(
-        watch.message().expect("a response")["result"]["created"],
-        true
-    );
+    assert_eq!(watch.message().expect("a response")["result"]["created"], true);
     let lock = |id: u8| {
         leader.call("lease/grant", json!({"ID": id, "TTL": 600}));
         json!({"name": "bG9jaw==", "lease": id})
@@ -109,31 +101,19 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     }
     assert!(watch.text().contains("use another endpoint"));
     let response = waiter.join().expect("no panic")?;
-    assert!(
-        response.body.contains("use another endpoint"),
-        "{response:?}"
-    );
+    assert!(response.body.contains("use another endpoint"), "{response:?}");
     wait_until("a queue without the waiter", || queue_len() == "1");
     let renewal = hung.try_call("lease/keepalive", json!({"ID": 1}));
-    assert!(
-        format!("{renewal:?}").contains("use another endpoint"),
-        "{renewal:?}"
-    );
+    assert!(format!("{renewal:?}").contains("use another endpoint"), "{renewal:?}");
     for (path, request) in [
         ("kv/put", json!({"key": "YQ=="})),
         ("lock/lock", json!({"name": "bG9jaw==", "lease": 2})),
         ("auth/role/add", json!({"name": "role"})),
     ] {
         let refusal = hung.try_call(path, request).expect_err(path);
-        assert!(
-            refusal.contains("there is no connection available"),
-            "{refusal}"
-        );
+        assert!(refusal.contains("there is no connection available"), "{refusal}");
     }
-    let endpoints = format!(
-        "--endpoints=127.0.0.1:{port},127.0.0.1:{}",
-        leader.client.number
-    );
+    let endpoints = format!("--endpoints=127.0.0.1:{port},127.0.0.1:{}", leader.client.number);
     // A login comes first, although authentication is disabled.
     for user in [None, Some("--user=name:password")] {
         let mut put = program("quoratectl");
@@ -155,9 +135,7 @@ fn a_request_that_requires_a_leader_is_refused_only_after_the_time_for_an_electi
     let killed = std::time::Instant::now();
     follower.kill();
     leader.kill();
-    wait_until("the loss of the leader", || {
-        survivor.metric("etcd_server_has_leader") == Some(0.0)
-    });
+    wait_until("the loss of the leader", || survivor.metric("etcd_server_has_leader") == Some(0.0));
     let body = br#"{"key": "YQ==", "serializable": true}"#;
     let head = format!(
         "POST /v3/kv/range HTTP/1.1\r\nGrpc-Metadata-hasleader: true\r\nContent-Length: {}",
@@ -166,9 +144,7 @@ fn a_request_that_requires_a_leader_is_refused_only_after_the_time_for_an_electi
     let read = || http::request(survivor.client.number, &head, body);
     // On a slow machine, the time for an election may be over already.
     assert!(read()?.status == 200 || killed.elapsed() > Duration::from_secs(7));
-    wait_until("a refusal", || {
-        read().is_ok_and(|response| response.body.contains("no leader"))
-    });
+    wait_until("a refusal", || read().is_ok_and(|response| response.body.contains("no leader")));
     Ok(())
 }
 

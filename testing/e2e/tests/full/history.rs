@@ -30,10 +30,7 @@ fn the_history_stays_within_its_memory_limit() -> Result<()> {
     let mib = os::anonymous_kib(member.pid())? >> 10;
     let done = report.done * u64::from(PUTS);
     ensure!(report.failed == 0, "{} txns failed", report.failed);
-    ensure!(
-        mib <= MEMORY_MIB,
-        "{mib} MiB of memory after {done} changes, more than {MEMORY_MIB}"
-    );
+    ensure!(mib <= MEMORY_MIB, "{mib} MiB of memory after {done} changes, more than {MEMORY_MIB}");
     Ok(())
 }
 

@@ -52,10 +52,7 @@ fn hostile_tenants_stay_within_their_accounts_and_cause_no_errors_for_others() -
     os::raise_open_files_limit()?;
     let [member] = cluster(&[DOMAIN_FLAG, "--bcrypt-cost=6"]);
     let started = Instant::now();
-    let limits = [
-        ("quota-bytes", QUOTA_BYTES),
-        ("max-connections", MAX_CONNECTIONS),
-    ];
+    let limits = [("quota-bytes", QUOTA_BYTES), ("max-connections", MAX_CONNECTIONS)];
     let mut tenants = HOSTILE.map(|name| Tenant::create(&member, name, &limits));
     tenants[0].enable_users();
     let mut neighbour = Neighbour::new(&member);
@@ -182,11 +179,7 @@ impl<'a> Neighbour<'a> {
         let request = json!({"create_request": {"key": base64("key")}});
         let mut watch = tenant.send("POST", "/v3/watch", &request);
         assert_eq!(watch.message().expect("a watch")["result"]["created"], true);
-        Self {
-            member,
-            tenant,
-            watch,
-        }
+        Self { member, tenant, watch }
     }
 
     fn work(&mut self) {

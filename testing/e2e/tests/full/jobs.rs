@@ -41,10 +41,7 @@ fn the_jobs_of_killed_workers_expire_and_that_of_a_slow_one_does_not() {
     };
     // It begins first, so its deadline would pass first.
     let (mut slow, gate) = stall_ctl("clone restored slow");
-    let migrate = format!(
-        "migrate --from-tenant=moved --cut-over --from {} --to",
-        old.url()
-    );
+    let migrate = format!("migrate --from-tenant=moved --cut-over --from {} --to", old.url());
     let killed = [
         stall_ctl(&format!("restore restored --from-snapshot {file}")),
         stall_ctl("clone restored killed"),

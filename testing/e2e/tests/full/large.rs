@@ -22,11 +22,7 @@ fn replay_headers_do_not_run_ahead_of_their_events() {
             assert_eq!(int(&event["kv"]["mod_revision"]), revision);
         }
         // As in etcd, the response that ends the replay has the latest revision.
-        let expected = if revision < last_event {
-            revision
-        } else {
-            latest
-        };
+        let expected = if revision < last_event { revision } else { latest };
         assert_eq!(int(&response["header"]["revision"]), expected);
         responses += 1;
     }

@@ -33,9 +33,7 @@ fn late_renewals_share_log_entries_on_leader_and_followers() {
         }
     });
     members[0].call("lease/grant", json!({"ID": 1_000, "TTL": TTL_S}));
-    wait_until("half of the TTL", || {
-        time_to_live(&members[0], 1_000) < TTL_S / 2 - 1
-    });
+    wait_until("half of the TTL", || time_to_live(&members[0], 1_000) < TTL_S / 2 - 1);
     for (ids, member) in ids.chunks(200).zip(&members) {
         let index = || int(&member.call("maintenance/status", json!({}))["raftIndex"]);
         let before = index();
@@ -77,9 +75,7 @@ fn nospace_alarm_of_a_member_that_is_down_clears_after_a_compaction() {
     raiser.kill();
     wait_until("the compaction", || {
         let result = survivor.try_call("kv/compaction", json!({"revision": revision}));
-        result
-            .err()
-            .is_none_or(|error| error.contains("has been compacted"))
+        result.err().is_none_or(|error| error.contains("has been compacted"))
     });
     wait_for("a write", || survivor.try_call("kv/put", put.clone()).ok());
 }

@@ -92,8 +92,7 @@ fn copy(mut from: &TcpStream, mut to: &TcpStream, flow: &Flow, rule: &Rule, is_c
         if to.write_all(&buffer[..length]).is_err() {
             break;
         }
-        flow.bytes
-            .fetch_add(u64::from(is_counted) * length as u64, SeqCst);
+        flow.bytes.fetch_add(u64::from(is_counted) * length as u64, SeqCst);
     }
     if rule(flow) != Action::Silence {
         let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
@@ -103,11 +102,7 @@ fn copy(mut from: &TcpStream, mut to: &TcpStream, flow: &Flow, rule: &Rule, is_c
 /// Starts a member with `mebibytes` of values, and adds a learner behind a relay.
 fn add_learner(mebibytes: usize, relay: &Arc<Relay>, rule: Rule) -> (Member, Member, Port) {
     let [mut first, mut second] = Member::group();
-    first.start(&[&format!(
-        "--initial-cluster={}={}",
-        first.name,
-        first.peer.url()
-    )]);
+    first.start(&[&format!("--initial-cluster={}={}", first.name, first.peer.url())]);
     first.wait_ready();
     for number in 0..mebibytes {
         put_random(&first, number);
@@ -131,13 +126,12 @@ fn put_random(member: &Member, number: usize) {
 fn members_replace_connections_that_a_firewall_has_forgotten() -> Result<()> {
     let (relay, forgotten) = (Arc::<Relay>::default(), Arc::<AtomicU64>::default());
     let below = forgotten.clone();
-    let rule: Rule = Arc::new(move |flow| {
-        if flow.number < below.load(SeqCst) {
-            Action::Silence
-        } else {
-            Action::Pass
-        }
-    });
+    let rule: Rule =
+        Arc::new(
+            move |flow| {
+                if flow.number < below.load(SeqCst) { Action::Silence } else { Action::Pass }
+            },
+        );
     let mut members: [Member; 3] = Member::group();
     let _ports = members.each_mut().map(|member| {
         let (listen, port) = relay.start(member, rule.clone());
@@ -150,9 +144,7 @@ fn members_replace_connections_that_a_firewall_has_forgotten() -> Result<()> {
         member.process().wait_for_log("no data received for");
     }
     let put = json!({"key": base64("key")});
-    wait_until("a write", || {
-        members[0].try_call("kv/put", put.clone()).is_ok()
-    });
+    wait_until("a write", || members[0].try_call("kv/put", put.clone()).is_ok());
     wait_for_rest(&members)
 }
 
@@ -160,22 +152,13 @@ fn members_replace_connections_that_a_firewall_has_forgotten() -> Result<()> {
 fn a_silent_state_transfer_is_replaced() -> Result<()> {
     let rule: Rule = Arc::new(|flow| {
         let is_lost = flow.transfer == 1 && flow.bytes.load(SeqCst) > 1 << 20;
-        if is_lost {
-            Action::Silence
-        } else {
-            Action::Pass
-        }
+        if is_lost { Action::Silence } else { Action::Pass }
     });
     let (first, mut second, _port) = add_learner(4, &Arc::default(), rule);
     second.process().wait_for_log("installed the state");
     let log = first.log();
-    let mut failures = log
-        .lines()
-        .filter(|line| line.contains("could not send the state"));
-    assert!(
-        failures.any(|line| line.contains("no data received for")),
-        "{log}"
-    );
+    let mut failures = log.lines().filter(|line| line.contains("could not send the state"));
+    assert!(failures.any(|line| line.contains("no data received for")), "{log}");
     wait_for_rest([&first, &second])
 }
 

@@ -39,10 +39,7 @@ fn large_state_is_sent_replicated_reloaded_and_purged() {
         first.call("kv/txn", json!({"success": puts}));
     }
     put_large_values(&first, "state/");
-    first.call(
-        "cluster/member/add",
-        json!({"peerURLs": [second.peer.url()]}),
-    );
+    first.call("cluster/member/add", json!({"peerURLs": [second.peer.url()]}));
     let joining = ["--initial-cluster-state=existing"];
     second.start(&joining);
     second.process().wait_for_log("installed the state");
@@ -58,9 +55,7 @@ fn large_state_is_sent_replicated_reloaded_and_purged() {
     assert_eq!(hash(&second, revision), expected);
 
     let all = json!({"key": base64([0]), "range_end": base64([0])});
-    wait_until("the deletion", || {
-        first.try_call("kv/deleterange", all.clone()).is_ok()
-    });
+    wait_until("the deletion", || first.try_call("kv/deleterange", all.clone()).is_ok());
     let compaction = json!({"revision": first.put("last", ""), "physical": true});
     first.call("kv/compaction", compaction);
     let status = first.call("maintenance/status", json!({}));

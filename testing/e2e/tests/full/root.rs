@@ -16,15 +16,8 @@ use quorate_testkit::{Member, cluster, run};
 
 #[test]
 fn three_members_keep_their_promises_when_packets_are_dropped() -> Result<()> {
-    let setup = Setup {
-        network: NetworkKind::Namespaces,
-        ..Setup::new(3)
-    };
-    let faults = [
-        Fault::CutOff(Leader),
-        Fault::LosesSent(Leader),
-        Fault::LosesReceived(Follower),
-    ];
+    let setup = Setup { network: NetworkKind::Namespaces, ..Setup::new(3) };
+    let faults = [Fault::CutOff(Leader), Fault::LosesSent(Leader), Fault::LosesReceived(Follower)];
     survive(setup, &faults)?;
     // In the same test, because two such networks could draw the same addresses.
     crate::cluster::random_faults(NetworkKind::Namespaces)
@@ -62,9 +55,7 @@ fn mount_over_the_data_directory_is_not_logged_as_a_move() {
     // After a line of input, mount over the directory, and stop the server.
     let script = r#"exec 3<&0; (read _ <&3 && mount -t tmpfs none "$0"; kill $$) & exec "$@""#;
     let mut command = Command::new("unshare");
-    command
-        .args(["--mount", "sh", "-c", script])
-        .arg(member.data_dir());
+    command.args(["--mount", "sh", "-c", script]).arg(member.data_dir());
     member.spawn(command.arg(server.get_program()).args(server.get_args()));
     member.wait_ready();
     member.process().write("\n");

@@ -15,10 +15,7 @@ fn undo_while_the_lease_ends(member: &Member) -> Output {
     let revision = int(&member.call("kv/deleterange", range)["header"]["revision"]);
     member.put("other", "1");
     let ctl = program("quoratectl").get_program().display().to_string();
-    let line = format!(
-        "'{ctl}' --endpoints {} undo --revision {revision}",
-        member.url()
-    );
+    let line = format!("'{ctl}' --endpoints {} undo --revision {revision}", member.url());
     // `script` provides the terminal.
     needs([SCRIPT]);
     let mut undo = Process::spawn(Command::new("script").args(["-qec", &line, "/dev/null"]));
@@ -33,10 +30,7 @@ fn undo_while_the_lease_ends(member: &Member) -> Output {
 fn undo_reports_that_nothing_was_written_if_the_lease_ends_during_the_prompt() {
     let [member] = cluster(&[]);
     let text = undo_while_the_lease_ends(&member).failure();
-    assert!(
-        text.contains("nothing was written") && !text.contains("done at"),
-        "{text}"
-    );
+    assert!(text.contains("nothing was written") && !text.contains("done at"), "{text}");
     assert_eq!(member.get("k/leased"), None);
 }
 

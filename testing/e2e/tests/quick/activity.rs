@@ -27,11 +27,7 @@ fn the_loss_of_a_leader_and_its_restart_are_listed_once() {
     let [leader, second, third] = &mut members;
     let status = second.call("maintenance/status", json!({}));
     let term = status["raftTerm"].as_str().unwrap();
-    expect_event(
-        second,
-        &format!("m{at} became the leader in term {term}"),
-        3,
-    );
+    expect_event(second, &format!("m{at} became the leader in term {term}"), 3);
     // A member reports an alarm only after it has seen its own start applied.
     wait_for("a sample of each member", || {
         let response = second.call("inspect/activity", json!({"samples": 1}));
@@ -64,11 +60,7 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
     let watchers = || {
         let text = first.ctl(&["clients"]).success();
         let rows = text.lines().filter(|row| row.ends_with(" 1"));
-        let cells = rows.map(|row| {
-            row.split_whitespace()
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-        });
+        let cells = rows.map(|row| row.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
         cells.collect::<Vec<_>>()
     };
     let row = wait_for("the watcher", || watchers().pop());
@@ -93,14 +85,8 @@ fn top_and_clients_name_each_member_and_those_that_do_not_answer() {
 
     let close = |flags: &[&str]| first.ctl(&[&["clients", "close", &row[1]], flags].concat());
     assert!(close(&[]).failure().contains("use --member"));
-    assert!(
-        close(&["--member=m2"])
-            .failure()
-            .contains("did not respond")
-    );
+    assert!(close(&["--member=m2"]).failure().contains("did not respond"));
     close(&["--member=m1"]).success();
     assert!(close(&["--member=m1"]).failure().contains("has no client"));
-    wait_for("the end of the watch", || {
-        watchers().is_empty().then_some(())
-    });
+    wait_for("the end of the watch", || watchers().is_empty().then_some(()));
 }

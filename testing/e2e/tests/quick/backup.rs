@@ -87,11 +87,7 @@ fn a_restored_cluster_writes_a_new_generation_only_if_asked() -> Result<()> {
     let successor = restore(&["--new-generation"]);
     let revision = successor.put("key", "successor");
     wait_for_backup(&successor);
-    wait_for_output(
-        &successor,
-        "verify",
-        &format!("succeeded: revision {revision}"),
-    );
+    wait_for_output(&successor, "verify", &format!("succeeded: revision {revision}"));
     ensure!(fs::metadata(backup.join("restored"))?.permissions().mode() & 0o077 == 0);
     wait_for_output(&original, "status", "the newer generation 2");
     original.put("key", "continued");

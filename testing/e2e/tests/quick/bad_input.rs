@@ -100,10 +100,7 @@ fn run(cases: &[Case]) -> Result<()> {
         let note = case(&target).context(*name)?;
         // After each case, the server must still work.
         write(&target).context(*name)?;
-        println!(
-            "{name}: {note} ({} MiB)",
-            target.memory_mib().context(*name)?
-        );
+        println!("{name}: {note} ({} MiB)", target.memory_mib().context(*name)?);
     }
     println!("{}", slow.end()?.join("\n"));
     try_wait_for("end of all connections and requests", END_LIMIT, || {

@@ -4,11 +4,7 @@ use quorate_testkit::recording::{Api, replay};
 
 macro_rules! testdata {
     ($name:literal) => {
-        include_str!(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../testdata/conformance/",
-            $name
-        ))
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../testdata/conformance/", $name))
     };
 }
 
@@ -28,10 +24,7 @@ fn v3_gateway_responses_match_etcd_3_7() {
 fn check(api: Api, recordings: &[&str], deviations: &str, steps: usize) {
     let report = replay(api, recordings, deviations);
     let (scenarios, differences) = (report.scenarios.len(), report.differences.len());
-    println!(
-        "{scenarios} scenarios, {} steps, {differences} differences",
-        report.steps
-    );
+    println!("{scenarios} scenarios, {} steps, {differences} differences", report.steps);
     let violations = report.violations(deviations);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     assert_eq!(report.steps, steps);

@@ -23,10 +23,7 @@ fn a_flipped_bit_in_a_synced_batch_is_refused() -> Result<()> {
     for _ in 0..size(8, 400) {
         let batch = &batches[rng.usize(..batches.len() - 1)];
         let (at, bit) = (rng.u64(..batch.bytes()), rng.u8(..8));
-        println!(
-            "flipping bit {bit} at {at} of the batch at {}",
-            batch.offset
-        );
+        println!("flipping bit {bit} at {at} of the batch at {}", batch.offset);
         let damaged = copy(&original, |segment| flip(segment, batch.offset + at, bit))?;
         is_refused(&damaged, Some(batch.offset))?;
     }
@@ -60,10 +57,7 @@ fn a_shortened_segment_is_refused() -> Result<()> {
     let length = original.data_dir().join(SEGMENT).metadata()?.len();
     for shorter in [batches[(batches.len() - 1) / 2].offset + 4, length - 4096] {
         println!("shortening the segment to {shorter} bytes");
-        is_refused(
-            &copy(&original, |segment| Ok(segment.set_len(shorter)?))?,
-            None,
-        )?;
+        is_refused(&copy(&original, |segment| Ok(segment.set_len(shorter)?))?, None)?;
     }
     Ok(())
 }
@@ -94,11 +88,7 @@ fn killed_while_busy() -> Result<(Member, Vec<Batch>)> {
         }
         member.kill();
         let batches = batches(&member.data_dir().join(SEGMENT))?;
-        ensure!(
-            batches.len() > KEYS,
-            "{} batches for {KEYS} keys",
-            batches.len()
-        );
+        ensure!(batches.len() > KEYS, "{} batches for {KEYS} keys", batches.len());
         if batches.last().is_some_and(|batch| batch.records > 0) {
             return Ok((member, batches));
         }
@@ -124,10 +114,7 @@ fn is_refused(member: &Member, offset: Option<u64>) -> Result<()> {
 fn names(text: &str, offset: Option<u64>) -> Result<()> {
     ensure!(text.contains(SEGMENT), "{SEGMENT} is not named:\n{text}");
     let position = offset.map_or("offset ".into(), |offset| format!("offset {offset}"));
-    ensure!(
-        text.contains(&position),
-        "{position:?} is not named:\n{text}"
-    );
+    ensure!(text.contains(&position), "{position:?} is not named:\n{text}");
     Ok(())
 }
 
@@ -140,17 +127,12 @@ fn is_dropped(mut member: Member, batch: &Batch, last_index: u64) -> Result<()> 
     member.start(&[]);
     member.wait_ready();
     // A thread of its own writes the log, and may be behind.
-    wait_until("the log of the start", || {
-        member.log().contains("ready to serve")
-    });
+    wait_until("the log of the start", || member.log().contains("ready to serve"));
     let log = member.log();
     let (offset, index) = (batch.offset.to_string(), last_index.to_string());
     let parts = [SEGMENT, &offset, &index];
     let has_all = |line: &str| parts.iter().all(|part| line.contains(part));
-    ensure!(
-        log.lines().any(has_all),
-        "{parts:?} are not in the log:\n{log}"
-    );
+    ensure!(log.lines().any(has_all), "{parts:?} are not in the log:\n{log}");
     for key in 0..KEYS {
         let body = http::read(member.client.number, &format!("/v2/keys/key-{key}"))?;
         let is_there = body.contains("\"value\":\"x\"");
@@ -168,7 +150,5 @@ fn last_index(member: &Member) -> Result<u64> {
 }
 
 fn verify(member: &Member) -> Output {
-    run(program("quorate")
-        .args(["util", "verify"])
-        .arg(member.data_dir()))
+    run(program("quorate").args(["util", "verify"]).arg(member.data_dir()))
 }

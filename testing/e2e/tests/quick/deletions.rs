@@ -63,19 +63,13 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     let ctl = |line: &str| member.ctl(&line.split(' ').collect::<Vec<_>>()).success();
     let upload = || {
         let text = format!("complete up to revision {},", member.revision());
-        wait_until(&text, || {
-            member.ctl(&["backup", "status"]).text.contains(&text)
-        });
+        wait_until(&text, || member.ctl(&["backup", "status"]).text.contains(&text));
     };
     upload();
     let plain = object(&json!({}));
     put(&member, "namespaces/shop", &plain);
     create_and_delete(&member, "services/specs/shop/web", &plain);
-    put(
-        &member,
-        "namespaces/shop",
-        &object(&json!({"deletionTimestamp": "now"})),
-    );
+    put(&member, "namespaces/shop", &object(&json!({"deletionTimestamp": "now"})));
     create_and_delete(&member, "services/specs/shop/web", &plain);
     create_and_delete(
         &member,
@@ -139,10 +133,7 @@ fn a_namespace_is_listed_despite_too_many_deletions_in_others() {
     let create = |count, name: &str| {
         let key = |number| base64(format!("/registry/secrets/a/{name}{number}"));
         let put = |number| json!({"request_put": {"key": key(number), "value": base64(ENCRYPTED)}});
-        member.call(
-            "kv/txn",
-            json!({"success": (0..count).map(put).collect::<Vec<_>>()}),
-        );
+        member.call("kv/txn", json!({"success": (0..count).map(put).collect::<Vec<_>>()}));
     };
     create(1_000, "s");
     delete(&member, "secrets/");
@@ -164,9 +155,7 @@ fn deletions_are_recovered_from_the_store_while_the_backup_fails() {
     member.start(&[&format!("--backup-to={}", backup.display())]);
     member.wait_ready();
     let wait_for = |text: &str| {
-        wait_until(text, || {
-            member.ctl(&["backup", "status"]).text.contains(text)
-        });
+        wait_until(text, || member.ctl(&["backup", "status"]).text.contains(text));
     };
     wait_for("complete up to revision 1,");
     // An upload may create the directory again in between.

@@ -39,10 +39,7 @@ fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
     third.kill();
     expect("only 2 responding");
     expect("member remove");
-    first.call(
-        "maintenance/alarm",
-        serde_json::json!({"action": "ACTIVATE", "alarm": "CORRUPT"}),
-    );
+    first.call("maintenance/alarm", serde_json::json!({"action": "ACTIVATE", "alarm": "CORRUPT"}));
     expect("CORRUPT alarm");
     second.kill();
     expect("No quorum");
@@ -63,10 +60,7 @@ fn upgrade_check_warns_that_0_1_0_cannot_read_the_backup() {
 #[test]
 fn doctor_reports_an_open_cluster_without_a_backup() {
     let [mut member] = Member::group();
-    let listen = format!(
-        "--listen-client-urls=http://0.0.0.0:{}",
-        member.client.number
-    );
+    let listen = format!("--listen-client-urls=http://0.0.0.0:{}", member.client.number);
     member.start(&[&listen, "--bcrypt-cost=4"]);
     member.wait_ready();
     let text = member.ctl(&["doctor"]).failure();
@@ -75,13 +69,8 @@ fn doctor_reports_an_open_cluster_without_a_backup() {
 
     member.ctl(&["user", "add", "root:r"]).success();
     member.ctl(&["auth", "enable"]).success();
-    let text = member
-        .ctl(&["--user=root:r", "doctor", "--skip=backups"])
-        .text;
-    assert!(
-        !text.contains("security") && !text.contains("backup"),
-        "{text}"
-    );
+    let text = member.ctl(&["--user=root:r", "doctor", "--skip=backups"]).text;
+    assert!(!text.contains("security") && !text.contains("backup"), "{text}");
 }
 
 #[test]
@@ -98,18 +87,12 @@ fn guests_of_the_v2_api_leave_a_cluster_open() {
     let text = doctor("--user=root:r");
     assert!(text.contains("gets the guest role"), "{text}");
     let text = doctor("--user=ann:a");
-    assert!(
-        text.contains("open peer ports (etcdserver: permission denied)"),
-        "{text}"
-    );
+    assert!(text.contains("open peer ports (etcdserver: permission denied)"), "{text}");
 
     let revoke = "--user=root:r role revoke-permission guest / --prefix";
     member.ctl(&revoke.split(' ').collect::<Vec<_>>()).success();
     let text = doctor("--user=root:r");
-    assert!(
-        text.contains("no backup") && !text.contains("security"),
-        "{text}"
-    );
+    assert!(text.contains("no backup") && !text.contains("security"), "{text}");
 }
 
 /// TLS-3
@@ -118,9 +101,7 @@ fn an_expired_authority_is_refused_and_reported() {
     let [mut member] = Member::group();
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    authority
-        .distinguished_name
-        .push(rcgen::DnType::CommonName, "ca");
+    authority.distinguished_name.push(rcgen::DnType::CommonName, "ca");
     let [authority_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
     let valid = authority.self_signed(&authority_key).unwrap().pem();
     authority.not_after = rcgen::date_time_ymd(2001, 1, 1);
@@ -128,10 +109,7 @@ fn an_expired_authority_is_refused_and_reported() {
     let issuer = rcgen::Issuer::new(authority, authority_key);
     let server_params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let [cert, key, valid, expired] = [
-        (
-            "cert",
-            server_params.signed_by(&key, &issuer).unwrap().pem(),
-        ),
+        ("cert", server_params.signed_by(&key, &issuer).unwrap().pem()),
         ("key", key.serialize_pem()),
         ("valid", valid),
         ("expired", expired),
@@ -157,9 +135,7 @@ fn an_expired_authority_is_refused_and_reported() {
     let text = get(&expired).failure();
     assert!(text.contains("the CA certificate has expired"), "{text}");
     get(&valid).failure();
-    member
-        .process()
-        .wait_for_log("the CA certificate has expired");
+    member.process().wait_for_log("the CA certificate has expired");
 
     let text = member.ctl(&["doctor", "--cacert", &expired]).failure();
     assert!(text.contains("(--trusted-ca-file) has expired"), "{text}");
@@ -174,18 +150,9 @@ fn an_expired_authority_is_refused_and_reported() {
 #[test]
 fn the_help_lists_all_commands() {
     let help = run(program("quorate").arg("--help")).success();
-    let util = [
-        "verify",
-        "snapshot status",
-        "force-new-cluster",
-        "import",
-        "export",
-    ];
+    let util = ["verify", "snapshot status", "force-new-cluster", "import", "export"];
     for command in util.iter().chain(&["certificates", "completion"]) {
-        assert!(
-            help.contains(&format!("quorate util {command} ")),
-            "{command}"
-        );
+        assert!(help.contains(&format!("quorate util {command} ")), "{command}");
     }
 }
 
@@ -194,12 +161,7 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
     let directory = tempfile::tempdir().unwrap();
     let start = |flags: &[&str]| {
         let mut command = program("quorate");
-        Process::spawn(
-            command
-                .arg("demo")
-                .args(flags)
-                .env("TMPDIR", directory.path()),
-        )
+        Process::spawn(command.arg("demo").args(flags).env("TMPDIR", directory.path()))
     };
     let mut demo = start(&["--quota-backend-bytes", "12345678"]);
     let port = wait_for("the console's URL", || {
@@ -210,23 +172,11 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
     wait_until("a writable console", || {
         get("/ui/").is_ok_and(|page| page.contains(r#"data-access="write""#))
     });
-    assert!(
-        get("/metrics")
-            .unwrap()
-            .contains("quota_backend_bytes 12345678")
-    );
+    assert!(get("/metrics").unwrap().contains("quota_backend_bytes 12345678"));
     wait_until("a wiped member", || {
-        let is_wiped = demo
-            .log()
-            .split(": leader")
-            .skip(1)
-            .any(|later| later.contains(": empty"));
+        let is_wiped = demo.log().split(": leader").skip(1).any(|later| later.contains(": empty"));
         if !is_wiped
-            && demo
-                .log()
-                .lines()
-                .last()
-                .is_some_and(|line| line.matches(": follower").count() == 2)
+            && demo.log().lines().last().is_some_and(|line| line.matches(": follower").count() == 2)
         {
             demo.write("w");
         }
@@ -250,10 +200,7 @@ fn the_demo_has_sample_data_for_every_page_of_the_console() {
     });
     let ctl = |line: &str| {
         let mut command = program("quoratectl");
-        run(command
-            .args(["--endpoints", &address])
-            .args(line.split(' ')))
-        .text
+        run(command.args(["--endpoints", &address]).args(line.split(' '))).text
     };
     for (line, text) in [
         ("history /registry/deployments/shop/web", "web:4.1.0 → "),
@@ -270,11 +217,7 @@ fn the_demo_has_sample_data_for_every_page_of_the_console() {
         wait_until(line, || ctl(line).contains(text));
     }
     let objects = ctl("get /registry/ --prefix --decode --show-managed-fields");
-    assert_eq!(
-        objects.matches("\n  managedFields:").count(),
-        5,
-        "{objects}"
-    );
+    assert_eq!(objects.matches("\n  managedFields:").count(), 5, "{objects}");
     // A field with a wrong number or type is shown by its number.
     assert!(!objects.contains('#'), "{objects}");
     demo.write("q");
@@ -289,11 +232,7 @@ fn doctor_works_without_a_quorum() {
     wait_until("a report without a leader", || {
         let output = first.ctl(&["doctor"]);
         assert_eq!(output.code, Some(1), "{output:?}");
-        assert_eq!(
-            output.text.matches(" is not responding: ").count(),
-            2,
-            "{output:?}"
-        );
+        assert_eq!(output.text.matches(" is not responding: ").count(), 2, "{output:?}");
         output.text.contains("there is no leader") && output.text.contains("cannot check tenants")
     });
 }
@@ -304,39 +243,19 @@ fn endpoints_of_different_clusters_are_reported() {
     let ([one], [other]) = (cluster(&[]), cluster(&[]));
     let endpoints = format!("--endpoints={},{}", one.url(), other.url());
     for command in ["endpoint health", "endpoint status", "doctor"] {
-        let text = run(program("quoratectl")
-            .arg(&endpoints)
-            .args(command.split(' ')))
-        .failure();
-        assert!(
-            text.contains("belong to 2 different clusters"),
-            "{command}: {text}"
-        );
+        let text = run(program("quoratectl").arg(&endpoints).args(command.split(' '))).failure();
+        assert!(text.contains("belong to 2 different clusters"), "{command}: {text}");
     }
 }
 
 #[test]
 fn two_demos_that_start_at_once_use_different_ports() {
     let directory = tempfile::tempdir().unwrap();
-    let start = || {
-        Process::spawn(
-            program("quorate")
-                .arg("demo")
-                .env("TMPDIR", directory.path()),
-        )
-    };
+    let start = || Process::spawn(program("quorate").arg("demo").env("TMPDIR", directory.path()));
     let mut demos = [start(), start()];
     let urls = demos.each_ref().map(|demo| {
         wait_for("the clients' URLs", || {
-            Some(
-                demo.log()
-                    .split_once("Clients:")?
-                    .1
-                    .split_once('\n')?
-                    .0
-                    .trim()
-                    .to_owned(),
-            )
+            Some(demo.log().split_once("Clients:")?.1.split_once('\n')?.0.trim().to_owned())
         })
     });
     let is_shared = |url| urls[1].split(',').any(|other| other == url);

@@ -57,10 +57,7 @@ fn status_and_version_have_the_fields_of_3_7() {
     let member = prepare();
     let status = etcdutl(&member, "-w json snapshot status saved.db").success();
     let status: Value = serde_json::from_str(&status).unwrap();
-    assert!(
-        status["totalKey"] == 1 && status["revision"] == 5,
-        "{status}"
-    );
+    assert!(status["totalKey"] == 1 && status["revision"] == 5, "{status}");
     assert!(status["version"].is_string(), "{status}");
     let version = etcdutl(&member, "version").success();
     assert!(version.starts_with("etcdutl version: 3.7.1\nAPI version: 3.7\n"));
@@ -70,15 +67,9 @@ fn status_and_version_have_the_fields_of_3_7() {
 #[test]
 fn restores_with_the_arguments_of_kubespray() {
     let mut member = prepare();
-    symlink(
-        quorate_testkit::program_path("quoratectl"),
-        member.path("etcdctl"),
-    )
-    .unwrap();
+    symlink(quorate_testkit::program_path("quoratectl"), member.path("etcdctl")).unwrap();
     let mut command = Command::new(member.path("etcdctl"));
-    command
-        .args(["snapshot", "restore"])
-        .arg(member.path("saved.db"));
+    command.args(["snapshot", "restore"]).arg(member.path("saved.db"));
     run(command.args(member.identity_flags())).success();
     assert_restored(&mut member, &[]);
 }

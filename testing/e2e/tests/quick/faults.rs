@@ -11,10 +11,6 @@ fn a_single_member_loses_nothing_when_it_is_killed() -> Result<()> {
 
 #[test]
 fn three_members_keep_their_promises_when_the_leader_fails() -> Result<()> {
-    let faults = [
-        Fault::Kill(Leader),
-        Fault::Pause(Leader),
-        Fault::CutOff(Leader),
-    ];
+    let faults = [Fault::Kill(Leader), Fault::Pause(Leader), Fault::CutOff(Leader)];
     survive(Setup::new(3), &faults)
 }

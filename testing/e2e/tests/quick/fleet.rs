@@ -86,9 +86,7 @@ fn a_unit_has_its_own_environment_and_a_login_only_on_request() {
         texts.push(fleet.run(args).success());
     }
     let login = format!("--user=root:{PASSWORD}");
-    let keys = fleet
-        .member
-        .ctl(&[&login, "--debug", "get", "--prefix", "/"]);
+    let keys = fleet.member.ctl(&[&login, "--debug", "get", "--prefix", "/"]);
     texts.extend([keys.success(), fleet.member.log()]);
     for text in texts {
         assert!(!text.contains(PASSWORD), "{text}");
@@ -132,14 +130,8 @@ fn a_command_that_cannot_start_or_keeps_exiting_is_not_reported_as_running() {
     let fleet = Fleet::start(&[]);
     for (unit, expected) in [
         (json!({"command": ["/no/such"]}), "cannot run /no/such: No"),
-        (
-            json!({"command": ["/dev/null"], "restart": "never"}),
-            "Permission denied",
-        ),
-        (
-            json!({"command": ["true"], "directory": "/no"}),
-            "cannot run true in /no",
-        ),
+        (json!({"command": ["/dev/null"], "restart": "never"}), "Permission denied"),
+        (json!({"command": ["true"], "directory": "/no"}), "cannot run true in /no"),
     ] {
         fleet.submit("unit", &unit);
         let started = fleet.run(&["start", "unit"]).failure();
@@ -206,9 +198,7 @@ fn the_largest_unit_is_assigned_in_several_transactions() {
     member.put("/fleet/machines/a/1", "{}");
     let mut engine = program("quorate-fleet");
     let _engine = Process::spawn(engine.args(["engine", "--endpoints", &member.url()]));
-    wait_until("the last assignment", || {
-        member.get("/fleet/work/large/300").is_some()
-    });
+    wait_until("the last assignment", || member.get("/fleet/work/large/300").is_some());
 }
 
 #[test]
@@ -221,10 +211,7 @@ fn a_password_in_an_endpoint_is_not_printed() {
         for endpoint in ["http://ann:secret@127.0.0.1:1", "ann:secret/@localhost:1"] {
             let mut program = program(name);
             let text = run(program.args(command).args(["--endpoints", endpoint])).failure();
-            assert!(
-                text.contains("--user") && !text.contains("secret"),
-                "{text}"
-            );
+            assert!(text.contains("--user") && !text.contains("secret"), "{text}");
         }
     }
 }

@@ -31,49 +31,22 @@ fn a_cluster_lists_changes_and_recovers_until_it_compacts() {
     member.ctl(&["del", KEY]).success();
 
     let all = member.ctl(&["changes"]).success();
-    assert_eq!(
-        summaries(&all),
-        ["created Deployment", "spec.replicas 3 → 0", "deleted"]
-    );
+    assert_eq!(summaries(&all), ["created Deployment", "spec.replicas 3 → 0", "deleted"]);
     assert!(all.contains("other  created '1'"), "{all}");
-    let part = member
-        .ctl(&["changes", "--since=3", "--until=4", "--prefix=/registry/"])
-        .success();
-    assert_eq!(
-        (summaries(&part), part.lines().count()),
-        (vec!["spec.replicas 3 → 0"], 1)
-    );
+    let part = member.ctl(&["changes", "--since=3", "--until=4", "--prefix=/registry/"]).success();
+    assert_eq!((summaries(&part), part.lines().count()), (vec!["spec.replicas 3 → 0"], 1));
 
     let last = member.ctl(&["recover", "--namespace=shop"]).success();
-    assert!(
-        last.contains("replicas: 0") && !last.contains("uid"),
-        "{last}"
-    );
-    assert!(
-        member
-            .ctl(&["recover", KEY, "--at=3"])
-            .success()
-            .contains("replicas: 3")
-    );
+    assert!(last.contains("replicas: 0") && !last.contains("uid"), "{last}");
+    assert!(member.ctl(&["recover", KEY, "--at=3"]).success().contains("replicas: 3"));
 
     member.ctl(&["compaction", "5"]).success();
-    assert!(
-        member
-            .ctl(&["changes"])
-            .success()
-            .contains("up to 5 are compacted")
-    );
-    for arguments in [
-        &["recover", KEY][..],
-        &["recover", KEY, "--at=3"],
-        &["recover", KEY, "--at=1h"],
-    ] {
+    assert!(member.ctl(&["changes"]).success().contains("up to 5 are compacted"));
+    for arguments in
+        [&["recover", KEY][..], &["recover", KEY, "--at=3"], &["recover", KEY, "--at=1h"]]
+    {
         let output = member.ctl(arguments);
-        assert!(
-            output.code == Some(1) && output.text.contains("--from-backup"),
-            "{}",
-            output.text
-        );
+        assert!(output.code == Some(1) && output.text.contains("--from-backup"), "{}", output.text);
     }
 }
 
@@ -100,55 +73,25 @@ fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result
         wait_for("list", &format!("Z  {revision} "));
     }
     member.ctl(&["del", KEY]).success();
-    wait_for(
-        "status",
-        &format!("complete up to revision {},", member.revision()),
-    );
+    wait_for("status", &format!("complete up to revision {},", member.revision()));
     member.kill();
 
     let read = |arguments: &[&str]| {
         let mut command = program("quoratectl");
-        run(command
-            .args(arguments)
-            .arg(&key_flag)
-            .arg("--from-backup")
-            .arg(&backup))
+        run(command.args(arguments).arg(&key_flag).arg("--from-backup").arg(&backup))
     };
-    let expected = [
-        "created Deployment",
-        "spec.replicas 1 → 2",
-        "spec.replicas 2 → 3",
-        "deleted",
-    ];
+    let expected = ["created Deployment", "spec.replicas 1 → 2", "spec.replicas 2 → 3", "deleted"];
     assert_eq!(summaries(&read(&["changes"]).success()), expected);
-    assert_eq!(
-        summaries(&read(&["changes", "--since=4", "--until=6"]).success()),
-        expected[1..3]
-    );
+    assert_eq!(summaries(&read(&["changes", "--since=4", "--until=6"]).success()), expected[1..3]);
     let history = read(&["history", KEY]).success();
     assert_eq!(history.matches(" GMT").count(), 4, "{history}");
     let history = read(&["history", KEY, "--before=6", "--limit=1"]).success();
-    assert!(
-        history.starts_with("revision 4,") && history.ends_with("1 → 2\n"),
-        "{history}"
-    );
-    assert!(
-        read(&["get", KEY, "--rev=4"])
-            .success()
-            .contains(&deployment(2))
-    );
+    assert!(history.starts_with("revision 4,") && history.ends_with("1 → 2\n"), "{history}");
+    assert!(read(&["get", KEY, "--rev=4"]).success().contains(&deployment(2)));
     assert!(!read(&["get", KEY]).success().contains(KEY));
-    assert!(
-        read(&["get", KEY, "--rev=99"])
-            .text
-            .contains("does not contain revision 99")
-    );
+    assert!(read(&["get", KEY, "--rev=99"]).text.contains("does not contain revision 99"));
     assert!(read(&["recover", KEY]).success().contains("replicas: 3"));
-    assert!(
-        read(&["recover", KEY, "--at=3"])
-            .success()
-            .contains("replicas: 1")
-    );
+    assert!(read(&["recover", KEY, "--at=3"]).success().contains("replicas: 1"));
 
     // SCAN-1: without the log, the copies show what is missing.
     for file in walk(&backup.join("log"))? {
@@ -165,10 +108,7 @@ fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result
 fn member_with_backup() -> (Member, PathBuf) {
     let [mut member] = Member::group();
     let backup = member.path("backup");
-    member.start(&[
-        &format!("--backup-to={}", backup.display()),
-        "--backup-interval=1s",
-    ]);
+    member.start(&[&format!("--backup-to={}", backup.display()), "--backup-interval=1s"]);
     member.wait_ready();
     wait_for_copy(&member);
     (member, backup)
@@ -176,16 +116,11 @@ fn member_with_backup() -> (Member, PathBuf) {
 
 fn wait_for_copy(member: &Member) {
     let row = format!("Z  {} ", member.revision());
-    wait_until("a full copy", || {
-        member.ctl(&["backup", "list"]).text.contains(&row)
-    });
+    wait_until("a full copy", || member.ctl(&["backup", "list"]).text.contains(&row));
 }
 
 fn read_backup(backup: &Path, arguments: &[&str]) -> Output {
-    run(program("quoratectl")
-        .args(arguments)
-        .arg("--from-backup")
-        .arg(backup))
+    run(program("quoratectl").args(arguments).arg("--from-backup").arg(backup))
 }
 
 /// The objects in a folder of a backup, each with its log index and revision.
@@ -195,10 +130,7 @@ fn objects(backup: &Path, folder: &str) -> anyhow::Result<Vec<(PathBuf, u64, u64
         let (index, revision) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
         Some((file, index, revision))
     };
-    Ok(walk(&backup.join(folder))?
-        .into_iter()
-        .filter_map(parse)
-        .collect())
+    Ok(walk(&backup.join(folder))?.into_iter().filter_map(parse).collect())
 }
 
 /// Ends the log of a backup with a damaged chunk that is dated some hours from now.
@@ -281,9 +213,7 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
         let output = read_backup(&backup, &["history", KEY, flag]);
         let lines = output.text.lines();
         let revisions = lines.filter_map(|line| line.strip_prefix("revision ")?.get(..1));
-        let has_gap = output
-            .text
-            .contains("revisions 5 to 6 are not in the backup");
+        let has_gap = output.text.contains("revisions 5 to 6 are not in the backup");
         assert_eq!(output.code, Some(has_gap.into()), "{}", output.text);
         (revisions.collect::<String>(), has_gap)
     };
@@ -331,19 +261,11 @@ fn damage_before_the_first_write_of_a_period_is_not_taken_for_a_young_backup() -
 #[test]
 fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
     let ([member], key) = (cluster(&[]), "/registry/secrets/shop/login");
-    member.put(
-        key,
-        r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"login"}}"#,
-    );
-    for command in [
-        &["history", key][..],
-        &["undo", "--revision=2", "--dry-run"],
-    ] {
+    member.put(key, r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"login"}}"#);
+    for command in [&["history", key][..], &["undo", "--revision=2", "--dry-run"]] {
         let text = member.ctl(&[command, &["-w=json"]].concat()).failure();
         assert!(text.contains("add --show-secrets"), "{text}");
-        member
-            .ctl(&[command, &["-w=json", "--show-secrets"]].concat())
-            .success();
+        member.ctl(&[command, &["-w=json", "--show-secrets"]].concat()).success();
     }
 }
 
@@ -351,10 +273,7 @@ fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
 #[test]
 fn a_member_that_lags_never_misses_a_deletion_silently() {
     let members: [Member; 3] = cluster(&[]);
-    let follower = members
-        .iter()
-        .position(|member| !member.is_leader())
-        .unwrap();
+    let follower = members.iter().position(|member| !member.is_leader()).unwrap();
     let (follower, other) = (&members[follower], &members[(follower + 1) % 3]);
     let padding = "x".repeat(1_000_000);
     for arguments in [["recover", KEY], ["changes", "--prefix=/registry/"]] {
@@ -364,9 +283,8 @@ fn a_member_that_lags_never_misses_a_deletion_silently() {
         other.ctl(&["del", KEY]).success();
         let since = format!("--since={deletion}");
         follower.signal(Signal::CONT);
-        let text = follower
-            .ctl(&[arguments[0], arguments[1], &since, "--command-timeout=60s"])
-            .text;
+        let text =
+            follower.ctl(&[arguments[0], arguments[1], &since, "--command-timeout=60s"]).text;
         let is_found = text.contains("deleted at revision") || summaries(&text) == ["deleted"];
         assert!(is_found || text.contains("may be missing"), "{text}");
     }
@@ -417,13 +335,7 @@ fn recover_selects_by_label_among_many_pages() {
 #[test]
 fn recover_connects_within_the_usual_timeout() {
     let closed = Port::reserve();
-    let arguments = [
-        "recover",
-        KEY,
-        "--command-timeout=100ms",
-        "--endpoints",
-        &closed.url(),
-    ];
+    let arguments = ["recover", KEY, "--command-timeout=100ms", "--endpoints", &closed.url()];
     let text = run(program("quoratectl").args(arguments)).failure();
     assert!(text.contains("cannot connect"), "{text}");
 }

@@ -31,9 +31,7 @@ fn configure(servers: &mut [Member], flags: &[&str]) {
             format!("--listen-peer-urls=https://{}", address(server)),
             format!("--initial-advertise-peer-urls=https://{}", address(server)),
         ];
-        server
-            .flags
-            .extend(flags.iter().map(|flag| (*flag).to_owned()));
+        server.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
     }
 }
 
@@ -76,9 +74,7 @@ fn wait_for_reason(server: &Member, reason: &str) {
 #[track_caller]
 fn wait_for_backup(location: &Path, revision: i64) {
     wait_until("a backup of the revision", || {
-        let list = run(program("quorate")
-            .args(["restore", "--list", "--from"])
-            .arg(location));
+        let list = run(program("quorate").args(["restore", "--list", "--from"]).arg(location));
         list.code == Some(0) && list.text.contains(&format!("to revision {revision}"))
     });
 }
@@ -96,10 +92,7 @@ fn recover(server: &Member) -> Output {
 
 fn header(server: &Member, field: &str) -> u64 {
     let status = server.call("maintenance/status", json!({}));
-    status["header"][field]
-        .as_str()
-        .and_then(|id| id.parse().ok())
-        .expect("an id")
+    status["header"][field].as_str().and_then(|id| id.parse().ok()).expect("an id")
 }
 
 fn moved_directories(server: &Member) -> usize {
@@ -133,24 +126,17 @@ fn a_wiped_server_replaces_its_member_and_no_write_is_lost() {
     for round in 0..rounds {
         let index = round % 3;
         servers[index].put(&format!("round {round}"), "acknowledged");
-        assert!(
-            ids.insert(header(&servers[index], "member_id")),
-            "an id was used again"
-        );
+        assert!(ids.insert(header(&servers[index], "member_id")), "an id was used again");
         wipe(&mut servers[index]);
         let began = std::time::Instant::now();
         servers[index].restart();
         wait_complete(&mut servers);
         println!("round {round}: three voters after {:.1?}", began.elapsed());
     }
-    for (server, round) in servers
-        .iter()
-        .flat_map(|server| (0..rounds).map(move |round| (server, round)))
+    for (server, round) in
+        servers.iter().flat_map(|server| (0..rounds).map(move |round| (server, round)))
     {
-        assert_eq!(
-            server.get(&format!("round {round}")).as_deref(),
-            Some("acknowledged")
-        );
+        assert_eq!(server.get(&format!("round {round}")).as_deref(), Some("acknowledged"));
     }
 }
 
@@ -167,10 +153,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     servers[2].kill();
     servers[..2].iter_mut().for_each(wipe);
     servers[..2].iter_mut().for_each(Member::restart);
-    wait_for_reason(
-        &servers[0],
-        &format!("no response from 127.0.0.1:{}", servers[2].peer.number),
-    );
+    wait_for_reason(&servers[0], &format!("no response from 127.0.0.1:{}", servers[2].peer.number));
     servers[2].restart();
     wait_for_reason(&servers[1], "q-2's cluster has no quorum");
     wait_until("the reason in a client's error", || {
@@ -179,10 +162,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     });
     let command = "quorate util force-new-cluster";
     wait_until("advice in the status", || {
-        servers[2]
-            .ctl(&["cluster", "status"])
-            .text
-            .contains(command)
+        servers[2].ctl(&["cluster", "status"]).text.contains(command)
     });
     servers[2].process().wait_for_log(command);
     recover(&servers[2]).success();
@@ -191,9 +171,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
 
     // A second recovery works without a restart. Beside it, that of another survivor is refused.
     servers[..2].iter_mut().for_each(Member::kill);
-    wait_until("the loss of the leader", || {
-        recover(&servers[2]).code == Some(0)
-    });
+    wait_until("the loss of the leader", || recover(&servers[2]).code == Some(0));
     servers[0].restart();
     servers[0].process().wait_for_log("ready to serve");
     let refusal = recover(&servers[0]).failure();
@@ -227,16 +205,12 @@ fn a_recovery_is_refused_beside_a_newer_log_or_another_secret() {
     servers[0].stop();
     servers[1].put("key", "newer");
     servers[1..].iter_mut().for_each(Member::kill);
-    servers[2..]
-        .iter_mut()
-        .for_each(|server| fs::remove_dir_all(server.data_dir()).unwrap());
+    servers[2..].iter_mut().for_each(|server| fs::remove_dir_all(server.data_dir()).unwrap());
     fs::write(servers[1].path("secret"), SECRET.to_uppercase()).unwrap();
     for server in &mut servers[..2] {
         server.restart();
     }
-    servers[0]
-        .process()
-        .wait_for_log("has a different join secret");
+    servers[0].process().wait_for_log("has a different join secret");
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("has a different join secret"), "{refusal}");
     fs::write(servers[1].path("secret"), SECRET).unwrap();
@@ -292,9 +266,7 @@ fn a_recovery_is_refused_if_the_backup_has_newer_writes_of_a_tenant() {
         servers[1].ctl(&["--tenant=a", "put", "key", "newer"]).code == Some(0)
     });
     let read = ["--tenant=a", "get", "key", &format!("--from-backup={path}")];
-    wait_until("its backup", || {
-        servers[1].ctl(&read).text.contains("newer")
-    });
+    wait_until("its backup", || servers[1].ctl(&read).text.contains("newer"));
     servers[1..].iter_mut().for_each(wipe);
     servers[0].restart();
     servers[0].process().wait_for_log("no leader yet");
@@ -337,9 +309,7 @@ fn an_interrupted_command_does_not_force_a_new_cluster() {
     command.kill();
     survivor.process().signal(Signal::CONT);
     wait_until("the result", || data.join("recover.result").exists());
-    survivor
-        .process()
-        .wait_for_log("the command was interrupted");
+    survivor.process().wait_for_log("the command was interrupted");
     assert!(!data.join("recover.cluster").exists());
     recover(survivor).success();
 }
@@ -389,12 +359,7 @@ fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
     wait_complete(&mut servers);
     assert_eq!(moved_directories(&servers[3]), 1);
     assert_eq!(servers[3].get("key").as_deref(), Some("value"));
-    assert!(
-        servers[0]
-            .ctl(&["cluster", "resize", "0"])
-            .failure()
-            .contains("from 1 to 15")
-    );
+    assert!(servers[0].ctl(&["cluster", "resize", "0"]).failure().contains("from 1 to 15"));
 }
 
 #[test]
@@ -407,13 +372,8 @@ fn members_find_each_other_when_all_addresses_have_changed() {
     configure(&mut servers, &[]);
     servers.iter_mut().for_each(Member::restart);
     wait_complete(&mut servers);
-    for port in servers
-        .iter()
-        .map(|server| format!(":{}", server.peer.number))
-    {
-        wait_until("the new peer URL", || {
-            servers[0].ctl(&["member", "list"]).text.contains(&port)
-        });
+    for port in servers.iter().map(|server| format!(":{}", server.peer.number)) {
+        wait_until("the new peer URL", || servers[0].ctl(&["member", "list"]).text.contains(&port));
     }
     assert_eq!(servers[1].get("key").as_deref(), Some("value"));
 }
@@ -426,10 +386,7 @@ fn a_server_that_nobody_can_reach_joins_and_gets_the_state() {
     // Its peer port is neither the advertised one, nor the one in --join.
     let (hidden, flags) = (Port::reserve(), &mut servers[2].flags);
     flags[2] = format!("--listen-peer-urls=https://127.0.0.1:{}", hidden.number);
-    flags[3] = format!(
-        "--initial-advertise-peer-urls=https://127.0.0.1:{}",
-        unused.number
-    );
+    flags[3] = format!("--initial-advertise-peer-urls=https://127.0.0.1:{}", unused.number);
     servers[2].restart();
     wait_complete(&mut servers);
     servers[2].put("through", "the new member");
@@ -444,12 +401,7 @@ fn a_server_with_another_secret_learns_nothing_and_joins_nothing() {
     servers[2].restart();
     servers[2].process().wait_for_log("secret");
     wait_for_reason(&servers[2], "no member is responding");
-    assert_eq!(
-        http::get(servers[0].peer.number, "/members")
-            .unwrap()
-            .status,
-        400
-    );
+    assert_eq!(http::get(servers[0].peer.number, "/members").unwrap().status, 400);
     // The file is read again without a restart.
     fs::write(servers[2].path("secret"), SECRET).unwrap();
     wait_complete(&mut servers);
@@ -462,9 +414,7 @@ fn a_member_that_the_quorum_needs_stops_when_the_other_is_back_or_at_a_second_si
     third.kill();
     second.signal(Signal::TERM);
     second.process().wait_for_log("delaying shutdown");
-    wait_until("a write", || {
-        second.try_call("kv/put", json!({"key": "YQ=="})).is_ok()
-    });
+    wait_until("a write", || second.try_call("kv/put", json!({"key": "YQ=="})).is_ok());
     third.restart();
     assert_eq!(second.process().wait().code, Some(0));
 
@@ -487,12 +437,7 @@ fn a_member_that_the_quorum_needs_stops_when_the_other_is_back_or_at_a_second_si
 fn a_cluster_with_the_flags_of_etcd_changes_to_join_one_member_at_a_time() {
     let mut servers = cluster::<3>(&[]);
     servers[0].put("key", "value");
-    assert!(
-        servers[0]
-            .ctl(&["cluster", "resize", "5"])
-            .failure()
-            .contains("without --join")
-    );
+    assert!(servers[0].ctl(&["cluster", "resize", "5"]).failure().contains("without --join"));
     configure(&mut servers, &[]);
     for server in &mut servers {
         server.stop();
@@ -515,16 +460,12 @@ fn a_snapshot_is_restored_on_one_server_and_the_others_join() {
     let restore = |flags: &[&str]| {
         let mut command = program("quorate");
         command.args(["restore", "--from", &snapshot]).args(flags);
-        run(command
-            .env("ETCD_DATA_DIR", servers[1].data_dir())
-            .env("ETCD_JOIN", "m1,m2,m3"))
+        run(command.env("ETCD_DATA_DIR", servers[1].data_dir()).env("ETCD_JOIN", "m1,m2,m3"))
     };
     assert!(restore(&[]).failure().contains("--alone"));
     restore(&["--alone"]).success();
     servers.iter_mut().for_each(Member::restart);
-    servers[1]
-        .process()
-        .wait_for_log("quoratectl cluster resize 3");
+    servers[1].process().wait_for_log("quoratectl cluster resize 3");
     servers[1].ctl(&["cluster", "resize", "3"]).success();
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
@@ -557,17 +498,10 @@ fn empty_servers_beside_a_backup_wait_unless_they_may_restore_it() {
 fn founders_give_up_a_corrupt_backup_when_they_get_an_empty_location() {
     let [location, empty] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let backup_to = |path: &Path| format!("--backup-to={}", path.display());
-    let [mut server] = servers(&[
-        "--cluster-size=1",
-        "--restore-if-empty",
-        &backup_to(location.path()),
-    ]);
+    let [mut server] =
+        servers(&["--cluster-size=1", "--restore-if-empty", &backup_to(location.path())]);
     server.restart();
-    let files = |folder| {
-        fs::read_dir(location.path().join(folder))
-            .into_iter()
-            .flatten()
-    };
+    let files = |folder| fs::read_dir(location.path().join(folder)).into_iter().flatten();
     wait_until("a full copy", || {
         files("full").any(|file| !file.unwrap().path().to_string_lossy().contains('#'))
     });
@@ -647,10 +581,7 @@ fn only_the_quota_of_the_voters_stops_writes_through_a_replica() {
     });
     let alarms = voters[0].ctl(&["alarm", "list"]).success();
     let id = header(replica, "member_id").to_string();
-    assert!(
-        alarms.contains("NOSPACE") && !alarms.contains(&id),
-        "{alarms}"
-    );
+    assert!(alarms.contains("NOSPACE") && !alarms.contains(&id), "{alarms}");
 }
 
 #[test]
@@ -673,9 +604,7 @@ fn a_cluster_that_is_restored_from_a_snapshot_continues_the_backup() {
     let start = |server: &mut Member| {
         server.restart();
         server.wait_ready();
-        wait_until("a backup", || {
-            server.ctl(&["backup", "status"]).code == Some(0)
-        });
+        wait_until("a backup", || server.ctl(&["backup", "status"]).code == Some(0));
     };
     start(&mut server);
     let snapshot = server.path("snapshot").display().to_string();
@@ -690,11 +619,7 @@ fn a_cluster_that_is_restored_from_a_snapshot_continues_the_backup() {
             .env("ETCD_BACKUP_TO", location.path()))
     };
     assert!(restore(&[]).failure().contains("--new-generation"));
-    assert!(
-        restore(&["--new-generation"])
-            .success()
-            .contains("generation 2")
-    );
+    assert!(restore(&["--new-generation"]).success().contains("generation 2"));
     start(&mut server);
 }
 

@@ -30,12 +30,9 @@ fn take_syncs(member: &Member) -> BTreeSet<u64> {
 
 fn files(member: &Member) -> impl Iterator<Item = (String, Metadata)> {
     let entries = fs::read_dir(member.data_dir()).expect("a data directory");
-    entries.flatten().filter_map(|entry| {
-        Some((
-            entry.file_name().into_string().ok()?,
-            entry.metadata().ok()?,
-        ))
-    })
+    entries
+        .flatten()
+        .filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?)))
 }
 
 fn is_put_synced(member: &Member) -> bool {
@@ -117,9 +114,7 @@ fn all_files_are_synced_before_a_replica_joins() {
     assert!(!is_put_synced(&voter));
     replica.flags.push("--replica".to_owned());
     replica.restart();
-    replica
-        .process()
-        .wait_for_log("--unsafe-no-fsync is ignored");
+    replica.process().wait_for_log("--unsafe-no-fsync is ignored");
     assert_all_synced(&voter);
     replica.kill();
     voter.kill();
@@ -130,8 +125,6 @@ fn a_new_cluster_of_two_ignores_the_flag() {
     let mut members = Member::group::<2>();
     record_syncs(&mut members[0]);
     let mut members = start_all(members, &[FLAG]);
-    members[0]
-        .process()
-        .wait_for_log("--unsafe-no-fsync is ignored");
+    members[0].process().wait_for_log("--unsafe-no-fsync is ignored");
     assert!(is_put_synced(&members[0]));
 }

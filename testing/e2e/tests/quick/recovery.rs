@@ -62,9 +62,7 @@ fn add(via: &Member, new: &Member) {
 /// Writes a key, also if an election interferes.
 fn put(member: &Member, key: &str, value: &str) {
     let request = json!({"key": base64(key), "value": base64(value)});
-    wait_until("a write", || {
-        member.try_call("kv/put", request.clone()).is_ok()
-    });
+    wait_until("a write", || member.try_call("kv/put", request.clone()).is_ok());
 }
 
 /// Waits until `member` has called `peer`, and was refused as a member of another cluster.
@@ -390,12 +388,7 @@ fn a_refused_copy_stays_refused_when_it_is_restarted() {
     // The copy may not know that its directory is recorded: only a later entry stores that commit.
     third.stop();
     let (data, copy) = (third.data_dir(), third.path("copy"));
-    quorate_testkit::run(
-        std::process::Command::new("cp")
-            .arg("-a")
-            .args([&data, &copy]),
-    )
-    .success();
+    quorate_testkit::run(std::process::Command::new("cp").arg("-a").args([&data, &copy])).success();
     for _ in 0..3 {
         third.restart();
         third.process().wait_for_log("published local member");
@@ -422,10 +415,7 @@ fn a_member_joins_while_others_have_no_name_yet() {
     first.start(&["--max-learners=3"]);
     first.wait_ready();
     for url in [second.peer.url(), third.peer.url(), last.peer.url()] {
-        first.call(
-            "cluster/member/add",
-            json!({"peerURLs": [url], "isLearner": true}),
-        );
+        first.call("cluster/member/add", json!({"peerURLs": [url], "isLearner": true}));
     }
     last.initial_cluster = last.initial_cluster.replace("m1=", "=").replace("m2=", "=");
     last.start(&[JOIN, "--max-learners=3"]);

@@ -22,9 +22,7 @@ fn first_anonymous_write(member: &Member) -> u16 {
 fn after(commands: &[&str]) -> Member {
     let mut member = single(&server(), &[CHEAP_HASHES]);
     for command in commands {
-        member
-            .ctl(&command.split(' ').collect::<Vec<_>>())
-            .success();
+        member.ctl(&command.split(' ').collect::<Vec<_>>()).success();
     }
     member.kill();
     start_with_password(&mut member);
@@ -50,16 +48,8 @@ fn members_that_start_together_never_serve_a_client_without_a_login() {
 /// ROOT-1: these are the states in which a member can die.
 #[test]
 fn a_half_done_setup_is_finished_with_its_password() {
-    let steps = [
-        "role add root",
-        "user add root:first",
-        "user grant-role root root",
-    ];
-    for (done, user) in [
-        (1, "root:from the file"),
-        (2, "root:first"),
-        (3, "root:first"),
-    ] {
+    let steps = ["role add root", "user add root:first", "user grant-role root root"];
+    for (done, user) in [(1, "root:from the file"), (2, "root:first"), (3, "root:first")] {
         let member = after(&steps[..done]);
         assert_eq!(first_anonymous_write(&member), 401, "after {done} steps");
         member.ctl(&["--user", user, "user", "list"]).success();

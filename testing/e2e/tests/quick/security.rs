@@ -19,18 +19,12 @@ fn member_with_users(flags: &[&str]) -> Member {
     }
     let (key, range_end) = (base64("/app/"), base64("/app0"));
     let permission = json!({"permType": "READWRITE", "key": key, "range_end": range_end});
-    member.call(
-        "auth/role/grant",
-        json!({"name": "guest", "perm": permission}),
-    );
+    member.call("auth/role/grant", json!({"name": "guest", "perm": permission}));
     member
 }
 
 fn log_in(member: &mut Member, user: &str) {
-    let response = member.call(
-        "auth/authenticate",
-        json!({"name": user, "password": "secret"}),
-    );
+    let response = member.call("auth/authenticate", json!({"name": user, "password": "secret"}));
     member.token = response["token"].as_str().map(str::to_owned);
 }
 
@@ -42,15 +36,10 @@ fn basic(user: &str, password: &str) -> String {
 /// Restores a snapshot of `member` as a new cluster.
 fn restore(member: &Member) -> Member {
     let file = member.path("snapshot.db").display().to_string();
-    member
-        .ctl(&["--user=root:secret", "snapshot", "save", &file])
-        .success();
+    member.ctl(&["--user=root:secret", "snapshot", "save", &file]).success();
     let [mut restored] = Member::group();
     let mut command = program("quorate");
-    run(command
-        .args(["restore", "--from", &file])
-        .args(restored.identity_flags()))
-    .success();
+    run(command.args(["restore", "--from", &file]).args(restored.identity_flags())).success();
     restored.start(&[]);
     restored.wait_ready();
     restored
@@ -71,10 +60,7 @@ fn guests_exist_only_if_v2_enabled_authentication() {
     log_in(&mut member, "root");
     member.put("/app/key", "newer");
     let text = watch.text();
-    assert!(
-        text.contains("permission denied") && !text.contains("newer"),
-        "{text}"
-    );
+    assert!(text.contains("permission denied") && !text.contains("newer"), "{text}");
     assert_eq!(statuses(&restore(&member)), (401, 401));
 
     member.call("auth/disable", json!({}));

@@ -23,9 +23,6 @@ fn a_long_poll_is_cut_off_without_a_final_chunk() -> Result<()> {
     let response = String::from_utf8_lossy(&response);
     let is_open = response.contains("chunked") && response.ends_with("\r\n\r\n");
     let is_complete = response.ends_with("\r\n0\r\n\r\n");
-    ensure!(
-        is_open && !is_complete,
-        "the response is complete: {response}"
-    );
+    ensure!(is_open && !is_complete, "the response is complete: {response}");
     Ok(())
 }

@@ -49,9 +49,7 @@ fn assert_fails(output: Output, text: &str) {
 
 fn wait_for_backup(member: &Member) {
     let complete = format!("complete up to revision {},", member.put("mark", ""));
-    wait_until(&complete, || {
-        ctl(member, "backup status").text.contains(&complete)
-    });
+    wait_until(&complete, || ctl(member, "backup status").text.contains(&complete));
 }
 
 /// A time after all earlier writes, and before all later ones.
@@ -98,9 +96,7 @@ impl Client<'_> {
 
     fn try_put(self, key: &str, value: &str) -> Result<i64, String> {
         let message = json!({"key": base64(key), "value": base64(value)});
-        Ok(int(
-            &self.try_call("kv/put", &message)?["header"]["revision"],
-        ))
+        Ok(int(&self.try_call("kv/put", &message)?["header"]["revision"]))
     }
 
     #[track_caller]
@@ -122,10 +118,7 @@ impl Client<'_> {
 
     #[track_caller]
     fn range(self) -> Value {
-        self.call(
-            "kv/range",
-            &json!({"key": base64("\0"), "range_end": base64("\0")}),
-        )
+        self.call("kv/range", &json!({"key": base64("\0"), "range_end": base64("\0")}))
     }
 
     /// All keys with their revisions, versions and leases.
@@ -145,10 +138,7 @@ impl Client<'_> {
     }
 
     fn is_compacted(self, revision: i64) -> bool {
-        let result = self.try_call(
-            "kv/range",
-            &json!({"key": base64("k"), "revision": revision}),
-        );
+        let result = self.try_call("kv/range", &json!({"key": base64("k"), "revision": revision}));
         result.is_err_and(|error| error.contains("has been compacted"))
     }
 
@@ -159,10 +149,7 @@ impl Client<'_> {
         let create = json!({"key": all, "range_end": all, "start_revision": start});
         let body = json!({"create_request": create}).to_string();
         let mut response = self.http("POST", "/v3/watch", &body).expect("a watch");
-        assert_eq!(
-            response.message().expect("a response")["result"]["created"],
-            true
-        );
+        assert_eq!(response.message().expect("a response")["result"]["created"], true);
         response
     }
 }

@@ -13,10 +13,7 @@ fn ctl(member: &Member, line: &str) -> Output {
 
 #[track_caller]
 fn get(member: &Member, tenant: &str, key: &str) -> String {
-    let value = ctl(
-        member,
-        &format!("--tenant={tenant} get {key} --print-value-only"),
-    );
+    let value = ctl(member, &format!("--tenant={tenant} get {key} --print-value-only"));
     value.success().trim_end().to_owned()
 }
 
@@ -49,13 +46,8 @@ fn tenants_are_created_changed_and_deleted() {
     ctl(&member, "tenant set a --suspended=false").success();
     ctl(&member, "--tenant=a put other 1").success();
     let shown = ctl(&member, "tenant show a").success();
-    let mut lines = shown
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    assert!(
-        lines.any(|words| words == ["max-keys", "none", "2"]),
-        "{shown}"
-    );
+    let mut lines = shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    assert!(lines.any(|words| words == ["max-keys", "none", "2"]), "{shown}");
 
     ctl(&member, "tenant delete a --force").success();
     ctl(&member, "tenant create a").success();
@@ -67,27 +59,20 @@ fn a_file_of_tenants_is_applied_as_often_as_needed() {
     let [member] = cluster(&[]);
     let apply = |text: &str| {
         fs::write(member.path("tenants"), text).unwrap();
-        ctl(
-            &member,
-            &format!("tenant apply {}", member.path("tenants").display()),
-        )
+        ctl(&member, &format!("tenant apply {}", member.path("tenants").display()))
     };
     let many: String = (0..300).map(|number| format!("t{number}\n")).collect();
     let first = format!("# Shops\n\na --open --max-keys=5 # small\n{many}");
     assert_eq!(apply(&first).success().matches("created").count(), 301);
     assert_eq!(apply(&first).success(), "");
     assert_eq!(apply("a\n").success(), "Tenant a updated\n");
-    for (text, error) in [
-        ("b\nc --max-kyes=1", "line 2: unexpected"),
-        ("b\nb", "line 2: b is listed twice"),
-    ] {
+    for (text, error) in
+        [("b\nc --max-kyes=1", "line 2: unexpected"), ("b\nb", "line 2: b is listed twice")]
+    {
         assert!(apply(text).failure().contains(error), "{text}");
     }
     let list = ctl(&member, "tenant list").success();
-    assert!(
-        list.lines().count() == 1 + 301 && !list.contains("open"),
-        "{list}"
-    );
+    assert!(list.lines().count() == 1 + 301 && !list.contains("open"), "{list}");
 }
 
 #[test]
@@ -95,19 +80,10 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
     let [member] = cluster(&[]);
     ctl(&member, "tenant create a --quota-bytes=10kB").success();
     ctl(&member, "tenant create b").success();
-    let put = |tenant| {
-        ctl(
-            &member,
-            &format!("--tenant={tenant} put key {}", "x".repeat(6_000)),
-        )
-    };
+    let put = |tenant| ctl(&member, &format!("--tenant={tenant} put key {}", "x".repeat(6_000)));
     put("a").success();
     assert!(put("a").failure().contains("database space exceeded"));
-    assert!(
-        ctl(&member, "--tenant=a alarm list")
-            .success()
-            .contains("NOSPACE")
-    );
+    assert!(ctl(&member, "--tenant=a alarm list").success().contains("NOSPACE"));
     assert_eq!(ctl(&member, "alarm list").success(), "");
     let findings = ctl(&member, "doctor").failure();
     assert!(findings.contains("a has a NOSPACE alarm"), "{findings}");
@@ -117,9 +93,7 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
     for line in ["del key", "compaction 3"] {
         ctl(&member, &format!("--tenant=a {line}")).success();
     }
-    wait_until("no alarm", || {
-        ctl(&member, "--tenant=a alarm list").success().is_empty()
-    });
+    wait_until("no alarm", || ctl(&member, "--tenant=a alarm list").success().is_empty());
     put("a").success();
 
     let alarm = br#"{"action": "ACTIVATE", "memberID": 1, "alarm": "CORRUPT"}"#;
@@ -140,9 +114,7 @@ fn doctor_reports_refusals_on_another_member_and_notes_overcommitment() {
     let grant = || members[1].http("POST", "/v3/lease/grant", &host, r#"{"TTL": 600}"#);
     assert_eq!([grant().status, grant().status], [200, 429]);
     let problem = "limits: a has reached its --max-leases of 1. Rejections: 1 on m1";
-    wait_until(problem, || {
-        ctl(&members[0], "doctor").text.contains(problem)
-    });
+    wait_until(problem, || ctl(&members[0], "doctor").text.contains(problem));
     ctl(&members[1], "tenant set a --max-leases=100").success();
     wait_until("only a note", || {
         let text = ctl(&members[0], "doctor").text;
@@ -179,29 +151,16 @@ fn keys_and_leases_of_tenants_survive_their_leader() {
         let member = &members[follower];
         ctl(member, &format!("tenant create {tenant}")).success();
         member
-            .ctl(&[
-                "--tenant",
-                tenant,
-                "put",
-                "key",
-                &format!("{tenant} {LONG_VALUE}"),
-            ])
+            .ctl(&["--tenant", tenant, "put", "key", &format!("{tenant} {LONG_VALUE}")])
             .success();
         let granted = ctl(member, &format!("--tenant={tenant} lease grant {ttl_s}")).success();
         let lease = granted.split(' ').nth(1).unwrap().to_owned();
         // The first one may have expired already.
-        ctl(
-            member,
-            &format!("--tenant={tenant} put leased 1 --lease={lease}"),
-        );
+        ctl(member, &format!("--tenant={tenant} put leased 1 --lease={lease}"));
         leases.push(lease);
     }
-    let renew = |member: &Member| {
-        ctl(
-            member,
-            &format!("--tenant=b lease keep-alive --once {}", leases[1]),
-        )
-    };
+    let renew =
+        |member: &Member| ctl(member, &format!("--tenant=b lease keep-alive --once {}", leases[1]));
     assert!(renew(&members[follower]).success().contains("TTL(600)"));
 
     members.iter_mut().for_each(Member::kill);
@@ -210,15 +169,8 @@ fn keys_and_leases_of_tenants_survive_their_leader() {
         member.wait_ready();
         assert_eq!(get(member, "a", "key"), format!("a {LONG_VALUE}"));
         assert!(renew(member).success().contains("TTL(600)"));
-        wait_until("expiry", || {
-            ctl(member, "--tenant=a lease list")
-                .success()
-                .contains("found 0")
-        });
-        assert_eq!(
-            ["a", "b"].map(|tenant| get(member, tenant, "leased")),
-            ["", "1"]
-        );
+        wait_until("expiry", || ctl(member, "--tenant=a lease list").success().contains("found 0"));
+        assert_eq!(["a", "b"].map(|tenant| get(member, tenant, "leased")), ["", "1"]);
     }
 }
 
@@ -241,10 +193,7 @@ fn a_certificate_is_written_only_if_it_reaches_its_tenant() {
         format!("--trusted-ca-file={pki}/ca.crt"),
     ];
     let flags = flags.each_ref().map(String::as_str);
-    let issue = format!(
-        "--endpoints={} tenant certificate a --ca-cert=pki/ca.crt",
-        member.url()
-    );
+    let issue = format!("--endpoints={} tenant certificate a --ca-cert=pki/ca.crt", member.url());
     let issue = format!("{issue} --dial-timeout=60s");
     member.start(&flags[..4]);
     member.wait_ready();
@@ -257,17 +206,7 @@ fn a_certificate_is_written_only_if_it_reaches_its_tenant() {
     member.start(&flags);
     member.wait_ready();
     let text = run_in("quoratectl", &issue).success();
-    assert!(
-        text.contains("--etcd-keyfile") && !text.contains("could not test"),
-        "{text}"
-    );
-    let text = run_in(
-        "quoratectl",
-        "--cert=a.crt --key=a.key get k --from-backup=b",
-    )
-    .failure();
-    assert!(
-        text.contains("cannot select a tenant in a backup"),
-        "{text}"
-    );
+    assert!(text.contains("--etcd-keyfile") && !text.contains("could not test"), "{text}");
+    let text = run_in("quoratectl", "--cert=a.crt --key=a.key get k --from-backup=b").failure();
+    assert!(text.contains("cannot select a tenant in a backup"), "{text}");
 }

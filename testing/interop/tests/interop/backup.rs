@@ -66,9 +66,7 @@ impl Test {
         self.runtime.block_on(async {
             let mut client = grpc::kv(self.members[0].client.number)?;
             for number in 1..=5 {
-                client
-                    .put(grpc::put(number.to_string(), vec![number; 1 << 20]))
-                    .await?;
+                client.put(grpc::put(number.to_string(), vec![number; 1 << 20])).await?;
             }
             anyhow::Ok(())
         })?;
@@ -103,12 +101,9 @@ impl Test {
     fn write(&mut self) -> Result<()> {
         let count = self.recorded.len() + WRITES;
         try_wait_for("writes", TIMEOUT, || {
-            let port = self.members[self.rng.usize(..self.members.len())]
-                .client
-                .number;
+            let port = self.members[self.rng.usize(..self.members.len())].client.number;
             // A write can fail after a change of leader.
-            self.recorded
-                .extend(self.runtime.block_on(states::step(port, &mut self.rng)));
+            self.recorded.extend(self.runtime.block_on(states::step(port, &mut self.rng)));
             Ok((self.recorded.len() == count).then_some(()))
         })
     }
@@ -119,10 +114,7 @@ impl Test {
 
     fn await_backup(&self) -> Result<()> {
         let revision = self.last_state().revision;
-        self.await_output(
-            "backup status",
-            &format!("complete up to revision {revision},"),
-        )
+        self.await_output("backup status", &format!("complete up to revision {revision},"))
     }
 
     /// Repeats a command of quoratectl until it prints `part`.
@@ -136,9 +128,7 @@ impl Test {
     }
 
     fn leader(&self) -> usize {
-        wait_for("a leader", || {
-            self.members.iter().position(Member::is_leader)
-        })
+        wait_for("a leader", || self.members.iter().position(Member::is_leader))
     }
 
     fn kill_leader(&mut self) {
@@ -172,10 +162,7 @@ impl Test {
         let members = Member::group();
         for member in &members {
             let mut command = program("quorate");
-            command
-                .args(["restore", "--from", URL])
-                .args(flags)
-                .args(member.identity_flags());
+            command.args(["restore", "--from", URL]).args(flags).args(member.identity_flags());
             command.arg("--backup-key-file").arg(&self.key);
             run(command.envs(self.minio.variables())).success();
         }
@@ -184,20 +171,14 @@ impl Test {
 
     fn compare(&self, member: &Member, recorded: &State) -> Result<()> {
         let restored = self.runtime.block_on(State::read(member.client.number))?;
-        ensure!(
-            restored == *recorded,
-            "restored {restored:?}\nrecorded {recorded:?}"
-        );
+        ensure!(restored == *recorded, "restored {restored:?}\nrecorded {recorded:?}");
         Ok(())
     }
 
     /// Restores a state by its revision, and sometimes also by its time.
     fn restore_random_moment(&mut self) -> Result<()> {
         let (state, time) = &self.recorded[self.rng.usize(..self.recorded.len())];
-        let time = self
-            .rng
-            .bool()
-            .then(|| humantime::format_rfc3339_millis(*time).to_string());
+        let time = self.rng.bool().then(|| humantime::format_rfc3339_millis(*time).to_string());
         for at in [state.revision.to_string()].into_iter().chain(time) {
             let [member] = self.restore(&["--at", &at]);
             self.compare(&member, state).context(at)?;

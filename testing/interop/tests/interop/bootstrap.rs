@@ -39,11 +39,8 @@ fn quorate_and_etcd_members_use_v3_discovery_on_etcd() -> Result<()> {
     let ([etcd], server) = (needs([ETCD]), &server());
     let store = single(&etcd, &[]);
     let token = new_token(&store, "by-etcd")?;
-    let members = [
-        (server, "one", CREATING),
-        (server, "two", CREATING),
-        (&etcd, "three", " in cluster "),
-    ];
+    let members =
+        [(server, "one", CREATING), (server, "two", CREATING), (&etcd, "three", " in cluster ")];
     let members = members.map(|(server, name, text)| (discover(&token, server, name, &[]), text));
     let id = |(member, text): &(Member, &str)| {
         wait_for("a cluster", || number_after(text, &member.log()))
@@ -51,10 +48,7 @@ fn quorate_and_etcd_members_use_v3_discovery_on_etcd() -> Result<()> {
     let ids = members.each_ref().map(id);
     ensure!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     let late = discover(&token, server, "four", &["--discovery-fallback=exit"]);
-    assert_fails(
-        late,
-        "failed to join discovery cluster (discovery: cluster is full",
-    );
+    assert_fails(late, "failed to join discovery cluster (discovery: cluster is full");
     Ok(())
 }
 

@@ -94,9 +94,7 @@ fn prepare(page: &str, dir: &Path) -> Result<Vec<(&'static str, Command)>> {
     let rust = build_rust(&rust, &write("rust", "main.rs")?)?;
     let mut python = Command::new(python.join("python"));
     // The package requests prefers these variables to the authority that a program names.
-    python
-        .env_remove("REQUESTS_CA_BUNDLE")
-        .env_remove("CURL_CA_BUNDLE");
+    python.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE");
     // Print each line at once, also to a file.
     python.arg("-u").arg(write("python", "main.py")?);
     symlink(node_modules, dir.join("node_modules"))?;
@@ -143,12 +141,7 @@ fn build_go(installed: &Path, source: &Path) -> Result<PathBuf> {
 fn build_rust(package: &Path, source: &Path) -> Result<PathBuf> {
     fs::create_dir_all(package.join("examples"))?;
     fs::copy(source, package.join("examples/guide.rs"))?;
-    let mut build = cargo(&[
-        "build",
-        "--locked",
-        "--example=guide",
-        "--target-dir=target",
-    ]);
+    let mut build = cargo(&["build", "--locked", "--example=guide", "--target-dir=target"]);
     output(build.current_dir(package))?;
     Ok(package.join("target/debug/examples/guide"))
 }
@@ -196,12 +189,7 @@ impl<'a> Cluster<'a> {
 
     fn run(&self, args: &[&str]) -> Result<()> {
         let mut command = program("quoratectl");
-        command.args([
-            "--user=root:secret",
-            "--cacert=ca.crt",
-            "--endpoints",
-            ENDPOINTS,
-        ]);
+        command.args(["--user=root:secret", "--cacert=ca.crt", "--endpoints", ENDPOINTS]);
         output(command.args(args).current_dir(self.dir)).map(drop)
     }
 
@@ -233,9 +221,7 @@ impl Programs {
     }
 
     fn signal(&self, signal: Signal) {
-        self.0
-            .iter()
-            .for_each(|program| program.group.signal(signal));
+        self.0.iter().for_each(|program| program.group.signal(signal));
     }
 }
 
@@ -252,11 +238,7 @@ impl Program {
     fn start(name: &'static str, mut command: Command, dir: &Path) -> Result<Self> {
         let group = ProcessGroup::default();
         let process = Process::spawn_in(&group, command.current_dir(dir));
-        let program = Self {
-            name,
-            process,
-            group,
-        };
+        let program = Self { name, process, group };
         program.wait_until("its first output", |log| log.contains("/app/color = green"))?;
         Ok(program)
     }

@@ -46,17 +46,11 @@ fn an_operator_finds_compacted_deletions_in_the_backup() -> Result<()> {
     let [chromium, python] = needs([CHROMIUM, PLAYWRIGHT]);
     let [mut member] = Member::group();
     let backup = member.path("backup");
-    member.start(&[
-        &format!("--backup-to={}", backup.display()),
-        "--bcrypt-cost=4",
-    ]);
+    member.start(&[&format!("--backup-to={}", backup.display()), "--bcrypt-cost=4"]);
     member.wait_ready();
     let mut test = Command::new(python.join("python"));
-    test.arg("-B")
-        .arg(root().join("testdata/clients/console/backup.py"));
-    test.arg(chromium)
-        .arg(empty_dir("console-backup")?)
-        .arg("0");
+    test.arg("-B").arg(root().join("testdata/clients/console/backup.py"));
+    test.arg(chromium).arg(empty_dir("console-backup")?).arg("0");
     run_script(test.arg(member.url()).arg(member.pid().to_string()));
     Ok(())
 }

@@ -16,16 +16,8 @@ const LEFT_OUT: &str = "--skip=test_auth --skip=test_cluster --skip=test_move_le
 fn the_tests_of_the_etcd_client_crate_pass() {
     let [package] = needs([ETCD_CLIENT]);
     let _members = start_all(on_default_port(["m1", "m2", "m3"]), &[]);
-    let mut tests = cargo(&[
-        "test",
-        "--locked",
-        "--offline",
-        "--tests",
-        "--target-dir=target",
-    ]);
-    tests
-        .args(["--", "--include-ignored"])
-        .args(LEFT_OUT.split(' '));
+    let mut tests = cargo(&["test", "--locked", "--offline", "--tests", "--target-dir=target"]);
+    tests.args(["--", "--include-ignored"]).args(LEFT_OUT.split(' '));
     let text = run_script(tests.current_dir(package));
     let is_passed = |line: &&str| line.starts_with("test ") && line.ends_with("... ok");
     assert_eq!(text.lines().filter(is_passed).count(), TESTS, "{text}");

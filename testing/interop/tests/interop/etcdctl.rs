@@ -60,10 +60,7 @@ fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> 
     let mut differences = 0;
     for kind in ["v2", "v3"] {
         let paths = workspace::files(&directory(kind), "txt")?;
-        for path in paths
-            .iter()
-            .filter(|path| !name_of(path).starts_with("member"))
-        {
+        for path in paths.iter().filter(|path| !name_of(path).starts_with("member")) {
             let mut script = Script::parse(&fs::read_to_string(path)?)?;
             let steps = script.steps.iter_mut();
             // An address does not select the tenant.
@@ -73,14 +70,7 @@ fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> 
             };
             let steps: Vec<_> = steps.filter(|step| !is_left_out(step)).collect();
             let members = [single(&server(), &[tenant::DOMAIN])];
-            let play = || {
-                play(
-                    &steps,
-                    (tenant::HOST, &members),
-                    &search_path(&[]),
-                    kind == "v2",
-                )
-            };
+            let play = || play(&steps, (tenant::HOST, &members), &search_path(&[]), kind == "v2");
             for (step, output) in steps.iter().zip(tenant::run_inside(&members, play)?) {
                 if step.expected != output {
                     differences += 1;
@@ -94,11 +84,7 @@ fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> 
 }
 
 fn name_of(script: &Path) -> String {
-    script
-        .file_stem()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into()
+    script.file_stem().unwrap_or_default().to_string_lossy().into()
 }
 
 /// The release of etcdctl whose output is expected.
@@ -166,11 +152,7 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
         vec![single(&server, &[])]
     };
     let search = search_path(&[programs.path()]);
-    let mut steps: Vec<_> = script
-        .steps
-        .iter_mut()
-        .filter(|step| !release.skips(step))
-        .collect();
+    let mut steps: Vec<_> = script.steps.iter_mut().filter(|step| !release.skips(step)).collect();
     let outputs = play(&steps, ("127.0.0.1", &members), &search, kind == "v2")?;
 
     let mut differences = 0;
@@ -188,10 +170,7 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
     if is_recording {
         fs::write(&path, script.render())?;
     }
-    ensure!(
-        differences == 0,
-        "{differences} commands differ from {path:?}"
-    );
+    ensure!(differences == 0, "{differences} commands differ from {path:?}");
     Ok(())
 }
 
@@ -214,24 +193,13 @@ fn play(
         ("ETCDCTL_API", api),
         ("ETCDCTL_ENDPOINTS", &all),
     ];
-    env.extend(
-        ["EP1", "EP2", "EP3"]
-            .into_iter()
-            .zip(endpoints.iter().map(String::as_str)),
-    );
+    env.extend(["EP1", "EP2", "EP3"].into_iter().zip(endpoints.iter().map(String::as_str)));
     let dir = scratch();
-    let shell = Shell {
-        group: &ProcessGroup::default(),
-        dir: dir.path(),
-        env: &env,
-        enter: &[],
-    };
+    let shell = Shell { group: &ProcessGroup::default(), dir: dir.path(), env: &env, enter: &[] };
     // v2's indexes are relative to that at the start.
     let index = || http::get(members[0].client.number, "/v2/keys/").map(|response| response.index);
     let mut normaliser = Normaliser::new(is_v2.then(index).transpose()?);
-    let outputs = steps
-        .iter()
-        .map(|step| shell.run(&step.command, &mut normaliser));
+    let outputs = steps.iter().map(|step| shell.run(&step.command, &mut normaliser));
     Ok(outputs.collect())
 }
 

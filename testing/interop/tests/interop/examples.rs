@@ -46,11 +46,8 @@ fn check(page: &str) -> Result<()> {
     let dir: &Path = scratch.path();
     fs::create_dir(dir.join("target"))?;
     symlink(&programs, dir.join("target/release"))?;
-    let _server = Process::spawn(
-        program("quorate")
-            .current_dir(dir)
-            .env("ETCD_CLIENT_THREADS", "2"),
-    );
+    let _server =
+        Process::spawn(program("quorate").current_dir(dir).env("ETCD_CLIENT_THREADS", "2"));
     wait_until("a healthy server", || http::is_healthy(2379));
     let shell = Shell {
         group: &ProcessGroup::default(),
@@ -59,9 +56,6 @@ fn check(page: &str) -> Result<()> {
         enter: &[],
     };
     let (commands, differences) = run_all(page, &fs::read_to_string(root().join(page))?, &shell)?;
-    ensure!(
-        differences == 0,
-        "{differences} of {commands} commands do not print what {page} says"
-    );
+    ensure!(differences == 0, "{differences} of {commands} commands do not print what {page} says");
     Ok(())
 }

@@ -54,17 +54,9 @@ fn etcd() -> PathBuf {
 
 /// `quorate migrate` from one cluster to the other.
 fn command([from, to]: [&[Member]; 2], flags: &[&str]) -> Command {
-    let urls = |members: &[Member]| {
-        members
-            .iter()
-            .map(Member::url)
-            .collect::<Vec<_>>()
-            .join(",")
-    };
+    let urls = |members: &[Member]| members.iter().map(Member::url).collect::<Vec<_>>().join(",");
     let mut command = program("quorate");
-    command
-        .args(["migrate", "--from", &urls(from), "--to", &urls(to)])
-        .args(flags);
+    command.args(["migrate", "--from", &urls(from), "--to", &urls(to)]).args(flags);
     command
 }
 
@@ -103,9 +95,7 @@ impl Run {
             self.clients.await_progress()?;
             self.compact(ETCD, i64::MAX)?;
         }
-        let short_lease = has_short_lease
-            .then(|| self.put_with_short_lease())
-            .transpose()?;
+        let short_lease = has_short_lease.then(|| self.put_with_short_lease()).transpose()?;
         self.cut_over(&["--cut-over"])?;
         if short_lease.is_none() {
             self.compare()?;
@@ -124,9 +114,7 @@ impl Run {
         self.clients.switch(ports(&self.clusters[ETCD]))?;
 
         let revision = self.clients.await_progress()?;
-        let keys = self.query(ETCD, async |port| {
-            Client::new(port)?.keys_at(revision).await
-        })?;
+        let keys = self.query(ETCD, async |port| Client::new(port)?.keys_at(revision).await)?;
         println!("{} events", self.clients.check(revision, &keys)?);
         Ok(())
     }
@@ -138,11 +126,7 @@ impl Run {
         let mut killed = Process::spawn(&mut command);
         self.pause();
         let status = killed.status();
-        ensure!(
-            status.is_none_or(|status| status.success()),
-            "{flags:?} failed: {}",
-            killed.log()
-        );
+        ensure!(status.is_none_or(|status| status.success()), "{flags:?} failed: {}", killed.log());
         drop(killed);
         let migration = Process::spawn(&mut command);
         self.pause();
@@ -162,11 +146,7 @@ impl Run {
         self.wait_ready(QUORATE);
         let latest = self.clients.await_progress()?;
         try_wait_for("progress of the copy", LIMIT, || {
-            ensure!(
-                migration.is_running(),
-                "{flags:?} ended: {}",
-                migration.log()
-            );
+            ensure!(migration.is_running(), "{flags:?} ended: {}", migration.log());
             Ok((self.revision(to)? >= latest).then_some(()))
         })?;
         self.compact(from, latest)?;
@@ -182,9 +162,7 @@ impl Run {
     }
 
     fn wait_ready(&mut self, cluster: usize) {
-        self.clusters[cluster]
-            .iter_mut()
-            .for_each(Member::wait_ready);
+        self.clusters[cluster].iter_mut().for_each(Member::wait_ready);
     }
 
     /// Sends requests to one member after the other until they succeed, because any member may be
@@ -215,11 +193,9 @@ impl Run {
     /// Compacts below `limit`, but only what the watcher has received.
     fn compact(&self, cluster: usize, limit: i64) -> Result<()> {
         let request = grpc::compaction(self.clients.watched().min(limit) - 1);
-        self.query(cluster, async |port| {
-            match grpc::kv(port)?.compact(request).await {
-                Err(error) if !error.message().contains("has been compacted") => Err(error.into()),
-                _ => Ok(()),
-            }
+        self.query(cluster, async |port| match grpc::kv(port)?.compact(request).await {
+            Err(error) if !error.message().contains("has been compacted") => Err(error.into()),
+            _ => Ok(()),
         })
     }
 
@@ -238,12 +214,7 @@ impl Run {
     fn put_with_short_lease(&self) -> Result<&'static str> {
         self.query(ETCD, async |port| {
             let (key, lease) = ("short", Client::new(port)?.grant(4).await?);
-            grpc::kv(port)?
-                .put(PutRequest {
-                    lease,
-                    ..grpc::put(key, "")
-                })
-                .await?;
+            grpc::kv(port)?.put(PutRequest { lease, ..grpc::put(key, "") }).await?;
             Ok(key)
         })
     }
@@ -260,9 +231,7 @@ impl Run {
     fn compare(&self) -> Result<()> {
         let expected = self.query(ETCD, async |port| Client::new(port)?.read_state().await)?;
         let found = self.query(QUORATE, async |port| {
-            let mut state = Client::new(port)?
-                .keys_and_hashes(expected.revisions())
-                .await?;
+            let mut state = Client::new(port)?.keys_and_hashes(expected.revisions()).await?;
             // A mirror refuses etcd's requests about leases.
             let mut client = MirrorClient::new(grpc::channel(port)?);
             let status = client.status(StatusRequest { with_leases: true }).await?;

@@ -35,10 +35,7 @@ fn rules_and_panels_use_only_metrics_that_members_report() -> Result<()> {
     let log_all = "--warning-unary-request-duration=0s";
     let (dir, members) = (scratch(), three(&server(), &[log_all]));
     use_cluster(&members)?;
-    ensure!(
-        members[0].log().contains("slow request: "),
-        "{log_all} logs no request"
-    );
+    ensure!(members[0].log().contains("slow request: "), "{log_all} logs no request");
     let reserved = Port::reserve();
     let port = reserved.number;
     let _prometheus = start_prometheus(dir.path(), &members, port)?;
@@ -50,11 +47,7 @@ fn rules_and_panels_use_only_metrics_that_members_report() -> Result<()> {
     let name = Regex::new(r"\b(?:etcd|grpc_server|process|quorate)_[a-z_]+")?;
     for query in rules.iter().chain(&panels) {
         for used in name.find_iter(query) {
-            ensure!(
-                known.contains(used.as_str()),
-                "no member reports {}: {query}",
-                used.as_str()
-            );
+            ensure!(known.contains(used.as_str()), "no member reports {}: {query}", used.as_str());
         }
         promtool(&["query", "instant", &url(port), query])?;
     }
@@ -75,9 +68,7 @@ fn use_cluster(members: &[Member]) -> Result<()> {
 /// Starts Prometheus, which scrapes the members every second, and waits until it has evaluated all
 /// rules.
 fn start_prometheus(dir: &Path, members: &[Member], port: u16) -> Result<Process> {
-    let targets = members
-        .iter()
-        .map(|m| format!("'127.0.0.1:{}'", m.client.number));
+    let targets = members.iter().map(|m| format!("'127.0.0.1:{}'", m.client.number));
     let rules = root().join("monitoring/alerts.yaml");
     let config = format!(
         "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\n\
@@ -89,10 +80,7 @@ fn start_prometheus(dir: &Path, members: &[Member], port: u16) -> Result<Process
     std::fs::write(dir.join("prometheus.yaml"), config)?;
     let mut command = Command::new("prometheus");
     command
-        .args([
-            "--config.file=prometheus.yaml",
-            "--storage.tsdb.path=prometheus",
-        ])
+        .args(["--config.file=prometheus.yaml", "--storage.tsdb.path=prometheus"])
         .arg(format!("--web.listen-address=127.0.0.1:{port}"))
         .current_dir(dir);
     let process = Process::spawn(&mut command);
@@ -133,9 +121,7 @@ fn panels() -> Result<Vec<String>> {
     let panels = dashboard["panels"].as_array().context("no panels")?;
     let queries = panels.iter().flat_map(|panel| panel["targets"].as_array());
     let queries = queries.flatten().map(|target| {
-        let query = target["expr"]
-            .as_str()
-            .context("a target without a query")?;
+        let query = target["expr"].as_str().context("a target without a query")?;
         let query = query.replace("$__rate_interval", "1m");
         Ok(query.replace("$job", "quorate").replace("$instance", ".*"))
     });

@@ -24,21 +24,14 @@ fn the_integration_tests_of_python_etcd_pass() {
     let mut tests = Command::new(venv.join("python"));
     tests.arg(root().join("testdata/clients/python-etcd/run.py"));
     tests.arg(venv.with_file_name("source"));
-    tests
-        .env("PATH", search_path(&[dir.path()]))
-        .env("TMPDIR", dir.path());
+    tests.env("PATH", search_path(&[dir.path()])).env("TMPDIR", dir.path());
     run_script(tests.envs([("ETCD_ENABLE_V2", "true"), ("ETCD_CLIENT_THREADS", "2")]));
 }
 
 /// A client of the JSON gateway.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
-    let tests = [
-        "-m",
-        "unittest",
-        "etcd3gw.tests.test_client",
-        "etcd3gw.tests.test_etcd3gw",
-    ];
+    let tests = ["-m", "unittest", "etcd3gw.tests.test_client", "etcd3gw.tests.test_etcd3gw"];
     run_etcd3gw(&tests, &single(&server(), &[]));
 }
 
@@ -64,10 +57,7 @@ fn run_etcd3gw(arguments: &[&str], member: &Member) {
     tests.env("TOOZ_TEST_HTTP_URL", member.url());
     let text = run_script(tests.env("TOOZ_TEST_ETCD_PORT", port));
     // Without a server the tests would be skipped, not fail.
-    assert!(
-        text.contains("\nRan ") && text.ends_with("\nOK\n"),
-        "{text}"
-    );
+    assert!(text.contains("\nRan ") && text.ends_with("\nOK\n"), "{text}");
 }
 
 #[test]
@@ -89,12 +79,7 @@ fn the_tests_of_python_etcd3_pass() {
         // Their generated code requires protobuf 3.
         ("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python"),
     ];
-    pytest(
-        &venv,
-        "etcd3",
-        &["-p", "of_their_time", "tests", LEFT_OUT],
-        &variables,
-    );
+    pytest(&venv, "etcd3", &["-p", "of_their_time", "tests", LEFT_OUT], &variables);
 }
 
 const URL: &str = "http://127.0.0.1:2379";
@@ -112,26 +97,13 @@ fn pytest(venv: &Path, client: &str, args: &[&str], variables: &[(&str, &str)]) 
         member.start(&["--name", name]);
     }
     members.iter_mut().for_each(Member::wait_ready);
-    let (source, plugins) = (
-        venv.with_file_name("source"),
-        root().join("testdata/clients"),
-    );
+    let (source, plugins) = (venv.with_file_name("source"), root().join("testdata/clients"));
     let mut tests = Command::new(venv.join("python"));
     tests.args("-m pytest -q -p no:cacheprovider -W ignore".split(' '));
-    tests
-        .args(args)
-        .current_dir(&source)
-        .envs(variables.iter().copied());
+    tests.args(args).current_dir(&source).envs(variables.iter().copied());
     let path = std::env::join_paths([source, plugins.join(client)]).expect("paths without colons");
-    let text = run_script(
-        tests
-            .env("PYTHONPATH", path)
-            .env("PYTHONDONTWRITEBYTECODE", "1"),
-    );
-    assert!(
-        text.contains(" passed") && !text.contains(" skipped"),
-        "{text}"
-    );
+    let text = run_script(tests.env("PYTHONPATH", path).env("PYTHONDONTWRITEBYTECODE", "1"));
+    assert!(text.contains(" passed") && !text.contains(" skipped"), "{text}");
 }
 
 #[test]

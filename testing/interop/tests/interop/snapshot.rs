@@ -52,12 +52,7 @@ struct RoundTrip {
 impl RoundTrip {
     fn new() -> Result<Self> {
         let [etcd] = needs([ETCD]);
-        Ok(Self {
-            quorate: server(),
-            etcd,
-            dir: scratch(),
-            runtime: grpc::runtime()?,
-        })
+        Ok(Self { quorate: server(), etcd, dir: scratch(), runtime: grpc::runtime()? })
     }
 
     /// Restores Quorate's snapshot in etcd, writes more, and returns that etcd's snapshot.
@@ -148,13 +143,7 @@ impl RoundTrip {
 
     fn start_with(&self, server: &Path, name: &str, flags: &[&str]) -> Member {
         let [mut member] = Member::named(server, ["default"]);
-        member.start(
-            &[
-                flags,
-                &[&format!("--data-dir={}", self.data(name).display())],
-            ]
-            .concat(),
-        );
+        member.start(&[flags, &[&format!("--data-dir={}", self.data(name).display())]].concat());
         member.wait_ready();
         member
     }
@@ -210,8 +199,7 @@ impl RoundTrip {
             let mut theirs = etcdctl();
             theirs.args(["snapshot", "status", "-w", form]).arg(file);
             let mut ours = Command::new(&self.quorate);
-            ours.args(["util", "snapshot", "status", "-w", form])
-                .arg(file);
+            ours.args(["util", "snapshot", "status", "-w", form]).arg(file);
             let (theirs, ours) = (output(&mut theirs)?, output(&mut ours)?);
             ensure!(theirs == ours, "status of {file:?}: {ours} is not {theirs}");
         }

@@ -29,12 +29,7 @@ impl Host {
         let [member] = Member::named(&etcd, ["default"]);
         let link = member.path("etcd");
         std::os::unix::fs::symlink(server(), &link).expect("a link");
-        Self {
-            member,
-            etcd,
-            link,
-            writes: 0,
-        }
+        Self { member, etcd, link, writes: 0 }
     }
 
     /// Kills the server, and starts `program`. Returns false if that exits instead of serving.
@@ -93,11 +88,7 @@ impl Host {
     fn cluster(&self) -> Value {
         let list = self.member.call("cluster/member/list", json!({}));
         let users = self.member.call("auth/user/list", json!({}));
-        json!([
-            list["header"]["cluster_id"],
-            list["members"],
-            users["users"]
-        ])
+        json!([list["header"]["cluster_id"], list["members"], users["users"]])
     }
 
     fn term(&self) -> Result<u64> {
@@ -254,10 +245,7 @@ fn short_an_etcd_with_a_wal_dir_is_locked_out() -> Result<()> {
     let flag = format!("--wal-dir={}", wal_dir.display());
     assert!(host.serves(host.etcd.clone(), &[&flag]));
     host.assert_refusal(&[&flag], "move that directory");
-    run(Command::new("cp")
-        .arg("-r")
-        .args([&wal_dir, &host.path("member/wal")]))
-    .success();
+    run(Command::new("cp").arg("-r").args([&wal_dir, &host.path("member/wal")])).success();
     host.assert_refusal(&[&flag], "--wal-dir contains an etcd log");
     remove(&wal_dir)?;
     for _ in 0..2 {
@@ -349,9 +337,7 @@ fn kill_reverts(creator: fn(&Host) -> PathBuf, resume: fn(&mut Host)) {
         let killer = host.killer(sync);
         let mut revert = Command::new(&killer[0]);
         revert.args(&killer[1..]).arg(server());
-        let output = run(revert
-            .args(["util", "revert", "--data-dir"])
-            .arg(host.path("")));
+        let output = run(revert.args(["util", "revert", "--data-dir"]).arg(host.path("")));
         if output.code.is_some() {
             output.success();
             break;

@@ -24,16 +24,10 @@ fn run(scenario: &str, programs: &[&Path]) {
     let dir = empty_dir(scenario).expect("a directory");
     use_own_network();
     let mut script = Command::new(venv.join("python"));
-    script
-        .arg("-uB")
-        .arg(root().join("testdata/systems/run.py"));
+    script.arg("-uB").arg(root().join("testdata/systems/run.py"));
     script.arg(scenario).arg(server()).current_dir(&dir);
     script.env("QUORATECTL", program_path("quoratectl"));
-    let from_etcd = [
-        "kubernetes-migration",
-        "kubernetes-trial",
-        "kubernetes-verification",
-    ];
+    let from_etcd = ["kubernetes-migration", "kubernetes-trial", "kubernetes-verification"];
     if soak_time().is_some() || from_etcd.contains(&scenario) {
         script.arg(std::env::var_os("QUORATE_ETCD").map_or(etcd, PathBuf::from));
     } else {
@@ -52,10 +46,7 @@ fn run_with(scenario: &str, need: Need) {
 /// `QUORATE_KUBERNETES` names a directory with the programs of another version.
 fn run_kubernetes(scenario: &str) {
     let [programs, _] = needs([KUBERNETES, OPENSSL]);
-    run(
-        scenario,
-        &[&std::env::var_os("QUORATE_KUBERNETES").map_or(programs, PathBuf::from)],
-    );
+    run(scenario, &[&std::env::var_os("QUORATE_KUBERNETES").map_or(programs, PathBuf::from)]);
 }
 
 fn run_patroni(scenario: &str) {

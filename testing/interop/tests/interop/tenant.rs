@@ -21,9 +21,7 @@ pub(crate) fn run_inside<T: Send>(members: &[Member], test: impl FnOnce() -> T +
     for name in ["tested", "hostile"] {
         first.ctl(&["tenant", "create", name, "--open"]).success();
     }
-    let names = members
-        .iter()
-        .map(|member| format!(" tested.{}.etcd.test", member.name));
+    let names = members.iter().map(|member| format!(" tested.{}.etcd.test", member.name));
     let hosts = format!("127.0.0.1 localhost {HOST}{}\n", names.collect::<String>());
     let file = first.path("hosts");
     std::fs::write(&file, hosts).expect("a scratch directory");
@@ -39,11 +37,7 @@ pub(crate) fn run_inside<T: Send>(members: &[Member], test: impl FnOnce() -> T +
         // The mount ends with this thread.
         let tested = scope.spawn(|| {
             use_own_mounts();
-            run(Command::new("mount")
-                .arg("--bind")
-                .arg(&file)
-                .arg("/etc/hosts"))
-            .success();
+            run(Command::new("mount").arg("--bind").arg(&file).arg("/etc/hosts")).success();
             test()
         });
         let result = tested.join();
@@ -51,11 +45,7 @@ pub(crate) fn run_inside<T: Send>(members: &[Member], test: impl FnOnce() -> T +
         assert!(hostile.join().expect("it does not panic") > 0);
         result.expect("the test passes")
     });
-    assert_eq!(
-        first.revision(),
-        1,
-        "a client has reached the default store"
-    );
+    assert_eq!(first.revision(), 1, "a client has reached the default store");
     result
 }
 

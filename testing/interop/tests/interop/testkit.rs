@@ -12,13 +12,7 @@ use quorate_tools::needs::{ETCD, LSOF, needs};
 #[test]
 fn etcd_passes_the_checks_of_a_cluster_under_faults() -> Result<()> {
     let [server] = needs([ETCD]);
-    survive(
-        Setup {
-            server,
-            ..Setup::new(3)
-        },
-        &[Fault::Kill(Leader), Fault::CutOff(Leader)],
-    )
+    survive(Setup { server, ..Setup::new(3) }, &[Fault::Kill(Leader), Fault::CutOff(Leader)])
 }
 
 #[test]
@@ -30,9 +24,7 @@ fn ps_and_lsof_agree_with_proc() -> Result<()> {
     // The signal takes effect a moment later.
     quorate_testkit::wait_until("equal figures", || {
         os::portable::open_files(pid).ok() == os::open_files(pid).ok()
-            && os::portable::resident_kib(pid)
-                .unwrap()
-                .abs_diff(os::resident_kib(pid).unwrap())
+            && os::portable::resident_kib(pid).unwrap().abs_diff(os::resident_kib(pid).unwrap())
                 < 1024
     });
 

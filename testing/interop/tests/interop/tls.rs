@@ -72,11 +72,7 @@ impl Bench<'_> {
     fn server(&self, name: &str) -> Secured {
         let mut member = Member::new(&server(), name);
         member.initial_cluster = format!("{name}=https://127.0.0.1:{}", member.peer.number);
-        Secured {
-            member,
-            client: self.client.clone(),
-            metrics: Port::reserve(),
-        }
+        Secured { member, client: self.client.clone(), metrics: Port::reserve() }
     }
 
     /// Starts a server with these flags, and waits until it is healthy.
@@ -86,22 +82,14 @@ impl Bench<'_> {
 
     /// Starts a cluster, each member with its own flags, and waits until all are healthy.
     fn start_cluster(&self, flags: &[&[String]]) -> Vec<Secured> {
-        let servers: Vec<_> = (0..flags.len())
-            .map(|at| self.server(&format!("m{at}")))
-            .collect();
-        let entries = servers
-            .iter()
-            .map(|server| server.member.initial_cluster.as_str());
+        let servers: Vec<_> = (0..flags.len()).map(|at| self.server(&format!("m{at}"))).collect();
+        let entries = servers.iter().map(|server| server.member.initial_cluster.as_str());
         let initial_cluster = entries.collect::<Vec<_>>().join(",");
         let servers = servers.into_iter().zip(flags).map(|(mut server, flags)| {
             server.member.initial_cluster.clone_from(&initial_cluster);
             server.spawn(flags)
         });
-        servers
-            .collect::<Vec<_>>()
-            .into_iter()
-            .map(Secured::ready)
-            .collect()
+        servers.collect::<Vec<_>>().into_iter().map(Secured::ready).collect()
     }
 }
 
@@ -125,8 +113,7 @@ impl Secured {
     /// Waits until the server is healthy.
     fn ready(mut self) -> Self {
         let port = self.metrics.number;
-        self.member
-            .wait_until("a healthy server", || http::is_healthy(port));
+        self.member.wait_until("a healthy server", || http::is_healthy(port));
         self
     }
 
@@ -141,11 +128,7 @@ impl Secured {
         trusted: &'a Path,
         identity: Option<&'a Identity>,
     ) -> clients::Requester<'a> {
-        clients::Requester {
-            server: self,
-            trusted,
-            identity,
-        }
+        clients::Requester { server: self, trusted, identity }
     }
 
     /// Number of TLS connections with this result.

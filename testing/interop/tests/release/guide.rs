@@ -116,17 +116,9 @@ mod tests {
     #[test]
     fn the_prompt_prefix_selects_the_system() {
         let block = "m1$ echo $ a\n$ a\nall$ ls\n$ true";
-        let expected = [
-            ("m1", "$ echo $ a\n"),
-            ("", "$ a\n"),
-            ("all", "$ ls\n"),
-            ("", "$ true\n"),
-        ];
+        let expected = [("m1", "$ echo $ a\n"), ("", "$ a\n"), ("all", "$ ls\n"), ("", "$ true\n")];
         let found = scripts(block);
-        let found: Vec<_> = found
-            .iter()
-            .map(|(name, script)| (*name, &**script))
-            .collect();
+        let found: Vec<_> = found.iter().map(|(name, script)| (*name, &**script)).collect();
         assert_eq!(found, expected);
     }
 }

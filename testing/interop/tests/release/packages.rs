@@ -146,10 +146,7 @@ fn run_podman(system: &System, dir: &Path, packages: &Path, text: &str) -> Resul
     let shell = Shell {
         group: &ProcessGroup::default(),
         dir: packages,
-        env: &[
-            ("CONTAINERS_CONF", &settings),
-            ("CONTAINERS_STORAGE_CONF", &storage),
-        ],
+        env: &[("CONTAINERS_CONF", &settings), ("CONTAINERS_STORAGE_CONF", &storage)],
         enter: &["nsenter", "--net", "--target", &system.init],
     };
     let done = run_all(PAGE, text, &shell);

@@ -18,32 +18,19 @@ const COMPARISONS: u32 = 3;
 #[test]
 fn members_are_upgraded_and_downgraded_under_load() -> Result<()> {
     let [server] = needs([RELEASE]);
-    with_cluster(
-        Setup {
-            server,
-            ..Setup::new(3)
-        },
-        run,
-    )
+    with_cluster(Setup { server, ..Setup::new(3) }, run)
 }
 
 async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
     let (old, new) = (cluster.setup.server.clone(), server());
-    let load = Load {
-        calm: cluster.setup.election * COMPARISONS,
-        ..Load::default()
-    };
+    let load = Load { calm: cluster.setup.election * COMPARISONS, ..Load::default() };
     let busy = Busy::start(cluster, Instant::now(), load, rng).await?;
     let versions = [env!("CARGO_PKG_VERSION"), released::newest().0];
     for (server, version) in [new, old].into_iter().zip(versions) {
         server.clone_into(&mut cluster.setup.server);
         for member in 0..cluster.size() {
             // Until the version is raised after a release, all members have the same one.
-            let changed = if versions[0] == versions[1] {
-                cluster.size()
-            } else {
-                member
-            };
+            let changed = if versions[0] == versions[1] { cluster.size() } else { member };
             check(cluster, version, changed)?;
             let what = format!("m{member} restarted as {}", server.display());
             let replaced = replace(cluster, member, load).await;
@@ -67,10 +54,7 @@ fn check(cluster: &Cluster, version: &str, changed: usize) -> Result<()> {
     print!("{text}");
     allowed?;
     let is_right = |member| text.contains(&format!("m{member}")) == (member >= changed);
-    ensure!(
-        (0..cluster.size()).all(is_right),
-        "the check lists other members"
-    );
+    ensure!((0..cluster.size()).all(is_right), "the check lists other members");
     Ok(())
 }
 

@@ -55,10 +55,7 @@ impl<'a> Index<'a> {
         let response = call.response();
         let keep_alive = matches!(call.request, Request::KeepAlive { .. });
         if let Some(response) = response.filter(|_| !keep_alive) {
-            self.acknowledged
-                .entry(response.revision)
-                .or_default()
-                .push(at);
+            self.acknowledged.entry(response.revision).or_default().push(at);
             self.note_seen(response.revision, call.returned);
         }
         match &call.request {
@@ -76,21 +73,15 @@ impl<'a> Index<'a> {
             Request::Command(operation) => {
                 let values = values(operation);
                 let key = key(operation).filter(|_| values.is_empty() && response.is_none());
-                key.into_iter()
-                    .for_each(|key| self.keys.entry(key).or_default().push(at));
-                values
-                    .into_iter()
-                    .for_each(|value| self.values.entry(value).or_default().push(at));
+                key.into_iter().for_each(|key| self.keys.entry(key).or_default().push(at));
+                values.into_iter().for_each(|value| self.values.entry(value).or_default().push(at));
             }
             Request::Range { .. } | Request::List { .. } => {}
         }
         if let Some(response) = response {
             for (op_at, range) in ranges(&call.request, response.succeeded) {
                 if let Ok(revision @ 1..) = u64::try_from(range.revision) {
-                    self.past
-                        .entry(revision)
-                        .or_default()
-                        .push((at, range, op_at));
+                    self.past.entry(revision).or_default().push((at, range, op_at));
                 }
             }
         }
@@ -101,9 +92,7 @@ fn values(operation: &Operation) -> Vec<&[u8]> {
     if let Operation::Tree(request) = operation {
         return match &request.op {
             tree::Op::Set { dir: false, write }
-            | tree::Op::Create {
-                dir: false, write, ..
-            }
+            | tree::Op::Create { dir: false, write, .. }
             | tree::Op::Update { write }
             | tree::Op::CompareAndSwap { write, .. } => vec![&write.value.bytes],
             _ => Vec::new(),

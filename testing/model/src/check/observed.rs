@@ -16,25 +16,17 @@ pub(super) fn observed(reply: &Reply) -> Nodes {
         Reply::Range(range) => &range.kvs,
         Reply::Tree(event) => {
             let file = event.previous.iter().filter(|node| !node.dir);
-            return file
-                .map(|node| (node.path.to_vec(), ObservedNode::from(node)))
-                .collect();
+            return file.map(|node| (node.path.to_vec(), ObservedNode::from(node))).collect();
         }
         _ => &[],
     };
-    kvs.iter()
-        .map(|kv| (kv.key.to_vec(), ObservedNode::from(kv)))
-        .collect()
+    kvs.iter().map(|kv| (kv.key.to_vec(), ObservedNode::from(kv))).collect()
 }
 
 /// The nodes that v2 lists at a path: the file, or everything below the directory.
 pub(super) fn list(model: &Model, path: &[u8]) -> Nodes {
     let mut nodes = BTreeMap::new();
-    for (key, file) in model
-        .files
-        .iter()
-        .filter(|(key, _)| *key == path || is_below(key, path))
-    {
+    for (key, file) in model.files.iter().filter(|(key, _)| *key == path || is_below(key, path)) {
         let observed = ObservedNode {
             version: None,
             lease: None,
@@ -50,16 +42,8 @@ pub(super) fn list(model: &Model, path: &[u8]) -> Nodes {
 }
 
 fn dir(model: &Model, path: &[u8]) -> Option<ObservedNode> {
-    let Dir {
-        created, modified, ..
-    } = model.dir(path)?;
-    Some(ObservedNode {
-        value: None,
-        created,
-        modified,
-        version: None,
-        lease: None,
-    })
+    let Dir { created, modified, .. } = model.dir(path)?;
+    Some(ObservedNode { value: None, created, modified, version: None, lease: None })
 }
 
 pub(super) fn nodes_match(found: &Nodes, expected: &Nodes) -> bool {
@@ -77,15 +61,10 @@ pub(super) fn changes(model: &Model) -> [Vec<(Name, Change)>; 2] {
         (key.clone(), file.as_ref().map_or(Change::Delete, put))
     });
     let nodes = model.tree_log.iter().map(|event| {
-        let is_gone = matches!(
-            event.action,
-            Action::Delete | Action::CompareAndDelete | Action::Expire
-        );
-        let change = if is_gone {
-            Change::Delete
-        } else {
-            Change::Put(ObservedNode::from(&event.node))
-        };
+        let is_gone =
+            matches!(event.action, Action::Delete | Action::CompareAndDelete | Action::Expire);
+        let change =
+            if is_gone { Change::Delete } else { Change::Put(ObservedNode::from(&event.node)) };
         (event.node.path.to_vec(), change)
     });
     [keys.collect(), nodes.collect()]
@@ -95,10 +74,7 @@ pub(super) fn changes(model: &Model) -> [Vec<(Name, Change)>; 2] {
 pub(super) fn perform(model: &mut Model, operation: &Operation) -> Observation {
     let command = Command {
         store: StoreId::DEFAULT,
-        id: RequestId {
-            counter: 1,
-            ..RequestId::default()
-        },
+        id: RequestId { counter: 1, ..RequestId::default() },
         time: ClusterTime(0),
         wall: UnixMs(0),
         requester: Requester::Anonymous,
@@ -106,19 +82,11 @@ pub(super) fn perform(model: &mut Model, operation: &Operation) -> Observation {
     };
     let outcome = model.apply(&command, Times::default());
     let (succeeded, results) = match &outcome.result {
-        Ok(Reply::Txn(txn)) => (
-            txn.succeeded,
-            txn.responses
-                .iter()
-                .map(|(_, reply)| observed(reply))
-                .collect(),
-        ),
+        Ok(Reply::Txn(txn)) => {
+            (txn.succeeded, txn.responses.iter().map(|(_, reply)| observed(reply)).collect())
+        }
         Ok(reply) => (true, vec![observed(reply)]),
         Err(_) => (false, Vec::new()),
     };
-    Observation {
-        revision: model.revision,
-        succeeded,
-        results,
-    }
+    Observation { revision: model.revision, succeeded, results }
 }

@@ -61,10 +61,8 @@ pub(super) fn real_time(history: &History, replayed: &Replayed, violations: &mut
 }
 
 fn find_stale(spans: &[Span<'_>], violations: &mut Violations) {
-    let mut ends: Vec<(Nanos, &Span<'_>)> = spans
-        .iter()
-        .filter_map(|span| Some((span.returned?, span)))
-        .collect();
+    let mut ends: Vec<(Nanos, &Span<'_>)> =
+        spans.iter().filter_map(|span| Some((span.returned?, span))).collect();
     ends.sort_by_key(|(at, _)| *at);
     let mut begins: Vec<&Span<'_>> = spans.iter().filter(|span| !span.may_be_old).collect();
     begins.sort_by_key(|span| span.invoked);

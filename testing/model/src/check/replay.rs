@@ -34,13 +34,8 @@ pub(super) fn replay(history: &History, log: &Log<'_>, violations: &mut Violatio
     let index = Index::new(history, log);
     let mut model = history.base.clone();
     model.forget_past();
-    let mut replay = Replay {
-        history,
-        index: &index,
-        model,
-        done: Replayed::default(),
-        violations,
-    };
+    let mut replay =
+        Replay { history, index: &index, model, done: Replayed::default(), violations };
     let last = index.acknowledged.keys().next_back().copied().unwrap_or(0);
     replay.check_reads(history.base.revision);
     for revision in history.base.revision + 1..=last.max(history.end_revision) {
@@ -55,25 +50,18 @@ fn reports_a_write(call: &Call) -> bool {
     let (Request::Command(operation), Some(response)) = (&call.request, call.response()) else {
         return false;
     };
-    let deleted = |at: usize| {
-        response
-            .results
-            .get(at)
-            .is_some_and(|before| !before.is_empty())
-    };
+    let deleted = |at: usize| response.results.get(at).is_some_and(|before| !before.is_empty());
     match operation {
         Operation::Put(_) => true,
         Operation::DeleteRange(_) => deleted(0),
         Operation::Tree(_) => response.succeeded,
-        Operation::Txn(txn) => txn
-            .branch(response.succeeded)
-            .iter()
-            .enumerate()
-            .any(|(at, op)| match op {
+        Operation::Txn(txn) => {
+            txn.branch(response.succeeded).iter().enumerate().any(|(at, op)| match op {
                 Op::Put(_) => true,
                 Op::DeleteRange(_) => deleted(at),
                 Op::Range(_) | Op::Txn(_) => false,
-            }),
+            })
+        }
         _ => false,
     }
 }
@@ -117,12 +105,7 @@ impl<'a> Replay<'a, '_> {
     }
 
     fn acknowledged_at(&self, revision: u64) -> impl Iterator<Item = usize> + use<'a> {
-        self.index
-            .acknowledged
-            .get(&revision)
-            .into_iter()
-            .flatten()
-            .copied()
+        self.index.acknowledged.get(&revision).into_iter().flatten().copied()
     }
 
     /// Applies a command as if it created `revision`. Returns the new state, with its changes, and
@@ -167,34 +150,28 @@ impl<'a> Replay<'a, '_> {
         };
         // The response to a revocation does not show whether the lease had keys.
         let revoked =
-            self.acknowledged_at(revision)
-                .find_map(|at| match &self.history.calls[at].request {
-                    Request::Command(operation @ Operation::LeaseRevoke { .. }) => {
-                        Some((at, fits(operation)?))
-                    }
-                    _ => None,
-                });
+            self.acknowledged_at(revision).find_map(|at| match &self.history.calls[at].request {
+                Request::Command(operation @ Operation::LeaseRevoke { .. }) => {
+                    Some((at, fits(operation)?))
+                }
+                _ => None,
+            });
         if let Some((at, next)) = revoked {
             self.done.writers.insert(at);
             return Some(next);
         }
-        let first = events
-            .0
-            .first()
-            .and_then(|event| self.model.files.get(&event.key));
+        let first = events.0.first().and_then(|event| self.model.files.get(&event.key));
         let lease = first.map_or(0, |file| file.lease);
-        let ended = Some(lease)
-            .filter(|id| *id != 0)
-            .and_then(|id| fits(&Operation::LeaseRevoke { id }));
+        let ended =
+            Some(lease).filter(|id| *id != 0).and_then(|id| fits(&Operation::LeaseRevoke { id }));
         if ended.is_some() && self.may_have_ended(lease, revision) {
             return ended;
         }
         let unknown =
-            self.unanswered_calls(events)
-                .filter_map(|at| match &self.history.calls[at].request {
-                    Request::Command(operation) => Some((at, fits(operation)?)),
-                    _ => None,
-                });
+            self.unanswered_calls(events).filter_map(|at| match &self.history.calls[at].request {
+                Request::Command(operation) => Some((at, fits(operation)?)),
+                _ => None,
+            });
         if let Some((at, next)) = unknown.min_by_key(|(at, _)| self.history.calls[*at].invoked) {
             self.done.writers.insert(at);
             self.done.unknown_done.insert(at, revision);
@@ -204,8 +181,7 @@ impl<'a> Replay<'a, '_> {
             Some(_) => (Kind::EarlyExpiry, format!("lease {lease} ended early")),
             None => self.explain(events),
         };
-        self.violations
-            .push(kind, format!("revision {revision}: {events:?}\n    {text}"));
+        self.violations.push(kind, format!("revision {revision}: {events:?}\n    {text}"));
         None
     }
 
@@ -232,27 +208,22 @@ impl<'a> Replay<'a, '_> {
     /// The calls that contain a value of these events.
     fn writers_of_values(&self, events: Events<'_, '_>) -> Option<&'a Vec<usize>> {
         events.0.iter().find_map(|event| match &event.change {
-            Change::Put(ObservedNode {
-                value: Some(value), ..
-            }) => self.index.values.get(&value[..]),
+            Change::Put(ObservedNode { value: Some(value), .. }) => {
+                self.index.values.get(&value[..])
+            }
             _ => None,
         })
     }
 
     /// Describes events that no call can have caused.
     fn explain(&self, events: Events<'_, '_>) -> (Kind, String) {
-        let owner = self
-            .writers_of_values(events)
-            .and_then(|calls| calls.first());
+        let owner = self.writers_of_values(events).and_then(|calls| calls.first());
         match owner.map(|at| &self.history.calls[*at]) {
             Some(call) if matches!(call.outcome, Outcome::NotDone(_)) => {
                 (Kind::RefusedWriteDone, call.to_string())
             }
             Some(call) => (Kind::UnexplainedChange, format!("a value of {call}")),
-            None => (
-                Kind::UnexplainedChange,
-                "no call contains its values".to_owned(),
-            ),
+            None => (Kind::UnexplainedChange, "no call contains its values".to_owned()),
         }
     }
 
@@ -319,22 +290,13 @@ impl<'a> Replay<'a, '_> {
     }
 
     fn compare_range(&mut self, call: &Call, revision: u64, op_at: usize, range: &Range) {
-        let now = Range {
-            revision: 0,
-            ..range.clone()
-        };
-        let reply = self
-            .model
-            .range(&now)
-            .expect("the latest revision is never refused");
+        let now = Range { revision: 0, ..range.clone() };
+        let reply = self.model.range(&now).expect("the latest revision is never refused");
         self.compare_results(call, revision, op_at, &observed(&Reply::Range(reply)));
     }
 
     fn compare_results(&mut self, call: &Call, revision: u64, at: usize, expected: &Nodes) {
-        let Some(found) = call
-            .response()
-            .and_then(|response| response.results.get(at))
-        else {
+        let Some(found) = call.response().and_then(|response| response.results.get(at)) else {
             return;
         };
         if !nodes_match(found, expected) {

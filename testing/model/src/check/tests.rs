@@ -181,13 +181,8 @@ fn history_3_a_read_of_a_past_revision_shows_its_state() {
 #[test]
 fn history_3_a_revoked_lease_leaves_no_keys() {
     let revoke = || Request::Command(Operation::LeaseRevoke { id: 7 });
-    let response = |revision| {
-        Outcome::Ok(Observation {
-            revision,
-            succeeded: true,
-            results: Vec::new(),
-        })
-    };
+    let response =
+        |revision| Outcome::Ok(Observation { revision, succeeded: true, results: Vec::new() });
     let mut builder = leased();
     builder.apply(&Operation::LeaseRevoke { id: 7 });
     builder.note(revoke(), response(BASE + 2));

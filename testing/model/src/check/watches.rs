@@ -27,10 +27,7 @@ impl<'a> Log<'a> {
         fn at<'b, 'a>(events: &'b Events<'a>, revision: u64) -> &'b [&'a Event] {
             events.get(&revision).map_or(&[], Vec::as_slice)
         }
-        (
-            at(&self.v3, revision),
-            self.v2.as_ref().map(|v2| at(v2, revision)),
-        )
+        (at(&self.v3, revision), self.v2.as_ref().map(|v2| at(v2, revision)))
     }
 }
 
@@ -52,10 +49,7 @@ pub(super) fn common_log<'a>(history: &'a History, violations: &mut Violations) 
     let found: BTreeSet<u64> = log.revisions().collect();
     for revision in history.base.revision + 1..=history.end_revision {
         if !found.contains(&revision) && !history.elsewhere.contains(&revision) {
-            violations.push(
-                Kind::MissingRevision,
-                format!("revision {revision} has no event"),
-            );
+            violations.push(Kind::MissingRevision, format!("revision {revision} has no event"));
         }
     }
     Some(log)
@@ -102,18 +96,13 @@ pub(super) fn compare(watch: &Watch, log: &Log<'_>, end: u64, violations: &mut V
         Api::V3 => Some(&log.v3),
     };
     let events = events.expect("there is a log for each API that is watched");
-    let mut expected = events
-        .range(watch.from..=end)
-        .flat_map(|(_, events)| events);
+    let mut expected = events.range(watch.from..=end).flat_map(|(_, events)| events);
     let mut last: Option<&Event> = None;
     for event in &watch.events {
         let is_torn = last
             .is_some_and(|last| last.revision == event.revision && last.message != event.message);
         if watch.api == Api::V3 && is_torn {
-            let text = format!(
-                "{}: revision {} came in two messages",
-                watch.name, event.revision
-            );
+            let text = format!("{}: revision {} came in two messages", watch.name, event.revision);
             return violations.push(Kind::WatchSplitsRevision, text);
         }
         let Some(expected_event) = expected.next() else {

@@ -22,9 +22,7 @@ pub(super) struct Apply<'a> {
 impl Apply<'_> {
     pub(super) fn perform(&mut self, operation: &Operation) -> Result<Reply, Refusal> {
         let model = &self.model;
-        model
-            .users
-            .permit(&self.command.requester, operation, &model.files)?;
+        model.users.permit(&self.command.requester, operation, &model.files)?;
         model.check_tenant(&self.command.requester, operation)?;
         model.check_alarms(operation, true)?;
         Ok(match operation {
@@ -85,8 +83,7 @@ impl Apply<'_> {
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
             Operation::Tenant(change) => {
-                self.model
-                    .change_tenants(change, self.command, self.times.now)?;
+                self.model.change_tenants(change, self.command, self.times.now)?;
                 Reply::Done
             }
             Operation::Tick => Reply::Done,
@@ -121,30 +118,16 @@ impl Apply<'_> {
                 (file.lease, file.due) = (old.lease, old.due);
             }
         }
-        let action = if old.is_some() {
-            Action::Update
-        } else {
-            Action::Create
-        };
+        let action = if old.is_some() { Action::Update } else { Action::Create };
         self.write(&put.key, file, action);
         let prev = old.filter(|_| put.prev_kv);
-        Reply::Put {
-            prev: prev.map(|old| key_value(&put.key, &old)),
-        }
+        Reply::Put { prev: prev.map(|old| key_value(&put.key, &old)) }
     }
 
     /// A newly created key.
     pub(super) fn file(&self, value: bytes::Bytes, due: Option<Due>) -> File {
         let (value_from, create, modified) = (self.revision, self.revision, self.revision);
-        File {
-            value,
-            value_from,
-            create,
-            modified,
-            version: 1,
-            lease: 0,
-            due,
-        }
+        File { value, value_from, create, modified, version: 1, lease: 0, due }
     }
 
     /// Writes a key and notifies v2's watchers.
@@ -173,17 +156,12 @@ impl Apply<'_> {
 
     pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> Reply {
         let keys = self.keys_in(&delete.range);
-        let found = keys
-            .iter()
-            .map(|key| key_value(key, &self.model.files[key]));
+        let found = keys.iter().map(|key| key_value(key, &self.model.files[key]));
         let prev: Vec<KeyValue> = found.filter(|_| delete.prev_kv).collect();
         for key in &keys {
             self.delete(key, Action::Delete);
         }
-        Reply::Deleted {
-            count: keys.len() as u64,
-            prev,
-        }
+        Reply::Deleted { count: keys.len() as u64, prev }
     }
 
     fn keys_in(&self, range: &KeyRange) -> Vec<Name> {
@@ -245,29 +223,17 @@ impl Model {
 
     pub(super) fn apply_to_store(&mut self, command: &Command, times: Times) -> Outcome {
         let written = self.file_log.len() + self.dir_log.len();
-        let mut apply = Apply {
-            revision: self.revision + 1,
-            command,
-            times,
-            written,
-            model: self,
-        };
+        let mut apply = Apply { revision: self.revision + 1, command, times, written, model: self };
         let result = apply.perform(&command.operation);
         if self.file_log.len() + self.dir_log.len() > written {
             assert!(result.is_ok(), "a refused command changes nothing");
             // A copy may be ahead of its last write.
-            let last = self
-                .file_log
-                .last_revision()
-                .max(self.dir_log.last_revision());
+            let last = self.file_log.last_revision().max(self.dir_log.last_revision());
             self.revision = self.revision.max(last);
             self.file_log.index();
             self.dir_log.index();
         }
-        Outcome {
-            revision: Revision::new(self.revision),
-            result,
-        }
+        Outcome { revision: Revision::new(self.revision), result }
     }
 
     /// Under an alarm, only commands that free space, expire something or clear the alarm are
@@ -295,19 +261,15 @@ impl Model {
             | Operation::Auth(_) => return Ok(()),
             Operation::DeleteRange(_) | Operation::Compact { .. } => true,
             Operation::Tree(request) => {
-                matches!(
-                    request.op,
-                    tree::Op::Delete { .. } | tree::Op::CompareAndDelete { .. }
-                )
+                matches!(request.op, tree::Op::Delete { .. } | tree::Op::CompareAndDelete { .. })
             }
             Operation::Txn(txn) => {
                 let mut ops = txn.success.iter().chain(&txn.failure);
                 !ops.any(|op| matches!(op, Op::Put(_)))
             }
-            Operation::Mirror(change) => !matches!(
-                change,
-                mirror::Change::Write(_) | mirror::Change::WriteV2(_)
-            ),
+            Operation::Mirror(change) => {
+                !matches!(change, mirror::Change::Write(_) | mirror::Change::WriteV2(_))
+            }
             Operation::Put(_) | Operation::LeaseGrant { .. } => false,
         };
         if raised(AlarmKind::Corrupt) {

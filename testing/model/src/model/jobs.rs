@@ -27,11 +27,7 @@ impl Model {
 
     /// After a recovery, which may have lost the commit of a move.
     pub(super) fn suspend_held(&mut self) {
-        for tenant in self
-            .tenants
-            .values_mut()
-            .flat_map(|model| &mut model.tenant)
-        {
+        for tenant in self.tenants.values_mut().flat_map(|model| &mut model.tenant) {
             tenant.is_suspended |= matches!(tenant.phase, Phase::Held(_));
         }
     }
@@ -61,8 +57,7 @@ impl Model {
         copy.limits = copy_limits(&plan.tenant);
         let quota = plan.tenant.limits.get(Limit::QuotaBytes);
         if quota > 0 {
-            copy.limits
-                .set([(Limit::QuotaBytes, quota.max(2 << 30).saturating_mul(2))]);
+            copy.limits.set([(Limit::QuotaBytes, quota.max(2 << 30).saturating_mul(2))]);
         }
         let is_predecessor = |job: &&mut Job| {
             (plan.kind, job.plan.kind) == (Kind::MoveIn, Kind::MoveIn)
@@ -119,11 +114,7 @@ impl Model {
 
     fn advance_job(&mut self, mut job: Job, action: &Action, now_ms: u64) -> Result<Job> {
         let (id, store) = (job.id, job.store);
-        let ending = if *action == Action::Expire {
-            Outcome::Expired
-        } else {
-            Outcome::Cancelled
-        };
+        let ending = if *action == Action::Expire { Outcome::Expired } else { Outcome::Cancelled };
         let mut phase = None;
         match (job.plan.kind, job.step, action) {
             (_, _, Action::Start(_)) => return Err(Refusal::Invalid("id").into()),
@@ -139,11 +130,7 @@ impl Model {
                 if (tenant.id, tenant.instance) != (planned.id, planned.instance) {
                     return Err(Refusal::OtherInstance(planned.name).into());
                 }
-                job.plan.tenant = Tenant {
-                    name: planned.name,
-                    phase: Phase::Serving,
-                    ..**tenant
-                };
+                job.plan.tenant = Tenant { name: planned.name, phase: Phase::Serving, ..**tenant };
                 self.check_copy(&job, *revision)?;
                 (job.step, phase) = (Step::Prepared, Some(Phase::Prepared(id)));
             }
@@ -160,14 +147,7 @@ impl Model {
             (Kind::MoveOut, _, Action::Cancel | Action::Expire) => {
                 (job.step, phase) = (Step::Delivering(ending), Some(Phase::Serving));
             }
-            (
-                Kind::Restore | Kind::Clone,
-                _,
-                Action::Commit {
-                    revision,
-                    bump_revision,
-                },
-            ) => {
+            (Kind::Restore | Kind::Clone, _, Action::Commit { revision, bump_revision }) => {
                 self.check_copy(&job, *revision)?;
                 self.serve(&mut job, *bump_revision, now_ms)?;
             }

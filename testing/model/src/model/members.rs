@@ -10,14 +10,7 @@ impl Model {
             return Err(Refusal::MemberRemoved { id });
         }
         match (self.members.get(&id).cloned(), change) {
-            (
-                known,
-                MemberChange::Add {
-                    peer_urls,
-                    role,
-                    max_learners,
-                },
-            ) => {
+            (known, MemberChange::Add { peer_urls, role, max_learners }) => {
                 if known.is_some() {
                     return Err(Refusal::MemberExists);
                 }
@@ -26,28 +19,16 @@ impl Model {
                     return Err(Refusal::TooManyLearners);
                 }
                 let (peer_urls, role) = (peer_urls.clone(), *role);
-                self.members.insert(
-                    id,
-                    MemberInfo {
-                        id,
-                        peer_urls,
-                        role,
-                        ..MemberInfo::default()
-                    },
-                );
+                self.members
+                    .insert(id, MemberInfo { id, peer_urls, role, ..MemberInfo::default() });
                 if role == Role::Joining {
                     self.raise_size();
                 }
             }
             (Some(_), MemberChange::Join { .. }) => return Err(Refusal::MemberExists),
-            (
-                None,
-                MemberChange::Join {
-                    is_replica,
-                    name,
-                    peer_urls,
-                },
-            ) => self.join(id, *is_replica, name, peer_urls)?,
+            (None, MemberChange::Join { is_replica, name, peer_urls }) => {
+                self.join(id, *is_replica, name, peer_urls)?
+            }
             (_, MemberChange::Resize { voters }) => {
                 let size = self.size.as_mut().ok_or(Refusal::NoClusterSize)?;
                 if *voters > size.voters {
@@ -77,10 +58,7 @@ impl Model {
                 }
                 member.peer_urls.clone_from(peer_urls);
                 let (voters, removed_names) = (self.count_voting(), Default::default());
-                let size = self.size.get_or_insert(ClusterSize {
-                    voters,
-                    removed_names,
-                });
+                let size = self.size.get_or_insert(ClusterSize { voters, removed_names });
                 size.removed_names.remove(&member.name);
             }
             MemberChange::Remove => {
@@ -91,8 +69,7 @@ impl Model {
                 if let Some(size) = &mut self.size
                     && member.role != Role::Replica
                 {
-                    size.removed_names
-                        .extend(member.has_started().then_some(member.name));
+                    size.removed_names.extend(member.has_started().then_some(member.name));
                 }
                 return Ok(());
             }
@@ -117,11 +94,7 @@ impl Model {
                 member.role = Role::Voter;
                 self.remove_members(|other| other != id);
             }
-            MemberChange::Publish {
-                name,
-                client_urls,
-                storage,
-            } => {
+            MemberChange::Publish { name, client_urls, storage } => {
                 if ![0, storage.directory].contains(&member.storage.directory) {
                     return Err(Refusal::MemberOtherDirectory);
                 }
@@ -170,9 +143,7 @@ impl Model {
 
     fn raise_size(&mut self) {
         let voting = self.count_voting();
-        self.size
-            .iter_mut()
-            .for_each(|size| size.voters = size.voters.max(voting));
+        self.size.iter_mut().for_each(|size| size.voters = size.voters.max(voting));
     }
 
     fn count_voting(&self) -> u32 {
@@ -181,16 +152,10 @@ impl Model {
 
     /// Removes members and the alarms that they raised.
     fn remove_members(&mut self, leaves: impl Fn(u64) -> bool) {
-        let left: Vec<u64> = self
-            .members
-            .keys()
-            .copied()
-            .filter(|id| leaves(*id))
-            .collect();
+        let left: Vec<u64> = self.members.keys().copied().filter(|id| leaves(*id)).collect();
         self.members.retain(|id, _| !leaves(*id));
         self.removed.extend(left);
-        self.alarms
-            .retain(|alarm, by| *by == AlarmBy::Client || !leaves(alarm.member));
+        self.alarms.retain(|alarm, by| *by == AlarmBy::Client || !leaves(alarm.member));
     }
 
     fn check_peer_urls(&self, id: u64, urls: &[String]) -> Result<(), Refusal> {
@@ -203,9 +168,6 @@ impl Model {
     }
 
     fn count(&self, role: Role) -> usize {
-        self.members
-            .values()
-            .filter(|member| member.role == role)
-            .count()
+        self.members.values().filter(|member| member.role == role).count()
     }
 }

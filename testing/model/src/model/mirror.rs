@@ -60,11 +60,9 @@ impl Model {
 impl Apply<'_> {
     pub(super) fn mirror(&mut self, change: &Change) -> Result<(), Refusal> {
         match change {
-            Change::Begin {
-                source,
-                complete_at,
-                ..
-            } => return self.model.begin_mirror(*source, complete_at.get()),
+            Change::Begin { source, complete_at, .. } => {
+                return self.model.begin_mirror(*source, complete_at.get());
+            }
             _ if self.model.mirror.is_none() => return Err(Refusal::NotMirror),
             Change::Write(batch) => self.copy_keys(batch)?,
             Change::WriteV2(batch) => self.copy_nodes(batch)?,
@@ -109,10 +107,7 @@ impl Apply<'_> {
 
     fn copy_nodes(&mut self, batch: &V2Batch) -> Result<(), Refusal> {
         self.model.check_turn(batch.after)?;
-        self.model
-            .mirror
-            .iter_mut()
-            .for_each(|mirror| mirror.is_v2 = true);
+        self.model.mirror.iter_mut().for_each(|mirror| mirror.is_v2 = true);
         for write in &batch.writes {
             self.copy_node(write);
             self.make_ancestors(write.node.path.as_bytes());
@@ -125,17 +120,9 @@ impl Apply<'_> {
     fn copy_node(&mut self, write: &V2Write) {
         let (node, create) = (&write.node, write.create.get());
         self.revision = write.revision.get();
-        let due = self.due(&Write {
-            value: node.value.clone(),
-            ttl_s: node.ttl_s,
-            refresh: false,
-        });
+        let due = self.due(&Write { value: node.value.clone(), ttl_s: node.ttl_s, refresh: false });
         if node.is_dir {
-            let dir = Dir {
-                created: create,
-                modified: create,
-                due,
-            };
+            let dir = Dir { created: create, modified: create, due };
             return self.write_dir(node.path.as_bytes(), Some(dir));
         }
         let file = File {

@@ -23,10 +23,7 @@ pub struct Log<T> {
 
 impl<T> Default for Log<T> {
     fn default() -> Self {
-        Self {
-            changes: Vec::new(),
-            snapshots: Vec::new(),
-        }
+        Self { changes: Vec::new(), snapshots: Vec::new() }
     }
 }
 
@@ -50,20 +47,11 @@ impl<T> Log<T> {
     /// The content at `revision`.
     pub(super) fn at(&self, revision: u64) -> BTreeMap<&[u8], &T> {
         let end = self.changes.partition_point(|(at, ..)| *at <= revision);
-        let snapshot = (end / SNAPSHOT_EVERY)
-            .checked_sub(1)
-            .map(|nth| self.snapshots[nth].iter());
-        let value = |nth: usize| {
-            self.changes[nth]
-                .2
-                .as_ref()
-                .expect("a snapshot has no deleted names")
-        };
-        let mut found: BTreeMap<_, _> = snapshot
-            .into_iter()
-            .flatten()
-            .map(|(name, nth)| (&name[..], value(*nth)))
-            .collect();
+        let snapshot = (end / SNAPSHOT_EVERY).checked_sub(1).map(|nth| self.snapshots[nth].iter());
+        let value =
+            |nth: usize| self.changes[nth].2.as_ref().expect("a snapshot has no deleted names");
+        let mut found: BTreeMap<_, _> =
+            snapshot.into_iter().flatten().map(|(name, nth)| (&name[..], value(*nth))).collect();
         for (_, name, value) in &self.changes[end / SNAPSHOT_EVERY * SNAPSHOT_EVERY..end] {
             match value {
                 Some(value) => found.insert(&name[..], value),
@@ -77,17 +65,9 @@ impl<T> Log<T> {
     pub(super) fn index(&mut self) {
         while (self.snapshots.len() + 1) * SNAPSHOT_EVERY <= self.changes.len() {
             let from = self.snapshots.len() * SNAPSHOT_EVERY;
-            let mut names = self
-                .snapshots
-                .last()
-                .map(|last| (**last).clone())
-                .unwrap_or_default();
-            for (nth, (_, name, value)) in self
-                .changes
-                .iter()
-                .enumerate()
-                .skip(from)
-                .take(SNAPSHOT_EVERY)
+            let mut names = self.snapshots.last().map(|last| (**last).clone()).unwrap_or_default();
+            for (nth, (_, name, value)) in
+                self.changes.iter().enumerate().skip(from).take(SNAPSHOT_EVERY)
             {
                 match value {
                     Some(_) => names.insert(name.clone(), nth),

@@ -62,11 +62,7 @@ pub struct Lease {
 impl Lease {
     /// A lease that may have ended already.
     pub(crate) fn new(ttl_s: i64) -> Self {
-        Self {
-            ttl_s,
-            ends: 0,
-            logged: None,
-        }
+        Self { ttl_s, ends: 0, logged: None }
     }
 
     /// Restarts the TTL at `now_ms`.
@@ -98,8 +94,7 @@ pub struct Times {
 
 /// Whether a key is below a directory, at any depth.
 pub fn is_below(key: &[u8], path: &[u8]) -> bool {
-    key.strip_prefix(path)
-        .is_some_and(|rest| rest.first() == Some(&b'/'))
+    key.strip_prefix(path).is_some_and(|rest| rest.first() == Some(&b'/'))
 }
 
 /// A key as v3 shows it.

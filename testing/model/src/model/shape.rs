@@ -32,19 +32,11 @@ pub fn check_shape(operation: &Operation, limits: Limits) -> Result<(), Refusal>
 
 /// The maximum number of operations on a path from a transaction to a nested one.
 fn length(txn: &Txn) -> usize {
-    let top_level = txn
-        .compare
-        .len()
-        .max(txn.success.len())
-        .max(txn.failure.len());
-    let nested = txn
-        .success
-        .iter()
-        .chain(&txn.failure)
-        .filter_map(|op| match op {
-            Op::Txn(inner) => Some(length(inner)),
-            _ => None,
-        });
+    let top_level = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let nested = txn.success.iter().chain(&txn.failure).filter_map(|op| match op {
+        Op::Txn(inner) => Some(length(inner)),
+        _ => None,
+    });
     top_level + nested.max().unwrap_or(0)
 }
 
@@ -75,10 +67,9 @@ fn collect<'a>(txn: &'a Txn, branches: &mut Vec<(*const Txn, bool)>, writes: &mu
         for op in ops {
             match op {
                 Op::Txn(inner) => collect(inner, branches, writes),
-                Op::Put(_) | Op::DeleteRange(_) => writes.push(Write {
-                    branches: branches.clone(),
-                    op,
-                }),
+                Op::Put(_) | Op::DeleteRange(_) => {
+                    writes.push(Write { branches: branches.clone(), op })
+                }
                 Op::Range(_) => {}
             }
         }

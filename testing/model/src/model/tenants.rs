@@ -56,10 +56,7 @@ impl Model {
             (Some(model), Err(refusal)) => (model.revision, refusal),
             (None, _) => (0, Refusal::Closed.into()),
         };
-        Outcome {
-            revision: Revision::new(revision),
-            result: Err(refusal),
-        }
+        Outcome { revision: Revision::new(revision), result: Err(refusal) }
     }
 
     pub(super) fn change_tenants(
@@ -75,12 +72,7 @@ impl Model {
                 self.check_idle(tenant)?;
                 self.add_store(tenant.clone());
             }
-            Change::Set {
-                id,
-                is_open,
-                is_suspended,
-                limits,
-            } => {
+            Change::Set { id, is_open, is_suspended, limits } => {
                 let (store, tenant) = self.find_unmoved(*id)?;
                 if let Phase::Held(job) = tenant.phase {
                     if (tenant.is_suspended, *is_suspended) != (false, Some(true)) {
@@ -134,10 +126,7 @@ impl Model {
     pub(super) fn add_store(&mut self, tenant: Tenant) -> StoreId {
         // TENANT-2
         self.last_store.0 += 1;
-        let model = Self {
-            tenant: Some(tenant),
-            ..Self::default()
-        };
+        let model = Self { tenant: Some(tenant), ..Self::default() };
         self.tenants.insert(self.last_store, model);
         self.last_store
     }

@@ -33,10 +33,7 @@ impl Model {
     }
 
     fn has_content(&self, path: &[u8]) -> bool {
-        self.files
-            .keys()
-            .chain(self.dirs.keys())
-            .any(|name| is_below(name, path))
+        self.files.keys().chain(self.dirs.keys()).any(|name| is_below(name, path))
     }
 }
 
@@ -52,14 +49,7 @@ impl Apply<'_> {
             (Op::Set { dir, write }, Ok(FileOrDir::File(_)) | Err(Refusal::NotFound(_))) => {
                 Ok(self.make(path, *dir, write, Action::Set))
             }
-            (
-                Op::Create {
-                    in_order: true,
-                    write,
-                    ..
-                },
-                _,
-            ) => {
+            (Op::Create { in_order: true, write, .. }, _) => {
                 let path = [path, format!("/{:020}", self.revision).as_bytes()].concat();
                 match self.model.find(&path) {
                     Err(Refusal::NotFound(_)) => Ok(self.make(&path, false, write, Action::Create)),
@@ -75,10 +65,7 @@ impl Apply<'_> {
                 Ok(self.rewrite(path, &old, write, Action::Update))
             }
             (Op::Update { write }, Ok(FileOrDir::Dir(old))) if write.value.bytes.is_empty() => {
-                let dir = Dir {
-                    due: self.due(write),
-                    ..old
-                };
+                let dir = Dir { due: self.due(write), ..old };
                 Ok(self.put_dir(path, dir, Action::Update))
             }
             (Op::CompareAndSwap { condition, write }, Ok(FileOrDir::File(old))) => {
@@ -92,13 +79,11 @@ impl Apply<'_> {
             (Op::Delete { .. }, Ok(FileOrDir::File(_))) => {
                 Ok(self.delete_file(path, Action::Delete))
             }
-            (
-                Op::Delete {
-                    recursive: false,
-                    dir: true,
-                },
-                Ok(FileOrDir::Dir(_)),
-            ) if self.model.has_content(path) => Err(Refusal::NotEmpty(path.into())),
+            (Op::Delete { recursive: false, dir: true }, Ok(FileOrDir::Dir(_)))
+                if self.model.has_content(path) =>
+            {
+                Err(Refusal::NotEmpty(path.into()))
+            }
             (Op::Delete { recursive, dir }, Ok(FileOrDir::Dir(_))) if *recursive || *dir => {
                 Ok(self.delete_dir(path, Action::Delete))
             }
@@ -135,15 +120,7 @@ impl Apply<'_> {
         let due = self.due(write);
         if dir {
             let (created, modified) = (self.revision, self.revision);
-            return self.put_dir(
-                path,
-                Dir {
-                    created,
-                    modified,
-                    due,
-                },
-                action,
-            );
+            return self.put_dir(path, Dir { created, modified, due }, action);
         }
         let mut file = self.file(write.value.bytes.clone(), due);
         if let Some(old) = self.model.files.get(path).filter(|_| write.refresh) {
@@ -166,13 +143,9 @@ impl Apply<'_> {
 
     /// Writes a file. Watchers do not see a refresh.
     fn put_file(&mut self, path: &[u8], file: File, write: &Write, action: Action) -> Event {
-        let event = self
-            .file_event(action, path, Some(&file))
-            .expect("it is a path");
+        let event = self.file_event(action, path, Some(&file)).expect("it is a path");
         self.write_silently(path, file);
-        self.model
-            .tree_log
-            .extend((!write.refresh).then(|| event.clone()));
+        self.model.tree_log.extend((!write.refresh).then(|| event.clone()));
         event
     }
 
@@ -216,14 +189,7 @@ impl Apply<'_> {
         let (created, modified) = (self.revision, self.revision);
         for ancestor in ancestors(path) {
             if !self.model.dirs.contains_key(ancestor) {
-                self.write_dir(
-                    ancestor,
-                    Some(Dir {
-                        created,
-                        modified,
-                        due: None,
-                    }),
-                );
+                self.write_dir(ancestor, Some(Dir { created, modified, due: None }));
             }
         }
     }
@@ -271,21 +237,12 @@ impl Apply<'_> {
     fn event(&self, action: Action, node: EventNode, previous: Option<EventNode>) -> Event {
         let previous = previous.filter(|_| action != Action::Create);
         let (revision, wall) = (Revision::new(self.revision), self.command.wall);
-        Event {
-            action,
-            revision,
-            wall,
-            node,
-            previous,
-        }
+        Event { action, revision, wall, node, previous }
     }
 }
 
 fn compare(condition: &Condition, file: &File) -> Result<(), Refusal> {
-    let value = condition
-        .value
-        .as_ref()
-        .filter(|expected| **expected != file.value);
+    let value = condition.value.as_ref().filter(|expected| **expected != file.value);
     let value = value.map(|expected| (expected.clone(), file.value.to_vec()));
     let differs = condition.index != 0 && condition.index != file.modified;
     let index = differs.then(|| (condition.index, Revision::new(file.modified)));
@@ -318,15 +275,10 @@ fn dir_node(path: &[u8], dir: &Dir) -> EventNode {
 }
 
 fn deadline(due: Due) -> Deadline {
-    Deadline {
-        at: ClusterTime(due.at),
-        expiration: UnixMs(due.expiration_ms),
-    }
+    Deadline { at: ClusterTime(due.at), expiration: UnixMs(due.expiration_ms) }
 }
 
 /// The parent directories of a path, topmost first.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    (1..path.len())
-        .filter(|at| path[*at] == b'/')
-        .map(|at| &path[..at])
+    (1..path.len()).filter(|at| path[*at] == b'/').map(|at| &path[..at])
 }

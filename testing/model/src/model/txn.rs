@@ -13,10 +13,7 @@ use super::{File, Model, Name, key_value};
 impl Apply<'_> {
     /// Checks the operations that a transaction will perform, before its first write.
     pub(super) fn check_txn(&self, txn: &Txn) -> Result<(), Refusal> {
-        let holds = txn
-            .compare
-            .iter()
-            .all(|compare| holds(compare, &self.model.files));
+        let holds = txn.compare.iter().all(|compare| holds(compare, &self.model.files));
         for op in txn.branch(holds) {
             match op {
                 // In a transaction, a negative revision counts as compacted.
@@ -47,10 +44,7 @@ impl Apply<'_> {
             };
             responses.push((self.header_revision(), reply));
         }
-        TxnReply {
-            succeeded,
-            responses,
-        }
+        TxnReply { succeeded, responses }
     }
 }
 
@@ -72,11 +66,7 @@ impl Model {
         self.check_revision(request.revision)?;
         let files = match u64::try_from(request.revision) {
             Ok(revision @ 1..) => self.files_at(revision),
-            _ => self
-                .files
-                .iter()
-                .map(|(key, file)| (&key[..], file))
-                .collect(),
+            _ => self.files.iter().map(|(key, file)| (&key[..], file)).collect(),
         };
         let mut found: Vec<(&[u8], &File)> = files.into_iter().collect();
         found.retain(|(key, _)| contains(&request.range, key));
@@ -95,43 +85,27 @@ impl Model {
                 SortTarget::Mod => left.modified.cmp(&right.modified),
                 SortTarget::Value => left.value.cmp(&right.value),
             };
-            if request.sort.descending {
-                ordering.reverse()
-            } else {
-                ordering
-            }
+            if request.sort.descending { ordering.reverse() } else { ordering }
         });
         if request.count_only {
             found.clear();
         }
-        let limit = usize::try_from(request.limit)
-            .ok()
-            .filter(|limit| *limit > 0);
+        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         let more = limit.is_some_and(|limit| found.len() > limit);
         found.truncate(limit.unwrap_or(usize::MAX));
         let kvs = found.into_iter().map(|(key, file)| {
             let kv = key_value(key, file);
-            let value = if request.keys_only {
-                Bytes::new()
-            } else {
-                kv.value
-            };
+            let value = if request.keys_only { Bytes::new() } else { kv.value };
             KeyValue { value, ..kv }
         });
-        Ok(RangeReply {
-            kvs: kvs.collect(),
-            more,
-            count,
-        })
+        Ok(RangeReply { kvs: kvs.collect(), more, count })
     }
 }
 
 /// Whether a comparison is true for every key in its range, or for a missing key if the range is
 /// empty.
 fn holds(compare: &Compare, files: &BTreeMap<Name, File>) -> bool {
-    let found = files
-        .iter()
-        .filter(|(key, _)| contains(&compare.range, key));
+    let found = files.iter().filter(|(key, _)| contains(&compare.range, key));
     let found: Vec<&File> = found.map(|(_, file)| file).collect();
     match &found[..] {
         [] => holds_for(compare, None),

@@ -30,12 +30,8 @@ impl Users {
         let permissions = |role: &quorate_store::auth::Role| role.clone().into_iter().collect();
         Self {
             is_enabled: auth.is_enabled(),
-            users: users
-                .map(|(name, user)| (name.clone(), user.roles.clone()))
-                .collect(),
-            roles: roles
-                .map(|(name, role)| (name.clone(), permissions(role)))
-                .collect(),
+            users: users.map(|(name, user)| (name.clone(), user.roles.clone())).collect(),
+            roles: roles.map(|(name, role)| (name.clone(), permissions(role))).collect(),
         }
     }
 
@@ -74,11 +70,7 @@ impl Users {
                     return Err(Refusal::RoleNotGranted { user, role });
                 }
             }
-            Change::GrantPermission {
-                role,
-                range,
-                access,
-            } => {
+            Change::GrantPermission { role, range, access } => {
                 let role = self.role(role)?;
                 role.retain(|(granted, _)| granted != range);
                 role.push((range.clone(), *access));
@@ -97,15 +89,11 @@ impl Users {
     }
 
     fn user(&mut self, name: &str) -> Result<&mut BTreeSet<String>, Refusal> {
-        self.users
-            .get_mut(name)
-            .ok_or_else(|| Refusal::UserNotFound(name.into()))
+        self.users.get_mut(name).ok_or_else(|| Refusal::UserNotFound(name.into()))
     }
 
     fn role(&mut self, name: &str) -> Result<&mut Vec<(KeyRange, Access)>, Refusal> {
-        self.roles
-            .get_mut(name)
-            .ok_or_else(|| Refusal::RoleNotFound(name.into()))
+        self.roles.get_mut(name).ok_or_else(|| Refusal::RoleNotFound(name.into()))
     }
 
     /// Checks a client's permissions for a command.
@@ -127,10 +115,7 @@ impl Users {
             return Ok(());
         }
         let permissions = roles.iter().filter_map(|role| self.roles.get(role));
-        let rights = Rights {
-            permissions: permissions.flatten().collect(),
-            files,
-        };
+        let rights = Rights { permissions: permissions.flatten().collect(), files };
         let is_permitted = match operation {
             Operation::Put(put) => rights.may_put(put),
             Operation::DeleteRange(delete) => rights.may_delete(delete),
@@ -188,9 +173,7 @@ impl Rights<'_> {
 
     fn may_txn(&self, txn: &Txn) -> bool {
         let mut ops = txn.success.iter().chain(&txn.failure);
-        txn.compare
-            .iter()
-            .all(|compare| self.may_read(&compare.range))
+        txn.compare.iter().all(|compare| self.may_read(&compare.range))
             && ops.all(|op| match op {
                 Op::Range(range) => self.may_read(&range.range),
                 Op::Put(put) => self.may_put(put),

@@ -44,17 +44,13 @@ impl Site {
         self.wait("a response", |site| {
             site.responses.contains_key(&ticket) || site.hosts[index].process.is_none()
         });
-        self.responses
-            .remove(&ticket)
-            .unwrap_or(Response::Unavailable)
+        self.responses.remove(&ticket).unwrap_or(Response::Unavailable)
     }
 
     /// Sends a write to the leader until it is applied.
     pub(super) fn execute(&mut self, history: u64, operation: &Operation) -> Outcome {
         for _ in 0..50 {
-            self.wait("HANDSHAKE-4: a leader", |site| {
-                site.leader(history).is_some()
-            });
+            self.wait("HANDSHAKE-4: a leader", |site| site.leader(history).is_some());
             let leader = self.leader(history).expect("waited for");
             match self.call(leader, operation.clone()) {
                 Response::Applied(outcome) => return outcome,
@@ -82,9 +78,7 @@ impl Site {
         let (disk, process) = (&host.node.disk, host.process.as_mut().expect("it is up"));
         let Some(ticket) = process.startup_ticket else {
             let (process, member) = (host.process(), host.member());
-            let command = process
-                .startup
-                .command(&member.state_machine, member.is_quarantined());
+            let command = process.startup.command(&member.state_machine, member.is_quarantined());
             // `Alone` must be the first command of a forced member.
             let is_due = process.startup_ms <= self.now_ms || member.is_forced;
             if let Some(operation) = command.filter(|_| is_due) {
@@ -120,10 +114,7 @@ impl Site {
             check.advance(
                 member.id,
                 &member.limits,
-                (
-                    member.state_machine.state(),
-                    member.state_machine.default_store(),
-                ),
+                (member.state_machine.state(), member.state_machine.default_store()),
                 member.is_low_on_space(),
             )
         });
@@ -157,25 +148,12 @@ impl Site {
             applied >= min_index,
             "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
         );
-        let has_alarm = member
-            .state_machine
-            .default_store()
-            .is_raised(AlarmKind::NoSpace);
+        let has_alarm = member.state_machine.default_store().is_raised(AlarmKind::NoSpace);
         let growth_bytes = write.operation.growth_bytes().expect("ADMISSION-2");
-        let is_oversized = member
-            .limits
-            .quota_bytes
-            .is_some_and(|quota| growth_bytes > quota);
-        assert!(
-            has_alarm || is_oversized,
-            "ADMISSION-4: refused without an alarm"
-        );
+        let is_oversized = member.limits.quota_bytes.is_some_and(|quota| growth_bytes > quota);
+        assert!(has_alarm || is_oversized, "ADMISSION-4: refused without an alarm");
         let is_disk_low = member.is_low_on_space();
-        self.count(if is_disk_low {
-            "refuses for the disk"
-        } else {
-            "refuses for space"
-        });
+        self.count(if is_disk_low { "refuses for the disk" } else { "refuses for space" });
         self.finish(write, Response::NoSpace)
     }
 
@@ -189,15 +167,9 @@ impl Site {
         let proposals = &host.process().proposals;
         let bytes = proposals.values().map(|admitted| admitted.bytes).sum();
         let peers = host.state().members().len().saturating_sub(1);
-        if !self
-            .queue
-            .admits(&write.operation, proposals.len(), bytes, peers)
-        {
+        if !self.queue.admits(&write.operation, proposals.len(), bytes, peers) {
             let is_alarm = matches!(write.operation, Operation::Alarm { .. });
-            assert!(
-                !is_alarm,
-                "ADMISSION-2: an alarm is refused for a full queue"
-            );
+            assert!(!is_alarm, "ADMISSION-2: an alarm is refused for a full queue");
             self.count("refuses for a full queue");
             return self.finish(write, Response::Unavailable);
         }
@@ -234,8 +206,7 @@ impl Site {
                 && let Some(admitted) = process.proposals.remove(&id.counter)
             {
                 self.stats.tally.operations += 1;
-                self.responses
-                    .insert(admitted.ticket, Response::Applied(outcome));
+                self.responses.insert(admitted.ticket, Response::Applied(outcome));
                 let acknowledged = self.acknowledged.entry(history).or_default();
                 *acknowledged = last_index.max(*acknowledged);
             }
@@ -249,8 +220,7 @@ impl Site {
     ) {
         let proposals = &mut self.hosts[index].process_mut().proposals;
         for (_, admitted) in proposals.extract_if(.., |counter, one| fails(*counter, one)) {
-            self.responses
-                .insert(admitted.ticket, Response::Unavailable);
+            self.responses.insert(admitted.ticket, Response::Unavailable);
         }
     }
 }

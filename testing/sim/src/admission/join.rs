@@ -49,10 +49,7 @@ const INCIDENTS: [fn(&mut Site); 14] = [
 /// # Panics
 /// If an invariant of `member::join` is broken; the message names it.
 pub fn join(seed: u64, trace: Trace) -> AdmissionStats {
-    let plan = Plan {
-        chunk_keys: 16,
-        ..Plan::draw(seed)
-    };
+    let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let max_delay_ms = [2, 20, 20, 100][(seed / 6 % 4) as usize];
     let mut site = Site::new(plan, HOSTS - 1, max_delay_ms, trace);
     (0..HOSTS).for_each(|index| site.delete(index));
@@ -78,27 +75,18 @@ impl Site {
 
     /// Starts an empty server for a seat, on a free host.
     fn deploy(&mut self, seat: usize) -> usize {
-        let free: Vec<_> = (0..HOSTS)
-            .filter(|index| self.hosts[*index].server.is_none())
-            .collect();
+        let free: Vec<_> = (0..HOSTS).filter(|index| self.hosts[*index].server.is_none()).collect();
         let index = *self.rng.pick(&free);
         self.install(index, SimDisk::new(), 0);
-        self.hosts[index].server = Some(Server {
-            name: format!("q-{seat}"),
-            seat,
-            ..Server::default()
-        });
+        self.hosts[index].server =
+            Some(Server { name: format!("q-{seat}"), seat, ..Server::default() });
         index
     }
 
     /// Replaces a server by an empty one of its name, usually at another address.
     fn wipe_server(&mut self, index: usize) -> usize {
-        let Server {
-            name,
-            seat,
-            is_replica,
-            ..
-        } = self.hosts[index].server.take().expect("it has --join");
+        let Server { name, seat, is_replica, .. } =
+            self.hosts[index].server.take().expect("it has --join");
         self.stats.tally.add(Fault::Disk, 1);
         self.delete(index);
         let index = self.deploy(seat);
@@ -109,9 +97,8 @@ impl Site {
 
     /// The hosts with servers, by their seats.
     fn servers(&self) -> Vec<usize> {
-        let mut hosts: Vec<_> = (0..HOSTS)
-            .filter(|index| self.hosts[*index].server.is_some())
-            .collect();
+        let mut hosts: Vec<_> =
+            (0..HOSTS).filter(|index| self.hosts[*index].server.is_some()).collect();
         hosts.sort_by_key(|index| self.hosts[*index].server.as_ref().map(|server| server.seat));
         hosts
     }
@@ -141,30 +128,18 @@ impl Site {
 
     fn member_ids(&self) -> Vec<u64> {
         let leader = self.leader(self.cluster()).expect("it has a leader");
-        self.hosts[leader]
-            .state()
-            .members()
-            .keys()
-            .copied()
-            .collect()
+        self.hosts[leader].state().members().keys().copied().collect()
     }
 
     /// Whether each server is a voter under its current address, and there are no other members.
     fn is_complete(&self) -> bool {
-        let Some(leader) = self
-            .deployment
-            .cluster
-            .and_then(|cluster| self.leader(cluster))
-        else {
+        let Some(leader) = self.deployment.cluster.and_then(|cluster| self.leader(cluster)) else {
             return false;
         };
         let members = self.hosts[leader].state().members();
         let is_voter = |index: &usize| {
             let host = &self.hosts[*index];
-            let member = host
-                .is_ready()
-                .then(|| members.get(&host.member().id))
-                .flatten();
+            let member = host.is_ready().then(|| members.get(&host.member().id)).flatten();
             member.is_some_and(|member| {
                 member.role == Role::Voter && member.peer_urls == [url(*index)]
             })
@@ -184,11 +159,7 @@ impl Site {
     /// Waits until the cluster is complete, and all members have applied a new write. P1 is checked
     /// for each entry, so a lost write would show here.
     fn heal(&mut self) {
-        assert!(
-            self.try_to_heal(),
-            "JOIN-7: the cluster is not complete\n{}",
-            self.describe()
-        );
+        assert!(self.try_to_heal(), "JOIN-7: the cluster is not complete\n{}", self.describe());
         for _ in 0..2 {
             self.execute(self.cluster(), &put(0, 8));
             let index = self.acknowledged[&self.cluster()];
@@ -204,9 +175,7 @@ impl Site {
 
     fn resize(&mut self, size: usize) {
         self.stats.tally.add(Fault::Membership, 1);
-        let change = MemberChange::Resize {
-            voters: size as u32,
-        };
+        let change = MemberChange::Resize { voters: size as u32 };
         let outcome = self.execute(self.cluster(), &Operation::Member { id: 0, change });
         outcome.result.expect("the cluster has a size");
         (self.size..size).for_each(|seat| _ = self.deploy(seat));
@@ -217,9 +186,7 @@ impl Site {
     fn finish_shrink(&mut self) {
         let surplus = self.servers().split_off(self.size);
         self.wait("JOIN-4: the cluster shrinks", |site| {
-            let leader = site
-                .leader(site.cluster())
-                .map(|leader| site.hosts[leader].state());
+            let leader = site.leader(site.cluster()).map(|leader| site.hosts[leader].state());
             leader.is_some_and(|state| state.members().len() <= site.size)
         });
         surplus.into_iter().for_each(|index| self.delete(index));
@@ -237,10 +204,7 @@ impl Site {
         self.deployment.is_dns_faulty = true;
         if max_losses == 2 && self.rng.one_in(2) {
             let original = self.shuffled_servers()[0];
-            let (seat, name) = (
-                self.server(original).seat,
-                self.server(original).name.clone(),
-            );
+            let (seat, name) = (self.server(original).seat, self.server(original).name.clone());
             let twin = self.deploy(seat);
             (self.server(twin).name, twin_seat, losses) = (name, Some(seat), 2);
             // Each of the two may be out of reach of some founders.
@@ -251,10 +215,8 @@ impl Site {
             self.cut(original, twin);
         }
         while self.now_ms < end_ms {
-            let (index, other) = (
-                self.shuffled_servers()[0],
-                self.rng.below(HOSTS as u64) as usize,
-            );
+            let (index, other) =
+                (self.shuffled_servers()[0], self.rng.below(HOSTS as u64) as usize);
             let later_ms = self.now_ms + self.rng.below(6_000);
             match self.rng.below(300) {
                 0..=2 if losses < max_losses => {
@@ -271,17 +233,11 @@ impl Site {
         self.deployment.is_dns_faulty = false;
         if let Some(seat) = twin_seat {
             let twins = self.shuffled_servers().into_iter();
-            let twin = twins
-                .into_iter()
-                .find(|index| self.server(*index).seat == seat);
+            let twin = twins.into_iter().find(|index| self.server(*index).seat == seat);
             self.delete(twin.expect("it has two servers"));
         }
         if !self.try_to_heal() {
-            assert!(
-                losses > 1,
-                "JOIN-7: one lost disk needs an operator\n{}",
-                self.describe()
-            );
+            assert!(losses > 1, "JOIN-7: one lost disk needs an operator\n{}", self.describe());
             self.recover();
         }
         self.heal();
@@ -289,29 +245,18 @@ impl Site {
 
     /// Does what the log advises if the cluster does not heal.
     fn recover(&mut self) {
-        let running = self
-            .servers()
-            .into_iter()
-            .filter(|index| self.hosts[*index].process.is_some());
+        let running =
+            self.servers().into_iter().filter(|index| self.hosts[*index].process.is_some());
         let running: Vec<_> = running.collect();
         let key = |index: &&usize| {
             let host = &self.hosts[**index];
-            (
-                self.deployment.cluster == Some(host.history),
-                host.member().state_machine.applied(),
-            )
+            (self.deployment.cluster == Some(host.history), host.member().state_machine.applied())
         };
-        let survivor = *running
-            .iter()
-            .max_by_key(key)
-            .expect("JOIN-7: no member runs, and none forms");
+        let survivor =
+            *running.iter().max_by_key(key).expect("JOIN-7: no member runs, and none forms");
         let history = self.hosts[survivor].history;
         if self.leader(history).is_none() {
-            let runs = |id: &u64| {
-                running
-                    .iter()
-                    .any(|index| self.hosts[*index].member().id == *id)
-            };
+            let runs = |id: &u64| running.iter().any(|index| self.hosts[*index].member().id == *id);
             let voters: Vec<_> = self.hosts[survivor].state().membership().voters().collect();
             assert!(
                 voters.iter().filter(|id| runs(id)).count() <= voters.len() / 2,
@@ -342,24 +287,12 @@ impl Site {
     fn first_recoverable(&mut self, history: u64) -> usize {
         let mut running = self.shuffled_servers();
         running.retain(|index| self.hosts[*index].process.is_some());
-        let statuses: Vec<_> = running
-            .iter()
-            .map(|index| self.status(*index, None))
-            .collect();
-        let mut accepting = running
-            .into_iter()
-            .zip(&statuses)
-            .filter(|(index, status)| {
-                self.hosts[*index].history == history
-                    && check_recovery(status, &statuses, None).is_ok()
-            });
-        let (first, _) = accepting
-            .next()
-            .expect("JOIN-8: all survivors refuse a recovery");
-        assert!(
-            accepting.next().is_none(),
-            "JOIN-8: two survivors would be recovered"
-        );
+        let statuses: Vec<_> = running.iter().map(|index| self.status(*index, None)).collect();
+        let mut accepting = running.into_iter().zip(&statuses).filter(|(index, status)| {
+            self.hosts[*index].history == history && check_recovery(status, &statuses, None).is_ok()
+        });
+        let (first, _) = accepting.next().expect("JOIN-8: all survivors refuse a recovery");
+        assert!(accepting.next().is_none(), "JOIN-8: two survivors would be recovered");
         first
     }
 
@@ -370,10 +303,8 @@ impl Site {
         self.deployment.cluster = None;
         self.kill(index, self.now_ms);
         ForceFlag::rearm(&self.hosts[index].node.disk).expect("an intact disk");
-        self.hosts[index].node.force = Some(ForceRequest {
-            despite_leader: false,
-            leader_urls: Vec::new(),
-        });
+        self.hosts[index].node.force =
+            Some(ForceRequest { despite_leader: false, leader_urls: Vec::new() });
         self.wait("the recovery", |site| {
             site.hosts[index].is_ready() && site.deployment.cluster.is_some()
         });
@@ -382,18 +313,12 @@ impl Site {
 
     fn duplicate_live_member(&mut self) {
         let (before, original) = (self.member_ids(), self.shuffled_servers()[0]);
-        let (seat, name) = (
-            self.server(original).seat,
-            self.server(original).name.clone(),
-        );
+        let (seat, name) = (self.server(original).seat, self.server(original).name.clone());
         let twin = self.deploy(seat);
         self.server(twin).name = name;
         self.run_for(JOINING_MS);
         self.wait("a leader", |site| site.leader(site.cluster()).is_some());
-        assert!(
-            self.member_ids() == before,
-            "JOIN-3: a live member was replaced"
-        );
+        assert!(self.member_ids() == before, "JOIN-3: a live member was replaced");
         let deleted = *self.rng.pick(&[original, twin]);
         self.delete(deleted);
         self.heal();
@@ -409,9 +334,7 @@ impl Site {
             self.step();
             self.heal();
         }
-        self.wait("HANDSHAKE-4: all members connect", |site| {
-            site.is_connected(site.cluster())
-        });
+        self.wait("HANDSHAKE-4: all members connect", |site| site.is_connected(site.cluster()));
         let seat = self.server(original).seat;
         let clone = self.deploy(seat);
         self.stats.tally.add(Fault::Clone, 1);
@@ -443,16 +366,11 @@ impl Site {
         self.kill(lagging, NEVER);
         self.execute(self.cluster(), &put(2, 8));
         self.run_for(500);
-        hosts[..3]
-            .iter()
-            .for_each(|index| _ = self.wipe_server(*index));
+        hosts[..3].iter().for_each(|index| _ = self.wipe_server(*index));
         self.hosts[lagging].node.starts_ms = self.now_ms;
         self.run_for(2 * JOINING_MS);
         let running = self.hosts.iter().filter(|host| host.process.is_some());
-        assert!(
-            running.count() == 2,
-            "JOIN-1: founders have formed a cluster beside its members"
-        );
+        assert!(running.count() == 2, "JOIN-1: founders have formed a cluster beside its members");
         let deployment = &mut self.deployment;
         (deployment.founders, deployment.has_dns_name) = (founders, has_dns_name);
         deployment.lists_only_founders = false;
@@ -463,22 +381,15 @@ impl Site {
     /// All servers but one founder lose their disks while that one is down.
     fn wipe_beside_silent_founder(&mut self) {
         let mut hosts = self.servers();
-        let survivor = hosts.remove(
-            self.rng
-                .below(self.deployment.founders.min(self.size) as u64) as usize,
-        );
+        let survivor =
+            hosts.remove(self.rng.below(self.deployment.founders.min(self.size) as u64) as usize);
         self.kill(survivor, NEVER);
-        hosts
-            .into_iter()
-            .for_each(|index| _ = self.wipe_server(index));
+        hosts.into_iter().for_each(|index| _ = self.wipe_server(index));
         self.run_for(JOINING_MS);
         self.hosts[survivor].node.starts_ms = self.now_ms;
         self.run_for(JOINING_MS);
         let running = self.hosts.iter().filter(|host| host.process.is_some());
-        assert!(
-            running.count() == 1,
-            "JOIN-1: empty servers have become members without a quorum"
-        );
+        assert!(running.count() == 1, "JOIN-1: empty servers have become members without a quorum");
         self.force(survivor);
         self.heal();
     }
@@ -512,13 +423,7 @@ impl Site {
             .find(|member| member.name == "renamed")
             .expect("it has published")
             .id;
-        self.execute(
-            self.cluster(),
-            &Operation::Member {
-                id,
-                change: MemberChange::Remove,
-            },
-        );
+        self.execute(self.cluster(), &Operation::Member { id, change: MemberChange::Remove });
         self.heal();
     }
 
@@ -541,13 +446,7 @@ impl Site {
     fn remove_and_add(&mut self) {
         let mut index = self.shuffled_servers()[0];
         let id = self.hosts[index].member().id;
-        self.execute(
-            self.cluster(),
-            &Operation::Member {
-                id,
-                change: MemberChange::Remove,
-            },
-        );
+        self.execute(self.cluster(), &Operation::Member { id, change: MemberChange::Remove });
         if self.rng.one_in(2) {
             index = self.wipe_server(index);
         }
@@ -561,11 +460,7 @@ impl Site {
             1 => return self.recover_beside_removed(index),
             _ => {
                 let (id, peer_urls, role) = (self.next_number(), vec![url(index)], Role::Joining);
-                let change = MemberChange::Add {
-                    peer_urls,
-                    role,
-                    max_learners: 1,
-                };
+                let change = MemberChange::Add { peer_urls, role, max_learners: 1 };
                 self.execute(self.cluster(), &Operation::Member { id, change });
             }
         }
@@ -577,15 +472,11 @@ impl Site {
         let mut others = self.shuffled_servers();
         others.retain(|index| *index != removed);
         let survivor = others.remove(0);
-        others
-            .into_iter()
-            .for_each(|index| _ = self.wipe_server(index));
+        others.into_iter().for_each(|index| _ = self.wipe_server(index));
         self.force(survivor);
         let size = self.size;
         for voters in [size + 1, size] {
-            let change = MemberChange::Resize {
-                voters: voters as u32,
-            };
+            let change = MemberChange::Resize { voters: voters as u32 };
             self.execute(self.cluster(), &Operation::Member { id: 0, change });
         }
         self.run_for(JOINING_MS);
@@ -607,8 +498,7 @@ impl Site {
             site.leader(site.cluster()).is_some()
         });
         self.execute(self.cluster(), &put(1, 8));
-        dead.iter()
-            .for_each(|index| self.hosts[*index].node.starts_ms = self.now_ms);
+        dead.iter().for_each(|index| self.hosts[*index].node.starts_ms = self.now_ms);
         self.finish_shrink();
         self.heal();
     }
@@ -631,16 +521,10 @@ impl Site {
         if !is_everyone {
             self.run_for(5_000);
             let running = self.hosts.iter().filter(|host| host.process.is_some());
-            assert!(
-                running.count() >= quorum,
-                "JOIN-5: stopping members have cost the quorum"
-            );
+            assert!(running.count() >= quorum, "JOIN-5: stopping members have cost the quorum");
         }
-        let are_stopped = |site: &Self| {
-            stopping
-                .iter()
-                .all(|index| !site.hosts[*index].is_enabled())
-        };
+        let are_stopped =
+            |site: &Self| stopping.iter().all(|index| !site.hosts[*index].is_enabled());
         if is_everyone {
             self.wait("JOIN-5: a majority stops", are_stopped);
         }
@@ -648,24 +532,14 @@ impl Site {
         let is_stopping = |site: &Self, index: usize, life| {
             site.hosts[index].node.life == life && site.hosts[index].is_enabled()
         };
-        let lives: Vec<_> = stopping
-            .iter()
-            .map(|index| (*index, self.hosts[*index].node.life))
-            .collect();
+        let lives: Vec<_> =
+            stopping.iter().map(|index| (*index, self.hosts[*index].node.life)).collect();
         let end_ms = self.now_ms + HEALING_MS;
         while hosts.iter().any(|index| !self.hosts[*index].is_enabled())
-            || lives
-                .iter()
-                .any(|(index, life)| is_stopping(self, *index, *life))
+            || lives.iter().any(|(index, life)| is_stopping(self, *index, *life))
         {
-            assert!(
-                self.now_ms < end_ms,
-                "JOIN-5: a member never stops\n{}",
-                self.describe()
-            );
-            hosts
-                .iter()
-                .for_each(|index| self.hosts[*index].node.starts_ms = self.now_ms);
+            assert!(self.now_ms < end_ms, "JOIN-5: a member never stops\n{}", self.describe());
+            hosts.iter().for_each(|index| self.hosts[*index].node.starts_ms = self.now_ms);
             self.step();
         }
         self.heal();
@@ -689,10 +563,8 @@ impl Site {
             let (id, change) = (self.hosts[replicas[0]].member().id, MemberChange::Promote);
             self.execute(cluster, &Operation::Member { id, change });
             let state = self.hosts[self.leader(cluster).expect("it has applied")].state();
-            let counts = (
-                state.membership().voters().count(),
-                state.membership().learners().count(),
-            );
+            let counts =
+                (state.membership().voters().count(), state.membership().learners().count());
             assert_eq!(counts, (self.size, 2), "MEMBERSHIP-5: voters and replicas");
         }
         let is_stalled = |site: &Self| site.hosts[replicas[0]].member().status().is_stalled;
@@ -704,9 +576,7 @@ impl Site {
             self.run_for(1_000);
             assert!(!is_stalled(self), "REPLICA-1: the cluster is only idle");
         }
-        voters
-            .iter()
-            .for_each(|voter| self.cut(replicas[0], *voter));
+        voters.iter().for_each(|voter| self.cut(replicas[0], *voter));
         self.wait("a replica that is cut off has no leader", |site| {
             site.hosts[replicas[0]].member().status().leader.is_none()
         });
@@ -718,37 +588,24 @@ impl Site {
 
     /// All disks are lost, or so it seems: a cluster still writes to the backup for a while.
     fn lose_all_disks(&mut self) {
-        let (old, leader) = (
-            self.cluster(),
-            self.leader(self.cluster()).expect("it is complete"),
-        );
+        let (old, leader) = (self.cluster(), self.leader(self.cluster()).expect("it is complete"));
         let state = self.read_state(&self.hosts[leader].node.disk.survivors(Crash::Clean));
         let revision = state.default_store().revision();
         let has_backup = !self.rng.one_in(3);
         self.deployment.backup = has_backup.then(|| (state, self.now_ms + self.rng.below(10_000)));
         (self.deployment.cluster, self.deployment.founders) = (None, self.size);
         self.deployment.may_restore = self.rng.one_in(2);
-        self.servers()
-            .into_iter()
-            .for_each(|index| _ = self.wipe_server(index));
+        self.servers().into_iter().for_each(|index| _ = self.wipe_server(index));
         if has_backup && !self.deployment.may_restore {
             self.run_for(2 * JOINING_MS);
             self.deployment.may_restore = true;
-            self.servers()
-                .into_iter()
-                .for_each(|index| self.kill(index, self.now_ms));
+            self.servers().into_iter().for_each(|index| self.kill(index, self.now_ms));
         }
         self.heal();
-        assert!(
-            self.cluster() != old,
-            "P9: a cluster that forms anew has the old id"
-        );
+        assert!(self.cluster() != old, "P9: a cluster that forms anew has the old id");
         let leader = self.leader(self.cluster()).expect("it is complete");
         let is_restored = self.hosts[leader].state().default_store().revision() > revision;
-        assert!(
-            is_restored || !has_backup,
-            "JOIN-6: the backup was not restored"
-        );
+        assert!(is_restored || !has_backup, "JOIN-6: the backup was not restored");
         self.deployment.backup = None;
     }
 }

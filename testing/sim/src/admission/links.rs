@@ -104,11 +104,7 @@ impl Site {
 
     /// The states of both sides may change while a hello is in flight.
     fn hello_delay_ms(&mut self) -> u64 {
-        let max_ms = if self.rng.one_in(8) {
-            1_500
-        } else {
-            self.max_delay_ms
-        };
+        let max_ms = if self.rng.one_in(8) { 1_500 } else { self.max_delay_ms };
         self.rng.below(max_ms + 1)
     }
 
@@ -130,10 +126,7 @@ impl Site {
             CallStage::Refused(_) if call.dial.purpose != Purpose::Link => None,
             CallStage::Refused(status) => self.react(index, call, status, None),
             CallStage::Probing(status, read) => {
-                let has_leader = self.hosts[to.host]
-                    .process()
-                    .confirmed_reads
-                    .contains(&read);
+                let has_leader = self.hosts[to.host].process().confirmed_reads.contains(&read);
                 self.react(index, call, status, Some(has_leader))
             }
         };
@@ -207,10 +200,7 @@ impl Site {
             Reaction::Retry => None,
             Reaction::Stop => {
                 self.count(probe.map_or("stops", |_| "stops after a probe"));
-                self.stop(
-                    index,
-                    format_args!("host {} refuses it with {status}", to.host),
-                );
+                self.stop(index, format_args!("host {} refuses it with {status}", to.host));
                 None
             }
             Reaction::ProbeLeader if self.reach(index, to.host) == Some(to) => {

@@ -41,10 +41,7 @@ const INCIDENTS: [Incident; 12] = [
 /// # Panics
 /// If an invariant of `member::handshake` is broken; the message names it.
 pub fn peer_admission(seed: u64, trace: Trace) -> AdmissionStats {
-    let plan = Plan {
-        chunk_keys: 16,
-        ..Plan::draw(seed)
-    };
+    let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let size = [3, 3, 5][(seed % 3) as usize];
     let max_delay_ms = [2, 20, 20, 100][(seed / 3 % 4) as usize];
     let (mut site, mut history) = (Site::new(plan, size, max_delay_ms, trace), 0);
@@ -62,9 +59,7 @@ pub fn peer_admission(seed: u64, trace: Trace) -> AdmissionStats {
 impl Site {
     /// Waits until the members of a history are connected, and have durably applied all starts.
     pub(super) fn settle(&mut self, history: u64) {
-        self.wait("HANDSHAKE-4: all members connect", |site| {
-            site.is_connected(history)
-        });
+        self.wait("HANDSHAKE-4: all members connect", |site| site.is_connected(history));
         // The second entry makes the commit index of the first durable.
         for _ in 0..2 {
             self.execute(history, &put(0, 8));
@@ -80,9 +75,7 @@ impl Site {
             let mut hosts = site.hosts.iter();
             hosts.all(|host| host.fate != Fate::MustStop || !host.is_enabled())
         });
-        self.wait("HANDSHAKE-4: a leader", |site| {
-            site.leader(history).is_some()
-        });
+        self.wait("HANDSHAKE-4: a leader", |site| site.leader(history).is_some());
     }
 
     /// The hosts that should run as members of a history.
@@ -100,11 +93,7 @@ impl Site {
             let host = &self.hosts[*index];
             host.is_ready() && {
                 let linked = self.linked_hosts(*index).filter(|to| members.contains(to));
-                let is_voter = host
-                    .state()
-                    .membership()
-                    .voters()
-                    .any(|id| id == host.member().id);
+                let is_voter = host.state().membership().voters().any(|id| id == host.member().id);
                 is_voter && linked.count() + 1 == members.len()
             }
         })
@@ -134,11 +123,8 @@ impl Site {
 
     fn add(&mut self, history: u64, index: usize) {
         let id = self.next_number();
-        let change = MemberChange::Add {
-            peer_urls: vec![url(index)],
-            role: Role::Joining,
-            max_learners: 1,
-        };
+        let change =
+            MemberChange::Add { peer_urls: vec![url(index)], role: Role::Joining, max_learners: 1 };
         self.change(history, id, change);
         self.install_joining(index, id, history, history);
         self.settle(history);
@@ -146,17 +132,9 @@ impl Site {
 
     /// Gives a host an empty directory, and the flags to join the cluster of `history` as `id`.
     fn install_joining(&mut self, index: usize, id: u64, history: u64, local_history: u64) {
-        let mut hosts = self
-            .members(history)
-            .into_iter()
-            .map(|index| &self.hosts[index]);
-        let peer = hosts
-            .find(|host| host.process.is_some())
-            .expect("a member runs");
-        let (cluster, members) = (
-            peer.identity().cluster,
-            peer.member().state_machine.members(),
-        );
+        let mut hosts = self.members(history).into_iter().map(|index| &self.hosts[index]);
+        let peer = hosts.find(|host| host.process.is_some()).expect("a member runs");
+        let (cluster, members) = (peer.identity().cluster, peer.member().state_machine.members());
         let disk = self.create_directory(cluster, id);
         self.install(index, disk, local_history);
         self.hosts[index].initial_peers = peers_of(id, &members);
@@ -171,10 +149,7 @@ impl Site {
 
     fn pick_follower(&mut self, history: u64) -> usize {
         let leader = self.leader(history);
-        let follower = self
-            .shuffled()
-            .into_iter()
-            .find(|index| Some(*index) != leader);
+        let follower = self.shuffled().into_iter().find(|index| Some(*index) != leader);
         follower.expect("there are several members")
     }
 
@@ -192,11 +167,7 @@ impl Site {
             identity.cluster == self.initial_cluster_id()
                 && self.members(history).iter().any(is_initial)
         };
-        self.hosts[index].fate = if is_recognized {
-            Fate::MustStop
-        } else {
-            Fate::MayStop
-        };
+        self.hosts[index].fate = if is_recognized { Fate::MustStop } else { Fate::MayStop };
     }
 
     fn wipe_one(&mut self, history: u64) -> u64 {
@@ -277,9 +248,7 @@ impl Site {
         self.install(index, copy, history);
         self.hosts[index].fate = Fate::MustStop;
         self.stats.tally.add(Fault::Disk, 1);
-        self.wait("HANDSHAKE-3: a truncated log", |site| {
-            !site.hosts[index].is_enabled()
-        });
+        self.wait("HANDSHAKE-3: a truncated log", |site| !site.hosts[index].is_enabled());
         history
     }
 
@@ -298,11 +267,7 @@ impl Site {
 
     fn remove(&mut self, history: u64, index: usize) {
         self.hosts[index].fate = Fate::MustStop;
-        self.change(
-            history,
-            self.hosts[index].identity().member,
-            MemberChange::Remove,
-        );
+        self.change(history, self.hosts[index].identity().member, MemberChange::Remove);
     }
 
     /// A member returns to a leader that was added while it was down.
@@ -312,9 +277,7 @@ impl Site {
         self.add(history, spare);
         let member = self.hosts[spare].member().id;
         let leader = self.leader(history).expect("it has settled");
-        self.hosts[leader]
-            .member_mut()
-            .input(Input::Transfer { member });
+        self.hosts[leader].member_mut().input(Input::Transfer { member });
         self.stats.tally.add(Fault::Transfer, 1);
         self.run_for(500);
         self.hosts[absent].node.starts_ms = self.now_ms;
@@ -343,11 +306,9 @@ impl Site {
         self.stats.tally.add(Fault::Pause, 1);
         self.cut(leader, follower);
         self.run_for(3_000);
-        self.cuts
-            .retain(|pair| pair.0 == leader || pair.1 == leader);
+        self.cuts.retain(|pair| pair.0 == leader || pair.1 == leader);
         self.run_for(2_000);
-        self.cuts
-            .remove(&(leader.min(follower), leader.max(follower)));
+        self.cuts.remove(&(leader.min(follower), leader.max(follower)));
         self.run_for(600);
         self.hosts[leader].node.paused_ms = 0;
         self.run_for(500);
@@ -360,9 +321,7 @@ impl Site {
     fn restore_majority(&mut self, snapshot: &StateMachine, other: Option<&StateMachine>) -> u64 {
         let (hosts, history) = (self.shuffled(), self.next_number());
         let (restored, stale) = hosts.split_at(self.size / 2 + 1);
-        restored
-            .iter()
-            .for_each(|index| self.restore(*index, snapshot, history));
+        restored.iter().for_each(|index| self.restore(*index, snapshot, history));
         for index in stale {
             if self.rng.one_in(2) {
                 let starts_ms = self.now_ms + self.rng.below(4_000);
@@ -406,10 +365,7 @@ impl Site {
         self.start(index);
         let host = &mut self.hosts[index];
         let is_refused = host.process.is_none() && host.identity().cluster == cluster;
-        assert!(
-            is_refused,
-            "FORCE-2: host {index} has left a working cluster"
-        );
+        assert!(is_refused, "FORCE-2: host {index} has left a working cluster");
         (host.node.force, host.node.starts_ms, host.fate) = (None, self.now_ms, Fate::Runs);
         self.count("refuses to force");
         history
@@ -449,10 +405,7 @@ impl Site {
         self.kill(index, NEVER);
         let running = (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_some());
         let running: Vec<_> = running.collect();
-        let reads: Vec<_> = running
-            .iter()
-            .map(|host| (*host, self.hosts[*host].read()))
-            .collect();
+        let reads: Vec<_> = running.iter().map(|host| (*host, self.hosts[*host].read())).collect();
         let confirmed = |site: &Self| -> Vec<String> {
             let reads = reads.iter().filter(|(host, read)| {
                 let process = site.hosts[*host].process.as_ref();
@@ -464,9 +417,7 @@ impl Site {
         self.wait("the probes", |site| {
             reads.is_empty() || !confirmed(site).is_empty() || site.now_ms >= end_ms
         });
-        self.hosts[index].node.force = Some(ForceRequest {
-            despite_leader,
-            leader_urls: confirmed(self),
-        });
+        self.hosts[index].node.force =
+            Some(ForceRequest { despite_leader, leader_urls: confirmed(self) });
     }
 }

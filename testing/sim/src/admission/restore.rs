@@ -35,12 +35,8 @@ impl Site {
         let mut identity = identity(&disk);
         let opened = Journal::open(disk.clone(), identity.directory, self.log_config(), None);
         let (mut journal, _) = opened.expect("a new log");
-        let head = Head {
-            members,
-            size: None,
-            removed: Vec::new(),
-            ..snapshot.default_store().head()
-        };
+        let head =
+            Head { members, size: None, removed: Vec::new(), ..snapshot.default_store().head() };
         let writer = begin_restored(&mut journal, snapshot.time()).expect("an intact disk");
         let written = write_rows(writer, &head, snapshot.state(), Cursor::of_versions(&head));
         written.expect("an intact disk");
@@ -52,14 +48,8 @@ impl Site {
 
     pub(super) fn read_state(&self, disk: &SimDisk) -> StateMachine {
         let (directory, values) = (identity(disk).directory, DiskValues(disk.clone()));
-        let opened = Opened::read(
-            disk.clone(),
-            directory,
-            self.log_config(),
-            0,
-            &values,
-            &mut |_| {},
-        );
+        let opened =
+            Opened::read(disk.clone(), directory, self.log_config(), 0, &values, &mut |_| {});
         opened.expect("an intact directory").state_machine
     }
 

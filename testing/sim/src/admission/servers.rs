@@ -25,19 +25,12 @@ impl Site {
     }
 
     fn joiner(&mut self, index: usize) -> &mut Joiner {
-        self.server(index)
-            .joiner
-            .as_mut()
-            .expect("it is not a member")
+        self.server(index).joiner.as_mut().expect("it is not a member")
     }
 
     fn has_process(&self, index: usize) -> bool {
         let host = &self.hosts[index];
-        host.process.is_some()
-            || host
-                .server
-                .as_ref()
-                .is_some_and(|server| server.joiner.is_some())
+        host.process.is_some() || host.server.as_ref().is_some_and(|server| server.joiner.is_some())
     }
 
     /// Lets a server start, stop, or continue its exchange with the others.
@@ -75,10 +68,7 @@ impl Site {
         let (host, deployment) = (&self.hosts[index], &mut self.deployment);
         if host.member().leads() && !deployment.abandoned.contains(&host.history) {
             let cluster = *deployment.cluster.get_or_insert(host.history);
-            assert!(
-                cluster == host.history,
-                "JOIN-1, P9: host {index} leads a second cluster"
-            );
+            assert!(cluster == host.history, "JOIN-1, P9: host {index} leads a second cluster");
         }
     }
 
@@ -102,21 +92,14 @@ impl Site {
                 (Some(_), true) => BackupPolicy::RestoreAfter(QUIET_MS),
             },
             // Otherwise no member has to call first, and more faults hit the agreement.
-            listen_ms: if deployment.lists_only_founders {
-                3 * ROUND_MS
-            } else {
-                0
-            },
+            listen_ms: if deployment.lists_only_founders { 3 * ROUND_MS } else { 0 },
             name: self.server(index).name.clone(),
             peer_urls: vec![url(index)],
             is_replica: self.server(index).is_replica,
             addresses,
             round_ms: ROUND_MS,
         };
-        self.note(format_args!(
-            "host {index} waits as {}: {directory:?}",
-            settings.name
-        ));
+        self.note(format_args!("host {index} waits as {}: {directory:?}", settings.name));
         self.server(index).joiner = Some(Joiner::new(settings, directory, self.rng.next()));
     }
 
@@ -141,10 +124,7 @@ impl Site {
             hosts.retain(|_| !self.rng.one_in(6));
         }
         if self.deployment.has_dns_name {
-            return hosts
-                .into_iter()
-                .map(|(_, index)| (Some(0), index))
-                .collect();
+            return hosts.into_iter().map(|(_, index)| (Some(0), index)).collect();
         }
         // The name of a seat leads to one of its servers, or to an old address.
         hosts.sort_by_cached_key(|(seat, _)| (*seat, self.rng.next()));
@@ -155,10 +135,7 @@ impl Site {
         {
             first.1 = self.rng.below(self.hosts.len() as u64) as usize;
         }
-        hosts
-            .into_iter()
-            .map(|(seat, index)| (Some(seat), index))
-            .collect()
+        hosts.into_iter().map(|(seat, index)| (Some(seat), index)).collect()
     }
 
     fn begin_round(&mut self, index: usize) {
@@ -170,11 +147,7 @@ impl Site {
         let mut targets = self.resolve();
         targets.extend(learned.iter().map(|url| (None, address(url))));
         let requests = targets.into_iter().map(|(entry, host)| {
-            let delay_ms = if self.rng.one_in(12) {
-                ROUND_MS
-            } else {
-                self.max_delay_ms
-            };
+            let delay_ms = if self.rng.one_in(12) { ROUND_MS } else { self.max_delay_ms };
             (entry, host, self.now_ms + self.rng.below(delay_ms))
         });
         let requests = requests.collect();
@@ -205,11 +178,8 @@ impl Site {
         }
         let server = self.server(index);
         let joiner = server.joiner.as_ref();
-        let is_conclusive = joiner.is_some_and(|joiner| {
-            probes
-                .iter()
-                .any(|probe| joiner.is_conclusive(&probe.status))
-        });
+        let is_conclusive = joiner
+            .is_some_and(|joiner| probes.iter().any(|probe| joiner.is_conclusive(&probe.status)));
         if !requests.is_empty() && now_ms < server.due_ms && !is_conclusive {
             return server.exchange = Exchange::Round(local_status, requests, probes);
         }
@@ -217,10 +187,7 @@ impl Site {
         if let Some(joiner) = &mut self.server(index).joiner {
             let step = joiner.decide(Monotonic(now_ms), &probes);
             self.perform(index, step);
-        } else if probes
-            .iter()
-            .any(|probe| self.hear(index, &probe.status, Some(&probe.url)))
-        {
+        } else if probes.iter().any(|probe| self.hear(index, &probe.status, Some(&probe.url))) {
             self.count("learns of its removal from an unknown member");
             self.stop(index, format_args!("an unknown member has removed it"));
         }
@@ -250,10 +217,7 @@ impl Site {
         }
         let is_done = match &exchange {
             _ if !self.is_awake(to.host) => false,
-            Exchange::Reading(..) => self.hosts[to.host]
-                .process()
-                .confirmed_reads
-                .contains(number),
+            Exchange::Reading(..) => self.hosts[to.host].process().confirmed_reads.contains(number),
             _ => match self.responses.remove(number) {
                 Some(Response::Applied(outcome)) if outcome.result.is_ok() => true,
                 Some(_) => {
@@ -291,22 +255,11 @@ impl Site {
         match step {
             Step::Wait(_) => {}
             Step::Survey => {
-                let backup = self
-                    .deployment
-                    .backup
-                    .as_ref()
-                    .map(|(state, writes_ms)| Backup {
-                        end: RestorePoint {
-                            generation: 0,
-                            index: state.applied().0,
-                        },
-                        activity: now_ms.min(*writes_ms) / 1_000,
-                    });
-                let result = if self.rng.one_in(40) {
-                    Err(String::new())
-                } else {
-                    Ok(backup)
-                };
+                let backup = self.deployment.backup.as_ref().map(|(state, writes_ms)| Backup {
+                    end: RestorePoint { generation: 0, index: state.applied().0 },
+                    activity: now_ms.min(*writes_ms) / 1_000,
+                });
+                let result = if self.rng.one_in(40) { Err(String::new()) } else { Ok(backup) };
                 let step = self.joiner(index).surveyed(Monotonic(now_ms), result);
                 self.perform(index, step);
             }
@@ -315,18 +268,12 @@ impl Site {
                 if let Some(to) = to {
                     let read = self.hosts[to.host].read();
                     let server = self.server(index);
-                    (server.exchange, server.due_ms) = (
-                        Exchange::Reading(to, application, read),
-                        now_ms + APPLICATION_MS,
-                    );
+                    (server.exchange, server.due_ms) =
+                        (Exchange::Reading(to, application, read), now_ms + APPLICATION_MS);
                 }
             }
             Step::Record(agreement) => {
-                self.count(if agreement.is_some() {
-                    "agrees"
-                } else {
-                    "gives up a forming"
-                });
+                self.count(if agreement.is_some() { "agrees" } else { "gives up a forming" });
                 let written = agreement
                     .as_ref()
                     .map_or_else(|| Agreement::remove(&disk), |one| one.save(&disk));
@@ -334,11 +281,7 @@ impl Site {
                 self.joiner(index).recorded(agreement);
             }
             Step::Found(agreement) => self.found(index, &agreement),
-            Step::Join {
-                cluster,
-                member,
-                members,
-            } => {
+            Step::Join { cluster, member, members } => {
                 self.count("joins");
                 Agreement::remove(&disk).expect("an intact disk");
                 self.create_identity(index, cluster, member);
@@ -349,11 +292,8 @@ impl Site {
     }
 
     fn found(&mut self, index: usize, agreement: &Agreement) {
-        let (cluster, member, members) = (
-            agreement.forming.id(),
-            agreement.member_id(),
-            agreement.forming.members(),
-        );
+        let (cluster, member, members) =
+            (agreement.forming.id(), agreement.member_id(), agreement.forming.members());
         if let Some((state, writes_ms)) = self.deployment.backup.take() {
             let is_allowed = self.deployment.may_restore && self.now_ms > writes_ms;
             assert!(
@@ -394,15 +334,10 @@ impl Site {
             let (host, agreement) = (&mut self.hosts[index], Agreement::load(&disk));
             (host.node.disk, host.fate) = (SimDisk::new(), Fate::Runs);
             let agreement = agreement.expect("an intact disk");
-            agreement
-                .map(|one| one.save(&host.node.disk))
-                .transpose()
-                .expect("an intact disk");
+            agreement.map(|one| one.save(&host.node.disk)).transpose().expect("an intact disk");
         }
-        let (disk, random) = (
-            &self.hosts[index].node.disk,
-            u128::from(self.rng.next()).to_be_bytes(),
-        );
+        let (disk, random) =
+            (&self.hosts[index].node.disk, u128::from(self.rng.next()).to_be_bytes());
         Identity::create(disk, self.log_config(), random, cluster, member).expect("an intact disk")
     }
 

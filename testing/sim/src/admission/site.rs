@@ -139,10 +139,7 @@ impl Site {
 
     /// The members that the flags name, as in the first state of a new or restored cluster.
     pub(super) fn initial_members(&self) -> Vec<MemberInfo> {
-        let member = |id| MemberInfo {
-            name: String::new(),
-            ..first_member(id)
-        };
+        let member = |id| MemberInfo { name: String::new(), ..first_member(id) };
         (1..=self.size as u64).map(member).collect()
     }
 
@@ -173,14 +170,8 @@ impl Site {
         let starts_ms = self.now_ms + self.rng.below(600);
         let mut node = SimNode::new(Bootstrap::default(), self.plan.clone(), starts_ms);
         (node.disk, node.life) = (disk, self.hosts[index].node.life);
-        self.hosts[index] = Host {
-            node,
-            history,
-            ..Host::default()
-        };
-        self.note(format_args!(
-            "host {index} gets a directory of history {history}"
-        ));
+        self.hosts[index] = Host { node, history, ..Host::default() };
+        self.note(format_args!("host {index} gets a directory of history {history}"));
     }
 
     /// Kills the process of a host, if it has one, and sets the time of the next start.
@@ -212,9 +203,7 @@ impl Site {
             "HANDSHAKE-2, ADMISSION-1: host {index} stopped by itself: {reason}"
         );
         if let Some(process) = &host.process
-            && process
-                .handshake
-                .is_refused_for_good(host.state().membership())
+            && process.handshake.is_refused_for_good(host.state().membership())
         {
             // The disk may be full.
             let _ = mark_outdated(&host.node.disk);
@@ -251,11 +240,7 @@ impl Site {
         let deadline_ms = self.now_ms + WAIT_LIMIT_MS;
         while !is_reached(self) {
             // Checks the invariants that promise progress, such as HANDSHAKE-3.
-            assert!(
-                self.now_ms < deadline_ms,
-                "{goal}: timed out\n{}",
-                self.describe()
-            );
+            assert!(self.now_ms < deadline_ms, "{goal}: timed out\n{}", self.describe());
             self.step();
         }
     }
@@ -274,10 +259,7 @@ impl Site {
             self.cut(one as usize, other as usize);
         }
         while self.now_ms < end_ms {
-            let (one, other) = (
-                self.rng.below(hosts) as usize,
-                self.rng.below(hosts) as usize,
-            );
+            let (one, other) = (self.rng.below(hosts) as usize, self.rng.below(hosts) as usize);
             self.inject_fault(one, other);
             self.step();
         }
@@ -341,17 +323,10 @@ impl Site {
             return self.stop(index, format_args!("{reason}"));
         }
         let (identity, is_forced) = (host.identity(), host.member().is_forced);
-        let initial_peers = if is_new {
-            host.initial_peers.clone()
-        } else {
-            Vec::new()
-        };
+        let initial_peers = if is_new { host.initial_peers.clone() } else { Vec::new() };
         let max_unknown_peers = 1 + self.rng.below(3) as usize;
         let mut handshake = Handshake::new(&identity, process, initial_peers, max_unknown_peers);
-        let name = host
-            .server
-            .as_ref()
-            .map_or(format!("m{index}"), |server| server.name.clone());
+        let name = host.server.as_ref().map_or(format!("m{index}"), |server| server.name.clone());
         let mut startup = Startup::new(&identity, name, vec![url(index)], is_forced);
         if host.server.is_some() {
             (handshake, startup) = (handshake.duplex(), startup.announcing(vec![url(index)]));
@@ -373,16 +348,12 @@ impl Site {
             identity: identity.clone(),
         });
         let (member, cluster) = (identity.member, identity.cluster);
-        self.note(format_args!(
-            "host {index} starts as {member} of {cluster:x}"
-        ));
+        self.note(format_args!("host {index} starts as {member} of {cluster:x}"));
     }
 
     fn run_member(&mut self, index: usize) {
         let (host, mut events) = (&mut self.hosts[index], Vec::new());
-        let result = host
-            .node
-            .run_threads(self.now_ms, &mut self.rng, &mut events);
+        let result = host.node.run_threads(self.now_ms, &mut self.rng, &mut events);
         // The assumption of ADMISSION-1: the next segment is prepared before the current is full.
         host.member_mut().work_on_files();
         for event in events {
@@ -396,9 +367,7 @@ impl Site {
     fn handle(&mut self, index: usize, event: MemberEvent) {
         let process = self.hosts[index].process_mut();
         match event {
-            MemberEvent::Applied {
-                entries, outcomes, ..
-            } => {
+            MemberEvent::Applied { entries, outcomes, .. } => {
                 process.are_links_stale = true;
                 self.check_entries(index, &entries);
                 if self.hosts[index].server.is_some() {
@@ -443,11 +412,7 @@ impl Site {
             let content = (entry.term, entry.data.clone());
             let slot = self.entries.entry((host.history, entry.index));
             let first = slot.or_insert_with(|| content.clone());
-            assert!(
-                *first == content,
-                "P1: host {index} has another entry {}",
-                entry.index
-            );
+            assert!(*first == content, "P1: host {index} has another entry {}", entry.index);
         }
     }
 
@@ -470,7 +435,5 @@ impl Site {
 /// The ids and URLs of the `members` other than `local_id`.
 pub(super) fn peers_of(local_id: u64, members: &[MemberInfo]) -> PeerUrls {
     let others = members.iter().filter(|member| member.id != local_id);
-    others
-        .map(|peer| (peer.id, peer.peer_urls.clone()))
-        .collect()
+    others.map(|peer| (peer.id, peer.peer_urls.clone())).collect()
 }

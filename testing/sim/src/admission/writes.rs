@@ -25,9 +25,7 @@ const RECOVERY_MS: u64 = 20_000;
 pub fn write_admission(seed: u64, trace: Trace) -> AdmissionStats {
     let mut rng = Rng::new(!seed);
     let segment_bytes: u32 = *rng.pick(&[16 << 10, 32 << 10]);
-    let quota_bytes = seed
-        .is_multiple_of(2)
-        .then(|| (8 << 10) + rng.below(8 << 10));
+    let quota_bytes = seed.is_multiple_of(2).then(|| (8 << 10) + rng.below(8 << 10));
     let plan = Plan {
         segment_bytes,
         // As in the server.
@@ -64,10 +62,7 @@ impl Site {
         }
         self.compact();
         let response = self.call(leader, put(0, quota_bytes / 2));
-        assert!(
-            is_written(&response),
-            "ADMISSION-3: {response:?} after a compaction"
-        );
+        assert!(is_written(&response), "ADMISSION-3: {response:?} after a compaction");
     }
 
     fn overrun_quota(&mut self, quota_bytes: u64) {
@@ -79,10 +74,7 @@ impl Site {
         // One member misses that space is freed. It may be the one that has raised the alarm.
         let leader = self.leader(HISTORY).unwrap_or(0);
         let alarms = self.hosts[leader].state().default_store().alarms();
-        let raiser = alarms
-            .keys()
-            .next()
-            .map_or(0, |alarm| alarm.member as usize - 1);
+        let raiser = alarms.keys().next().map_or(0, |alarm| alarm.member as usize - 1);
         let absent = *self.rng.pick(&[raiser, raiser, index]);
         match self.rng.below(3) {
             _ if self.size == 1 => self.kill(absent, self.now_ms),
@@ -123,9 +115,7 @@ impl Site {
         } else {
             self.delete_all();
         }
-        self.wait("ADMISSION-5: disk space", |site| {
-            !site.hosts[index].member().is_low_on_space()
-        });
+        self.wait("ADMISSION-5: disk space", |site| !site.hosts[index].member().is_low_on_space());
         self.await_recovery();
     }
 
@@ -137,18 +127,12 @@ impl Site {
         self.delete_all();
         let index = self.rng.below(self.size as u64) as usize;
         let segment_bytes = u64::from(self.plan.segment_bytes);
-        let total_bytes = self.hosts[index]
-            .node
-            .disk
-            .used_bytes()
-            .max(16 * segment_bytes);
+        let total_bytes = self.hosts[index].node.disk.used_bytes().max(16 * segment_bytes);
         self.hosts[index].node.disk.set_capacity(total_bytes);
         for _ in 0..3 * total_bytes / (segment_bytes / 8) {
             let free_bytes = total_bytes - self.hosts[index].node.disk.used_bytes();
-            self.hosts[index].member_mut().resources.disk = Some(DiskSize {
-                free_bytes,
-                total_bytes,
-            });
+            self.hosts[index].member_mut().resources.disk =
+                Some(DiskSize { free_bytes, total_bytes });
             // If the checkpoints are too slow, the alarm is raised for a moment.
             if !is_written(&self.call(index, put(0, segment_bytes / 8))) {
                 self.await_recovery();
@@ -176,20 +160,14 @@ impl Site {
             assert!(outcome.result.is_ok(), "UPKEEP-7: {outcome:?}");
         }
         self.wait("UPKEEP-7: a compaction", |site| {
-            site.hosts[index]
-                .state()
-                .default_store()
-                .history_memory_bytes()
+            site.hosts[index].state().default_store().history_memory_bytes()
                 < state_bytes + state_bytes / 8
         });
         for key in 0..30 {
             self.call(index, put(key, 8));
         }
         self.wait("UPKEEP-7: the alarm", |site| {
-            site.hosts[0]
-                .state()
-                .default_store()
-                .is_raised(AlarmKind::NoSpace)
+            site.hosts[0].state().default_store().is_raised(AlarmKind::NoSpace)
         });
         self.delete_all();
         self.await_recovery();
@@ -213,12 +191,8 @@ impl Site {
             if self.size > 1 && self.plan.quota_bytes.is_none() {
                 self.await_alarm_of_full_disk();
             }
-            rounds_left -= u32::from(
-                self.hosts[index]
-                    .state()
-                    .default_store()
-                    .is_raised(AlarmKind::NoSpace),
-            );
+            rounds_left -=
+                u32::from(self.hosts[index].state().default_store().is_raised(AlarmKind::NoSpace));
             if rounds_left == 0 {
                 return self.wait("the responses", |site| {
                     let mut processes = site.hosts.iter().flat_map(|host| &host.process);
@@ -235,10 +209,7 @@ impl Site {
         self.wait("ADMISSION-4: the alarm of a full disk", |site| {
             let hosts = &site.hosts[..site.size];
             let applied = |host: &Host| host.member().state_machine.applied();
-            let has_alarm = hosts[0]
-                .state()
-                .default_store()
-                .is_raised(AlarmKind::NoSpace);
+            let has_alarm = hosts[0].state().default_store().is_raised(AlarmKind::NoSpace);
             hosts.iter().all(|host| {
                 host.process().proposals.is_empty()
                     && applied(host) == applied(&hosts[0])
@@ -251,10 +222,8 @@ impl Site {
     fn delete_all(&mut self) {
         let range = KeyRange::from_parts(Bytes::from("k"), Bytes::from("l"));
         let prev_kv = false;
-        let outcome = self.execute(
-            HISTORY,
-            &Operation::DeleteRange(DeleteRange { range, prev_kv }),
-        );
+        let outcome =
+            self.execute(HISTORY, &Operation::DeleteRange(DeleteRange { range, prev_kv }));
         assert!(outcome.result.is_ok(), "ADMISSION-2: {outcome:?}");
         self.compact();
     }
@@ -262,33 +231,22 @@ impl Site {
     /// Compacts all history. If it is repeated after a timeout, it is refused as compacted.
     fn compact(&mut self) {
         let revision = self.execute(HISTORY, &Operation::Tick).revision;
-        let compact = Operation::Compact {
-            revision: revision.to_wire(),
-        };
+        let compact = Operation::Compact { revision: revision.to_wire() };
         self.execute(HISTORY, &compact);
-        let oldest = self
-            .leader(HISTORY)
-            .map(|leader| self.hosts[leader].state().default_store().oldest());
-        assert!(
-            oldest.is_none_or(|oldest| oldest == revision),
-            "ADMISSION-2: not compacted"
-        );
+        let oldest =
+            self.leader(HISTORY).map(|leader| self.hosts[leader].state().default_store().oldest());
+        assert!(oldest.is_none_or(|oldest| oldest == revision), "ADMISSION-2: not compacted");
     }
 
     /// ADMISSION-5
     fn await_recovery(&mut self) {
         let deadline_ms = self.now_ms + RECOVERY_MS;
         loop {
-            let response = self
-                .leader(HISTORY)
-                .map(|leader| self.call(leader, put(0, 8)));
+            let response = self.leader(HISTORY).map(|leader| self.call(leader, put(0, 8)));
             if response.as_ref().is_some_and(is_written) {
                 return self.count("recovers");
             }
-            assert!(
-                self.now_ms < deadline_ms,
-                "ADMISSION-5: {response:?} although there is space"
-            );
+            assert!(self.now_ms < deadline_ms, "ADMISSION-5: {response:?} although there is space");
             self.run_for(300);
         }
     }

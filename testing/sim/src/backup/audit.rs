@@ -185,9 +185,7 @@ impl BackupWorld {
             let to_ms = next.map_or(*to_ms, |next| next.time_ms.saturating_sub(1).min(*to_ms));
             (*first, *last, from_ms, to_ms)
         });
-        let periods: Vec<_> = periods
-            .filter(|(.., from_ms, to_ms)| from_ms <= to_ms)
-            .collect();
+        let periods: Vec<_> = periods.filter(|(.., from_ms, to_ms)| from_ms <= to_ms).collect();
         for _ in 0..count.min(8 * periods.len()) {
             let (first, last, from_ms, to_ms) = *self.rng.pick(&periods);
             let within_ms = from_ms + self.rng.below(to_ms - from_ms + 1);
@@ -219,10 +217,7 @@ impl BackupWorld {
         let is_dated = previous.zip(next);
         let is_dated =
             is_dated.is_some_and(|(one, other)| !one.has_wrong_clock && !other.has_wrong_clock);
-        let log_end = catalog
-            .log_after(first)
-            .last()
-            .map_or(first, |chunk| chunk.end.index);
+        let log_end = catalog.log_after(first).last().map_or(first, |chunk| chunk.end.index);
         let is_correct = match &restored {
             Ok((revision, _)) if *revision == history.entry(index).revision => true,
             // Without a correct clock on both sides, the time of a write cannot be known.
@@ -260,14 +255,9 @@ impl BackupWorld {
         let mut journal = empty_journal();
         let restored = restore(&self.repository(), catalog, target, &mut journal)?;
         journal.sync()?;
-        let (revision, values) = (
-            restored.head.revision.get(),
-            DiskValues(journal.disk().clone()),
-        );
-        let (store, ledger) = (
-            restored.state_machine.default_store(),
-            self.raft.as_ref().map(Cluster::ledger),
-        );
+        let (revision, values) = (restored.head.revision.get(), DiskValues(journal.disk().clone()));
+        let (store, ledger) =
+            (restored.state_machine.default_store(), self.raft.as_ref().map(Cluster::ledger));
         let model = ledger.map_or(&self.history().model, |ledger| &ledger.model);
         check_revision(model, store, &values, revision);
         if let Some(ledger) = ledger {
@@ -307,12 +297,7 @@ impl BackupWorld {
         let (id, expected) = *self.rng.pick(&stores);
         let name = expected.tenant().map(|tenant| tenant.name.as_str());
         self.note(format_args!("restores the store of {name:?} alone"));
-        let restored = restore_store(
-            (&repository, catalog),
-            name,
-            target,
-            &|| Ok(empty_journal()),
-        );
+        let restored = restore_store((&repository, catalog), name, target, &|| Ok(empty_journal()));
         let (restored, mut store_journal) =
             restored.unwrap_or_else(|error| panic!("SELECTION-1: {name:?}: {error}"));
         assert_eq!(restored.store, id, "SELECTION-1: the store of {name:?}");
@@ -331,9 +316,7 @@ impl BackupWorld {
             "SELECTION-1: {name:?}"
         );
         for (id, store) in stores {
-            let is_stub = partial
-                .get(id)
-                .is_some_and(|stub| stub.live_key_count() == 0);
+            let is_stub = partial.get(id).is_some_and(|stub| stub.live_key_count() == 0);
             self.stats.skipped_stores += u64::from(is_stub && store.live_key_count() > 0);
         }
     }
@@ -341,16 +324,9 @@ impl BackupWorld {
     /// Compares each restored tenant with its model at the last entry that was replayed (TENANT-1).
     fn check_tenants(&mut self, restored: &StateMachine, values: &dyn Values) {
         let model = self.history().model_at(restored.applied().0);
-        assert_eq!(
-            restored.state().tenant_count(),
-            model.tenants.len(),
-            "BACKUP-8: tenants"
-        );
+        assert_eq!(restored.state().tenant_count(), model.tenants.len(), "BACKUP-8: tenants");
         for (id, model) in &model.tenants {
-            let store = restored
-                .state()
-                .get(*id)
-                .expect("BACKUP-8: a tenant's store");
+            let store = restored.state().get(*id).expect("BACKUP-8: a tenant's store");
             check_state(model, store, values, &mut self.rng);
             self.stats.restored_tenants += 1;
             match store.tenant().expect("it is a tenant's store").phase {

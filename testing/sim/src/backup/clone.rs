@@ -108,10 +108,7 @@ impl BackupWorld {
                 return usize::from(are_refused[0]);
             }
         }
-        panic!(
-            "BACKUP-11: of a cluster and its clone, {:?} are refused",
-            since.1
-        );
+        panic!("BACKUP-11: of a cluster and its clone, {:?} are refused", since.1);
     }
 
     /// False if the refused cluster has finished a copy that is ahead of the survivor's, or if a

@@ -70,10 +70,7 @@ impl BackupWorld {
         let (now, member) = (self.now, &mut self.members[id]);
         let real = (self.raft.as_mut()).map(|cluster| &*cluster.running(member_id(id)));
         let effect = member.step_writer(input, &self.histories[member.cluster], real, now);
-        let wait = Confirmation {
-            began_ms: now,
-            ticket: None,
-        };
+        let wait = Confirmation { began_ms: now, ticket: None };
         if !self.is_superseded(self.members[id].cluster) {
             self.record_status(id);
         }
@@ -139,16 +136,7 @@ impl BackupWorld {
     /// Continues the background thread of a member that has this position.
     pub(super) fn continue_job(&mut self, id: usize, position: usize) {
         let (_, job, stage) = self.members[id].process.jobs.remove(position);
-        if !matches!(
-            stage,
-            JobStage::Propose(
-                Confirmation {
-                    ticket: Some(_),
-                    ..
-                },
-                _
-            )
-        ) {
+        if !matches!(stage, JobStage::Propose(Confirmation { ticket: Some(_), .. }, _)) {
             job.advance();
         }
         let next = match stage {
@@ -169,10 +157,7 @@ impl BackupWorld {
             }
         };
         if let Some((at, stage)) = next {
-            self.members[id]
-                .process
-                .jobs
-                .insert(position, (at, job, stage));
+            self.members[id].process.jobs.insert(position, (at, job, stage));
         }
     }
 
@@ -186,16 +171,11 @@ impl BackupWorld {
         let client = self.client(self.members[id].sender(), true);
         let wall = self.members[id].wall(self.now);
         let (state_machine, _) = self.state(id);
-        let (point, digest) = (
-            Point::of(state_machine, wall),
-            state_machine.state().digest(),
-        );
+        let (point, digest) = (Point::of(state_machine, wall), state_machine.state().digest());
         let sending = Sending::begin(state_machine, HoldPurpose::FullCopy);
         job.revoke_if_abandoned(sending.revoker());
-        let (repository, part_bytes) = (
-            job.attach(Repository(client.clone())),
-            self.plan.writer.object_bytes,
-        );
+        let (repository, part_bytes) =
+            (job.attach(Repository(client.clone())), self.plan.writer.object_bytes);
         let mut copy = CopyJob {
             began_ms,
             sending,
@@ -221,10 +201,7 @@ impl BackupWorld {
         let has_more = matches!(read, Ok(true));
         let added = match (read, self.members[id].role(self.now)) {
             (Err(error), _) => {
-                assert!(
-                    self.has_disk_fault(id),
-                    "P6: a full copy cannot read {error}"
-                );
+                assert!(self.has_disk_fault(id), "P6: a full copy cannot read {error}");
                 Err(BackupError::Member(error.into()))
             }
             (Ok(_), MemberRole::Leader) => copy.upload.add(&frame),
@@ -233,12 +210,7 @@ impl BackupWorld {
         if added.is_ok() && has_more {
             return Some((self.arrival(), JobStage::Copy(copy)));
         }
-        let CopyJob {
-            began_ms,
-            sending,
-            mut upload,
-            ..
-        } = *copy;
+        let CopyJob { began_ms, sending, mut upload, .. } = *copy;
         let added = added.and_then(|()| upload.add(&sending.end().ok_or(BackupError::NotLeader)?));
         let finished = added.and_then(|()| upload.finish(&|| {}));
         self.stats.split_copies += u64::from(finished.as_ref().is_ok_and(|copy| copy.parts > 1));
@@ -271,10 +243,7 @@ impl BackupWorld {
     ) -> Option<(u64, JobStage)> {
         let result = match expiry.step(response) {
             Ok(Step::Send(request)) => {
-                return Some((
-                    self.arrival(),
-                    JobStage::Expire(expiry, Call::Sent(request)),
-                ));
+                return Some((self.arrival(), JobStage::Expire(expiry, Call::Sent(request))));
             }
             Ok(Step::Done(())) => Ok(()),
             Err(error) => Err(error),

@@ -42,11 +42,7 @@ impl BackupWorld {
             BackupFault::ReclaimedLog => {
                 // The segment with the last entry is never reclaimed.
                 let member = &mut self.members[id];
-                let index = member
-                    .state_machine
-                    .applied()
-                    .0
-                    .saturating_sub(1 + self.rng.below(3));
+                let index = member.state_machine.applied().0.saturating_sub(1 + self.rng.below(3));
                 member.reclaimed_index = member.reclaimed_index.max(index);
             }
             BackupFault::HungJob => {
@@ -107,11 +103,7 @@ impl BackupWorld {
         let member = &mut self.members[id];
         let cluster = member.cluster;
         let replayed_entries = *self.rng.pick(&[0, 3, 30, u64::MAX]);
-        let checkpoint_index = member
-            .state_machine
-            .applied()
-            .0
-            .saturating_sub(replayed_entries);
+        let checkpoint_index = member.state_machine.applied().0.saturating_sub(replayed_entries);
         member.replay_log(&self.histories[cluster], checkpoint_index);
         member.leads_until = 0;
         self.stats.tally.add(Fault::Crash, 1);

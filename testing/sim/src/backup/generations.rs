@@ -32,10 +32,8 @@ impl BackupWorld {
     pub(super) fn lose_clusters(&mut self) {
         self.plan.is_lossless = false;
         let mut cluster = self.owner().expect("it has caught up");
-        let mut succession = Succession {
-            clusters: vec![(cluster, 0)],
-            promised: (Generation::FIRST, 0),
-        };
+        let mut succession =
+            Succession { clusters: vec![(cluster, 0)], promised: (Generation::FIRST, 0) };
         self.check_heartbeats();
         for _ in 0..=self.rng.below(3) {
             self.serve_with_faults(cluster);
@@ -220,10 +218,8 @@ impl BackupWorld {
         let leader = self.histories[cluster].leader;
         let wall = self.members[leader].wall(self.now);
         self.histories[cluster].commit(&Operation::Tick, self.now, wall);
-        let (index, repository) = (
-            self.histories[cluster].last_index(),
-            self.location(false).generation(generation),
-        );
+        let (index, repository) =
+            (self.histories[cluster].last_index(), self.location(false).generation(generation));
         let has_continued = (0..MAX_CATCH_UP_ROUNDS).any(|_| {
             self.run_rounds(1);
             let error = self.members[leader].status(self.now).error;

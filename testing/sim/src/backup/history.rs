@@ -90,9 +90,7 @@ impl History {
 
     /// The index of the last entry at a time.
     pub(super) fn index_at(&self, time_ms: u64) -> u64 {
-        let count = self
-            .entries
-            .partition_point(|entry| entry.time_ms <= time_ms);
+        let count = self.entries.partition_point(|entry| entry.time_ms <= time_ms);
         FIRST_INDEX - 1 + count as u64
     }
 
@@ -104,12 +102,7 @@ impl History {
 
     /// Commits a command that a member has received when its wall clock showed `wall`.
     pub(super) fn commit(&mut self, operation: &Operation, now: u64, wall: UnixMs) {
-        self.commit_in(
-            (Requester::Anonymous, StoreId::DEFAULT),
-            operation,
-            now,
-            wall,
-        );
+        self.commit_in((Requester::Anonymous, StoreId::DEFAULT), operation, now, wall);
     }
 
     /// The same for any requester and store.
@@ -121,10 +114,7 @@ impl History {
         wall: UnixMs,
     ) {
         // With the counter 0, the model would take a revocation for an expiry.
-        let id = RequestId {
-            counter: 1,
-            ..RequestId::default()
-        };
+        let id = RequestId { counter: 1, ..RequestId::default() };
         let proposal = Proposal::for_store(store, &requester, id, wall, operation);
         let data = proposal.stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
@@ -152,10 +142,7 @@ impl History {
             index,
             term: self.term,
             data,
-            location: Some(EntryAt {
-                segment: index as u32,
-                offset: 0,
-            }),
+            location: Some(EntryAt { segment: index as u32, offset: 0 }),
         };
         self.entries.push(HistoryEntry {
             committed,

@@ -33,10 +33,7 @@ impl BackupWorld {
         let mut parts = self.unlisted_parts();
         self.run_rounds(STALL_ROUNDS + 4);
         let status = self.members[leader].status(self.now);
-        assert!(
-            status.error.contains("no progress"),
-            "BACKUP-12: {status:?}"
-        );
+        assert!(status.error.contains("no progress"), "BACKUP-12: {status:?}");
         self.catch_up();
         self.run_rounds(3);
         parts.retain(|name| self.bucket.borrow().objects.contains_key(name));
@@ -94,9 +91,7 @@ impl BackupWorld {
         let catalog = self.repository().catalog().expect("no faults");
         let next = catalog.copies.last().map_or(0, |copy| copy.point.index + 1);
         let bucket = self.bucket.borrow();
-        let objects = bucket
-            .objects
-            .range(format!("parts/{next:020}").."parts0".to_owned());
+        let objects = bucket.objects.range(format!("parts/{next:020}").."parts0".to_owned());
         objects.map(|(name, _)| name.clone()).collect()
     }
 }

@@ -158,10 +158,7 @@ impl BackupMember {
 
     pub(super) fn sender(&self) -> Sender {
         let secret = self.process.key_file.secret(&read_key(self.key_on_disk));
-        Sender {
-            cluster: self.cluster,
-            key: secret.expect("the key is valid")[0],
-        }
+        Sender { cluster: self.cluster, key: secret.expect("the key is valid")[0] }
     }
 
     pub(super) fn check_key(&self) -> Result<(), BackupError> {
@@ -206,10 +203,7 @@ impl BackupMember {
         now: u64,
     ) -> Effect {
         let (role, reclaimed_index) = (self.role(now), self.reclaimed_index);
-        let log = MemberLog {
-            history,
-            reclaimed_index,
-        };
+        let log = MemberLog { history, reclaimed_index };
         let state_machine = real.map_or(&self.state_machine, |real| &real.state_machine);
         let members = state_machine.membership().members().values();
         let view = MemberView {

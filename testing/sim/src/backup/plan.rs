@@ -75,12 +75,8 @@ impl BackupPlan {
         let conditions = *rng.pick(&[Supported, Supported, Ignored, Ignored, Refused, Disabled]);
         let is_lossless = rng.one_in(4);
         let mut rate = || *rng.pick(&[0, 0, 200, 60, 20]);
-        let store_faults = StoreFaults {
-            slow: rate() / 4,
-            failed: rate(),
-            lost_reply: rate(),
-            late: rate(),
-        };
+        let store_faults =
+            StoreFaults { slow: rate() / 4, failed: rate(), lost_reply: rate(), late: rate() };
         Self {
             writer: draw_writer(rng, round_ms, conditions),
             round_ms,
@@ -94,10 +90,7 @@ impl BackupPlan {
                 *rng.pick(&[4, 16, 64, usize::MAX])
             },
             frame_limits: (*rng.pick(&[3, 20, 512]), *rng.pick(&[200, 2_000, 1 << 19])),
-            workload: Plan {
-                longest_value: *rng.pick(&[40, 300]),
-                ..Plan::default()
-            },
+            workload: Plan { longest_value: *rng.pick(&[40, 300]), ..Plan::default() },
             conditions,
             store_faults,
             faults: draw_faults(rng, is_lossless),

@@ -25,11 +25,7 @@ const REQUEST_TIMEOUT_MS: u64 = 7_000;
 /// # Panics
 /// If a promise is broken; the message names it.
 pub fn backup_on_raft(seed: u64, trace: Trace) -> BackupStats {
-    let kinds = [
-        ClusterPlan::draw,
-        ClusterPlan::ailing,
-        ClusterPlan::membership_churn,
-    ];
+    let kinds = [ClusterPlan::draw, ClusterPlan::ailing, ClusterPlan::membership_churn];
     let mut plan = kinds[(seed / KINDS % 3) as usize](seed);
     let faults_ms = plan.faults_ms;
     let mut world = BackupWorld::for_raft(seed, trace.clone());

@@ -115,18 +115,12 @@ impl BackupWorld {
         };
         let members = self.members.iter_mut();
         let members: Vec<_> = members.filter(|member| member.cluster == cluster).collect();
-        let (history, wall) = (
-            &mut self.histories[cluster],
-            self.rng.pick(&members).wall(self.now),
-        );
+        let (history, wall) =
+            (&mut self.histories[cluster], self.rng.pick(&members).wall(self.now));
         let (rng, model, sizes) = (&mut self.rng, &history.model, &self.plan.workload);
         let anonymous = Requester::Anonymous;
         let (requester, store, operation) = if !self.plan.has_tenants || rng.one_in(3) {
-            (
-                anonymous,
-                StoreId::DEFAULT,
-                workload::request(rng, model, sizes),
-            )
+            (anonymous, StoreId::DEFAULT, workload::request(rng, model, sizes))
         } else if model.tenants.is_empty() || rng.one_in(8) {
             let change = workload::tenant_change(rng, model);
             (anonymous, StoreId::DEFAULT, Operation::Tenant(change))
@@ -144,9 +138,7 @@ impl BackupWorld {
         }
         let (index, revision) = (history.last_index(), history.model.revision);
         self.stats.tally.operations += 1;
-        self.note(format_args!(
-            "cluster {cluster}: entry {index}, revision {revision}, {wall:?}"
-        ));
+        self.note(format_args!("cluster {cluster}: entry {index}, revision {revision}, {wall:?}"));
     }
 
     /// Runs for some rounds, in which the members apply everything.
@@ -174,12 +166,8 @@ impl BackupWorld {
             if round >= 3 && self.has_caught_up() {
                 break;
             }
-            let statuses = || {
-                self.members
-                    .iter()
-                    .map(|member| member.status(self.now))
-                    .collect::<Vec<_>>()
-            };
+            let statuses =
+                || self.members.iter().map(|member| member.status(self.now)).collect::<Vec<_>>();
             assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {:?}", statuses());
         }
         self.is_damage_recent = false;
@@ -203,10 +191,7 @@ impl BackupWorld {
         let max_age_ms = self.plan.writer.copy_interval.as_millis() as u64 + 3 * self.plan.round_ms;
         let is_settled = |member: &BackupMember| {
             let (status, history) = (member.status(self.now), &self.histories[member.cluster]);
-            match (
-                member.leads_until == u64::MAX,
-                self.owner() == Some(member.cluster),
-            ) {
+            match (member.leads_until == u64::MAX, self.owner() == Some(member.cluster)) {
                 (true, true) => {
                     status.error.is_empty()
                         && status.end.index == history.last_index()
@@ -223,11 +208,7 @@ impl BackupWorld {
     /// Corrupts all full copies. Once a verification has found that, the leader takes a new one.
     fn corrupt_copies(&mut self) {
         // Otherwise the copy in progress would fail its trial, or be the only intact one.
-        while self
-            .members
-            .iter()
-            .any(|member| !member.process.jobs.is_empty())
-        {
+        while self.members.iter().any(|member| !member.process.jobs.is_empty()) {
             self.run_until(self.now + self.plan.round_ms / 10);
         }
         for (name, object) in &mut self.bucket.borrow_mut().objects {
@@ -239,9 +220,7 @@ impl BackupWorld {
         let verified = verify(&self.repository(), &mut empty_journal()).expect("no faults");
         assert!(!verified.problems.is_empty(), "BACKUP-1: not noticed");
         let leader = self.histories[self.owner().expect("it has caught up")].leader;
-        self.members[leader]
-            .process
-            .notify(Input::Damaged, self.now);
+        self.members[leader].process.notify(Input::Damaged, self.now);
         self.catch_up();
         self.audit(1);
     }
@@ -264,10 +243,7 @@ impl BackupWorld {
         for _ in 0..2 {
             self.run_rounds(3);
             let status = self.members[0].status(self.now);
-            assert!(
-                status.error.contains("or data loss"),
-                "BACKUP-4: {status:?}"
-            );
+            assert!(status.error.contains("or data loss"), "BACKUP-4: {status:?}");
             for _ in 0..3 {
                 let wall = self.members[0].wall(self.now);
                 self.histories[cluster].commit(&Operation::Tick, self.now, wall);

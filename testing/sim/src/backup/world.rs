@@ -47,9 +47,8 @@ impl BackupWorld {
 
     pub(super) fn new(plan: BackupPlan, mut rng: Rng, trace: Trace) -> Self {
         let directories: Vec<_> = (0..plan.members).map(|_| u128::from(rng.next())).collect();
-        let mut members: Vec<_> = (0..plan.members)
-            .map(|_| BackupMember::new(0, &plan, 0))
-            .collect();
+        let mut members: Vec<_> =
+            (0..plan.members).map(|_| BackupMember::new(0, &plan, 0)).collect();
         let mut histories = vec![History::new(1, directories.clone(), 0)];
         if plan.has_rival {
             // It has the same settings, or was forced from a member of the first cluster.

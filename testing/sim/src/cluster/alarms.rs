@@ -39,9 +39,7 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let deleted = cluster.execute(&Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let revision = deleted.revision.to_wire();
     cluster.execute(&Operation::Compact { revision });
-    cluster.wait("a state without alarms", |cluster| {
-        cluster.ledger.model.alarms.is_empty()
-    });
+    cluster.wait("a state without alarms", |cluster| cluster.ledger.model.alarms.is_empty());
     let written = cluster.execute(&Operation::Put(put));
     assert!(written.result.is_ok(), "UPKEEP-2: {written:?}");
     cluster.settle_and_end()
@@ -109,10 +107,7 @@ pub fn returning_voter_with_full_disk(plan: ClusterPlan, trace: Trace) -> (Trace
     cluster.rest_for(8_000);
     for _ in 0..100 {
         cluster.rest_for(100);
-        assert!(
-            !cluster.has_alarm_of(1) || has_caught_up(&cluster),
-            "UPKEEP-2"
-        );
+        assert!(!cluster.has_alarm_of(1) || has_caught_up(&cluster), "UPKEEP-2");
     }
     cluster.node(1).disk.set_capacity(u64::MAX);
     cluster.settle_and_end()

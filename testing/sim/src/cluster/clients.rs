@@ -68,8 +68,7 @@ impl Cluster {
                 let node = &self.nodes[&id];
                 let member = node.member.as_ref().expect("it is awake");
                 if !node.may_diverge() && !node.is_corrupt && !member.is_quarantined() {
-                    self.ledger
-                        .check_reads(member, StoreId::DEFAULT, &mut self.rng);
+                    self.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
                     self.stats.tally.operations += READS;
                 }
             }
@@ -107,10 +106,7 @@ impl Cluster {
             let change = MemberChange::Publish {
                 name: format!("m{id}"),
                 client_urls: vec![format!("http://m{id}:2379")],
-                storage: StorageId {
-                    directory: u128::from(id),
-                    incarnation,
-                },
+                storage: StorageId { directory: u128::from(id), incarnation },
             };
             self.propose(id, &Operation::Member { id, change });
         }
@@ -125,14 +121,7 @@ impl Cluster {
             for store in stores.map(|(store, _)| store).collect::<Vec<_>>() {
                 for lease in 1..=5 {
                     let sent_ms = self.now_ms;
-                    self.renew_now(
-                        id,
-                        RenewalRequest {
-                            store,
-                            lease,
-                            sent_ms,
-                        },
-                    );
+                    self.renew_now(id, RenewalRequest { store, lease, sent_ms });
                 }
             }
         }
@@ -140,10 +129,7 @@ impl Cluster {
 
     pub(super) fn start_read(&mut self, id: u64) -> Option<ReadKey> {
         let node = self.nodes.get_mut(&id)?;
-        let member = node
-            .member
-            .as_mut()
-            .filter(|member| !member.is_quarantined())?;
+        let member = node.member.as_mut().filter(|member| !member.is_quarantined())?;
         node.counter += 1;
         let key = (id, member.incarnation(), node.counter);
         member.read(node.counter);
@@ -170,11 +156,7 @@ impl Cluster {
         }
         let id = *self.rng.pick(&leaders);
         let (lease, sent_ms) = (1 + self.rng.below(5) as i64, self.now_ms);
-        let renewal = RenewalRequest {
-            store,
-            lease,
-            sent_ms,
-        };
+        let renewal = RenewalRequest { store, lease, sent_ms };
         // The server sends renewals only to the leader. A linearizable read also confirms the
         // leadership.
         if self.plan.hunts_leader || self.rng.one_in(2) {
@@ -197,21 +179,14 @@ impl Cluster {
         let members: Vec<u64> = self.ledger.state().members().keys().copied().collect();
         let first_newcomer = self.plan.members + 1;
         let joined = self.next_id - first_newcomer;
-        let choice = if self.plan.learners_only {
-            0
-        } else {
-            self.rng.below(5)
-        };
+        let choice = if self.plan.learners_only { 0 } else { self.rng.below(5) };
         let (id, change) = match choice {
             0 | 1 if joined < self.plan.newcomers => {
                 let id = self.next_id;
                 self.next_id += 1;
                 let roles = [Role::Joining, Role::Joining, Role::Learner];
-                let role = if self.plan.learners_only {
-                    Role::Learner
-                } else {
-                    *self.rng.pick(&roles)
-                };
+                let role =
+                    if self.plan.learners_only { Role::Learner } else { *self.rng.pick(&roles) };
                 let change = MemberChange::Add {
                     peer_urls: vec![format!("http://m{id}:2380")],
                     role,

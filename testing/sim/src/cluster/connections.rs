@@ -63,10 +63,7 @@ impl Cluster {
     fn write_within(&mut self, limit_ms: u64) {
         let (deadline_ms, mut puts) = (self.now_ms + limit_ms, Vec::new());
         while !puts.iter().any(|put| self.outcome_of(put).is_some()) {
-            assert!(
-                self.now_ms < deadline_ms,
-                "DRIVER-2: no write within {limit_ms} ms"
-            );
+            assert!(self.now_ms < deadline_ms, "DRIVER-2: no write within {limit_ms} ms");
             if let Some(leader) = self.leader().filter(|_| self.rng.one_in(10)) {
                 puts.extend(self.propose(leader, &Operation::Put(workload::simple_put())));
             }
@@ -76,13 +73,8 @@ impl Cluster {
 
     /// Tells a member, if it runs, that all others are its peers.
     pub(super) fn link(&mut self, id: u64) {
-        let others = self
-            .nodes
-            .iter()
-            .filter(|(other, node)| **other != id && !node.is_gone);
-        let peers = others
-            .map(|(other, _)| (*other, vec![format!("m{other}")]))
-            .collect();
+        let others = self.nodes.iter().filter(|(other, node)| **other != id && !node.is_gone);
+        let peers = others.map(|(other, _)| (*other, vec![format!("m{other}")])).collect();
         if let Some(member) = &mut self.node(id).member {
             member.set_peers(peers);
         }
@@ -118,8 +110,7 @@ impl Cluster {
             dial.socket.fail("connection refused");
         } else if !is_silent && self.nodes[&to].is_awake(self.now_ms) {
             let (caller, socket) = (self.peer(*from), self.network.connect(pair, dial));
-            self.running(to)
-                .accept(socket, dial.remote_purpose(), caller);
+            self.running(to).accept(socket, dial.remote_purpose(), caller);
             dial.socket.buffers().connected = Some(self.peer(to));
         } else if self.now_ms >= due_ms + CONNECT_TIMEOUT_MS {
             dial.socket.fail("timed out");

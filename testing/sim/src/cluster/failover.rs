@@ -45,10 +45,7 @@ pub fn lost_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     for id in followers {
         let outcomes =
             (puts.iter().filter(|put| put.member == id)).filter_map(|put| cluster.outcome_of(put));
-        assert!(
-            outcomes.map(|outcome| outcome.revision).is_sorted(),
-            "RETRY-2"
-        );
+        assert!(outcomes.map(|outcome| outcome.revision).is_sorted(), "RETRY-2");
     }
     let new_term = cluster.running(followers[0]).status().term;
     assert_eq!(new_term, term + 1, "SUCCESSION-2");
@@ -129,11 +126,7 @@ pub fn removal_at_hung_leader(plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
     let change = MemberChange::Remove;
     cluster.propose(leader, &Operation::Member { id, change });
     cluster.rest_for(5 * ELECTION_MS);
-    assert_eq!(
-        cluster.ledger.state().membership().voters().count(),
-        3,
-        "JOIN-4"
-    );
+    assert_eq!(cluster.ledger.state().membership().voters().count(), 3, "JOIN-4");
     cluster.settle_and_end()
 }
 

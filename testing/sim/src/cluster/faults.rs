@@ -22,9 +22,7 @@ pub fn last_of_two(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let leader = cluster.leader().expect("nothing went wrong");
     let (id, change) = (*cluster.rng.pick(&[1, 2]), MemberChange::Remove);
     cluster.propose(leader, &Operation::Member { id, change });
-    cluster.wait("a removal", |cluster| {
-        cluster.nodes[&id].removed_index.is_some()
-    });
+    cluster.wait("a removal", |cluster| cluster.nodes[&id].removed_index.is_some());
     cluster.rest_for(REMOVED_MS);
     cluster.node(id).is_gone = true;
     cluster.crash(id);
@@ -41,9 +39,8 @@ pub fn third_of_three(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let mut cluster = quiet_pair(plan, trace);
     let leader = cluster.leader().expect("nothing went wrong");
     cluster.add_member(leader, 3, Role::Joining);
-    cluster.wait("three voters", |cluster| {
-        cluster.ledger.state().membership().voters().count() == 3
-    });
+    cluster
+        .wait("three voters", |cluster| cluster.ledger.state().membership().voters().count() == 3);
     cluster.rest_for(1_000);
     let gone = *cluster.rng.pick(&[1, 2]);
     for id in [1, 2, 3] {

@@ -107,12 +107,8 @@ impl World {
             leases: leases.div_ceil(batches * (1 + rng.below(MAX_WAVES))) as usize,
             batches: batches as usize,
         };
-        let client = |index| {
-            (
-                1 + index % plan.members,
-                Client::new(limits, is_alone && index == 0),
-            )
-        };
+        let client =
+            |index| (1 + index % plan.members, Client::new(limits, is_alone && index == 0));
         Self {
             limits,
             leases: leases as i64,
@@ -138,10 +134,8 @@ impl World {
         for (batch, result) in self.calls.run(&mut self.cluster) {
             let Some(batch) = batch else { continue };
             let is_refused = batch.is_refused || result.is_none();
-            let ttls = result
-                .into_iter()
-                .flatten()
-                .map(|renewal| renewal.map(|renewal| renewal.ttl_s));
+            let ttls =
+                result.into_iter().flatten().map(|renewal| renewal.map(|renewal| renewal.ttl_s));
             let ttls = batch.leases.into_iter().zip(ttls).collect();
             let client = &mut self.clients[batch.client].1;
             client.finish(batch.number, ttls, is_refused, &mut self.stats);
@@ -215,12 +209,7 @@ impl World {
             return stream.finish(number, Vec::new(), true, &mut self.stats);
         }
         let query = (LeaseQuery::Renew, leases.clone());
-        let batch = Batch {
-            client,
-            number,
-            leases,
-            is_refused: refused.is_some(),
-        };
+        let batch = Batch { client, number, leases, is_refused: refused.is_some() };
         self.calls.begin(&self.cluster, *member, query, Some(batch));
     }
 }

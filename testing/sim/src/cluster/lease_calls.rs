@@ -96,10 +96,7 @@ impl<T> LeaseCalls<T> {
     pub(super) fn new(fault_spacing: u64) -> Self {
         Self {
             calls: Vec::new(),
-            links: Links {
-                fault_spacing,
-                ..Links::default()
-            },
+            links: Links { fault_spacing, ..Links::default() },
             revoked: BTreeSet::new(),
         }
     }
@@ -308,16 +305,9 @@ impl Links {
     fn deliver(&mut self, cluster: &mut Cluster) -> Vec<(u64, Bytes)> {
         let (now_ms, mut responses) = (cluster.now_ms, Vec::new());
         let has_arrived = |message: &mut Message| {
-            message
-                .arrives_ms
-                .max(cluster.nodes[&message.to.0].paused_ms)
-                <= now_ms
+            message.arrives_ms.max(cluster.nodes[&message.to.0].paused_ms) <= now_ms
         };
-        for message in self
-            .messages
-            .extract_if(.., has_arrived)
-            .collect::<Vec<_>>()
-        {
+        for message in self.messages.extract_if(.., has_arrived).collect::<Vec<_>>() {
             let (from, id, number) = (message.from, message.to.0, message.number);
             if !cluster.is_running(message.to) || !cluster.network.is_connected((from, id)) {
                 continue;

@@ -96,11 +96,7 @@ impl Cluster {
         if term < self.newest_lead || !has_all {
             return;
         }
-        let stores = self
-            .ledger
-            .model
-            .stores()
-            .filter(|(_, model)| model.is_active());
+        let stores = self.ledger.model.stores().filter(|(_, model)| model.is_active());
         let leases =
             stores.flat_map(|(store, model)| model.leases.iter().map(move |lease| (store, lease)));
         for (store, (id, lease)) in leases {
@@ -113,10 +109,7 @@ impl Cluster {
             // Its clock may be 1 % slow.
             let ends = self.now_ms + left_ms + left_ms / 90 + 1;
             let early_ms = lease.ends.saturating_sub(ends);
-            assert!(
-                early_ms == 0,
-                "P5: lease {id} of {store:?} would end {early_ms} ms early"
-            );
+            assert!(early_ms == 0, "P5: lease {id} of {store:?} would end {early_ms} ms early");
         }
     }
 }

@@ -61,11 +61,8 @@ enum Step {
 /// # Panics
 /// If two workers hold the lock at once, or one writes without holding it.
 pub fn shared_lock(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
-    let mut workers = Workers {
-        cluster: Cluster::new(plan, trace),
-        next_lease: FIRST_LEASE,
-        writes: Vec::new(),
-    };
+    let mut workers =
+        Workers { cluster: Cluster::new(plan, trace), next_lease: FIRST_LEASE, writes: Vec::new() };
     let mut all: Vec<Worker> = (0..WORKERS).map(|_| Worker::default()).collect();
     while workers.cluster.now_ms < workers.cluster.plan.faults_ms {
         workers.cluster.step();
@@ -75,10 +72,7 @@ pub fn shared_lock(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
         let at_work = all.iter().filter(|worker| {
             worker.asleep_ms <= now_ms && matches!(worker.step, Step::Holds(_) | Step::Writes(_))
         });
-        assert!(
-            at_work.count() < 2,
-            "MUTEX-1: two hold the lock at {now_ms}"
-        );
+        assert!(at_work.count() < 2, "MUTEX-1: two hold the lock at {now_ms}");
     }
     workers.cluster.settle();
     workers.check_writes();
@@ -121,14 +115,9 @@ impl Workers {
         let (lease, sent_ms) = (worker.lease, self.cluster.now_ms);
         if worker.ends_ms < sent_ms + TTL_MS / 2
             && let Some(leader) = self.cluster.leader()
-            && self.cluster.renew_now(
-                leader,
-                RenewalRequest {
-                    store: StoreId::DEFAULT,
-                    lease,
-                    sent_ms,
-                },
-            )
+            && self
+                .cluster
+                .renew_now(leader, RenewalRequest { store: StoreId::DEFAULT, lease, sent_ms })
         {
             worker.ends_ms = sent_ms + TTL_MS;
         }
@@ -142,9 +131,8 @@ impl Workers {
                 self.next_lease += 1;
                 (worker.lease, worker.ends_ms) = (self.next_lease, now_ms + TTL_MS);
                 let (id, ttl_s) = (worker.lease, TTL_S);
-                worker.in_flight = self
-                    .cluster
-                    .propose_anywhere(&Operation::LeaseGrant { id, ttl_s });
+                worker.in_flight =
+                    self.cluster.propose_anywhere(&Operation::LeaseGrant { id, ttl_s });
             }
             Step::In(_, txn, from_ms) if *from_ms <= now_ms => {
                 worker.in_flight = self.cluster.propose_anywhere(&operation(txn));
@@ -220,10 +208,7 @@ impl Workers {
             })
             .collect();
         let tokens = writes.iter().map(|(_, token)| *token);
-        assert!(
-            tokens.is_sorted(),
-            "MUTEX-2: a write undoes that of a later holder"
-        );
+        assert!(tokens.is_sorted(), "MUTEX-2: a write undoes that of a later holder");
         for (revision, token) in &writes {
             let files = model.files_at(*revision);
             let contenders = files.iter().filter(|(key, _)| is_below(key, NAME));

@@ -35,11 +35,8 @@ struct Machine {
 /// If too many machines are down, or the semaphore's document is invalid.
 pub fn few_at_once(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = Cluster::new(plan, trace);
-    let machine = |id: usize| Machine {
-        name: format!("machine{id}"),
-        wants: true,
-        ..Machine::default()
-    };
+    let machine =
+        |id: usize| Machine { name: format!("machine{id}"), wants: true, ..Machine::default() };
     let mut machines: Vec<Machine> = (0..MACHINES).map(machine).collect();
     while cluster.now_ms < cluster.plan.faults_ms {
         cluster.step();
@@ -50,10 +47,7 @@ pub fn few_at_once(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
         }
         let down = machines.iter().filter(|machine| machine.is_down).count();
         let now_ms = cluster.now_ms;
-        assert!(
-            down <= PERMITS as usize,
-            "PLACES-1: {down} are down at {now_ms}"
-        );
+        assert!(down <= PERMITS as usize, "PLACES-1: {down} are down at {now_ms}");
     }
     cluster.settle_and_end()
 }

@@ -107,9 +107,7 @@ pub fn quarantined_successor(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
     };
     cluster.miss_put_at(diverged, leader);
     cluster.wait("a quarantine", |cluster| {
-        cluster
-            .member(diverged)
-            .is_some_and(SimMember::is_quarantined)
+        cluster.member(diverged).is_some_and(SimMember::is_quarantined)
     });
     cluster.network.cut_both((leader, behind));
     let put = cluster.propose(leader, &Operation::Put(workload::simple_put()));

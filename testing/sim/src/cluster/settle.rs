@@ -37,12 +37,7 @@ impl Cluster {
         }
         self.compare_members();
         // P5: there was a leader for longer than any lease or TTL lasts.
-        for (store, model) in self
-            .ledger
-            .model
-            .stores()
-            .filter(|(_, model)| model.is_active())
-        {
+        for (store, model) in self.ledger.model.stores().filter(|(_, model)| model.is_active()) {
             let mut leases = model.leases.clone();
             leases.retain(|_, lease| lease.ends < EXTREME_MS);
             assert!(leases.is_empty(), "P5: late in {store:?}: {leases:?}");
@@ -129,11 +124,7 @@ impl Cluster {
                 )
             });
             let corrupt = member.map_or(0, |member| member.corrupt_values().len());
-            let diverged = if node.is_diverging() {
-                ", diverged"
-            } else {
-                ""
-            };
+            let diverged = if node.is_diverging() { ", diverged" } else { "" };
             format!("{id}: {state:?}, {corrupt} corrupt values{diverged}\n")
         });
         nodes.collect()

@@ -101,17 +101,11 @@ pub fn hung_checkpoint(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
         cluster.step();
     }
     cluster.wait("a report", |cluster| {
-        let mut problems = cluster
-            .member(1)
-            .expect("it runs")
-            .driver()
-            .problems()
-            .iter();
+        let mut problems = cluster.member(1).expect("it runs").driver().problems().iter();
         problems.any(|problem| problem.work == Work::Checkpoint)
     });
-    cluster.wait("a purge (DRIVER-4)", |cluster| {
-        cluster.member(1).is_some_and(SimMember::is_purged)
-    });
+    cluster
+        .wait("a purge (DRIVER-4)", |cluster| cluster.member(1).is_some_and(SimMember::is_purged));
     cluster.running(1).hung_work = None;
     cluster.settle_and_end()
 }
@@ -211,9 +205,7 @@ impl Cluster {
     /// Handles the report of a leader that its disk has stalled, with its successor if there is
     /// one.
     pub(super) fn see_stall(&mut self, id: u64, to: Option<u64>) {
-        self.note(format_args!(
-            "the disk of {id} has stalled, {to:?} is to lead"
-        ));
+        self.note(format_args!("the disk of {id} has stalled, {to:?} is to lead"));
         if to.is_none() {
             return;
         }

@@ -48,9 +48,7 @@ pub fn full_tenant(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     assert!(is_alone, "TENANT-1: {:?}", alarms(&cluster));
 
     cluster.make_space(1, full);
-    cluster.wait("ADMISSION-5: no alarm", |cluster| {
-        alarms(cluster).is_empty()
-    });
+    cluster.wait("ADMISSION-5: no alarm", |cluster| alarms(cluster).is_empty());
     assert!(cluster.put_in(full), "ADMISSION-5: there is space");
     cluster.settle_and_end()
 }
@@ -72,9 +70,7 @@ pub fn full_default_store(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterSta
         let mut causes = cluster.ledger.model.alarms.values();
         causes.any(|by| *by != AlarmBy::Quota)
     };
-    cluster.wait("UPKEEP-4: an alarm of the quota", |cluster| {
-        !is_stopped(cluster)
-    });
+    cluster.wait("UPKEEP-4: an alarm of the quota", |cluster| !is_stopped(cluster));
     assert!(cluster.put_in(tenant), "UPKEEP-4: the tenant is stopped");
 
     let (alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
@@ -88,9 +84,7 @@ pub fn full_default_store(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterSta
         cluster.crash(id);
         cluster.node(id).starts_ms = u64::MAX;
     }
-    cluster.wait("UPKEEP-4: no alarm of a disk", |cluster| {
-        !is_stopped(cluster)
-    });
+    cluster.wait("UPKEEP-4: no alarm of a disk", |cluster| !is_stopped(cluster));
     assert!(cluster.execute(&put).result.is_err(), "the quota is full");
     cluster.free_space(StoreId::DEFAULT);
     cluster.settle_and_end()
@@ -183,11 +177,7 @@ impl Cluster {
         let (id, _) = write.at;
         match step {
             SpaceStep::Admit => {
-                assert!(
-                    !is_cluster_full,
-                    "ADMISSION-1: admitted for {:?}",
-                    write.store
-                );
+                assert!(!is_cluster_full, "ADMISSION-1: admitted for {:?}", write.store);
                 self.propose_for(id, write.store, &write.operation);
                 None
             }

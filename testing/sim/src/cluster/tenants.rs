@@ -47,10 +47,7 @@ impl Cluster {
         let (id, store) = (*self.rng.pick(&awake), self.pick_store());
         let has_few = self.ledger.model.tenants.len() < 2;
         // The operator is as fast with many clients as with one.
-        if self
-            .rng
-            .one_in(if has_few { 12 } else { 50 } * self.plan.clients)
-        {
+        if self.rng.one_in(if has_few { 12 } else { 50 } * self.plan.clients) {
             let change = workload::tenant_change(&mut self.rng, &self.ledger.model);
             self.propose(id, &Operation::Tenant(change));
         }
@@ -177,10 +174,8 @@ impl Cluster {
         let Some(member) = self.nodes[&id].member.as_ref() else {
             return;
         };
-        let (stores, stats) = (
-            member.state_machine.state().stores(StoreId::DEFAULT),
-            &mut self.stats.tenants,
-        );
+        let (stores, stats) =
+            (member.state_machine.state().stores(StoreId::DEFAULT), &mut self.stats.tenants);
         for tenant in stores.filter_map(|(_, store)| store.tenant()) {
             match tenant.phase {
                 Phase::Filling(_) => stats.loaded_filling += 1,
@@ -212,13 +207,7 @@ impl Cluster {
     }
 
     fn suspend_all(&mut self, at: u64, is_suspended: bool) {
-        for id in self
-            .ledger
-            .model
-            .settings()
-            .map(|(_, tenant)| tenant.id)
-            .collect::<Vec<_>>()
-        {
+        for id in self.ledger.model.settings().map(|(_, tenant)| tenant.id).collect::<Vec<_>>() {
             let operation =
                 Operation::Tenant(workload::tenant_settings(id, Some(is_suspended), &[]));
             self.propose_as(&Requester::Member, at, StoreId::DEFAULT, &operation);

@@ -39,10 +39,7 @@ pub fn broken_transfers(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats
             cluster.crash(NEWCOMER);
         }
         let used_bytes = cluster.nodes[&NEWCOMER].disk.used_bytes();
-        assert!(
-            used_bytes <= max_bytes,
-            "DRIVER-3: {used_bytes} bytes are used"
-        );
+        assert!(used_bytes <= max_bytes, "DRIVER-3: {used_bytes} bytes are used");
         let leader = cluster.leader().and_then(|leader| cluster.member(leader));
         let mut problems = leader.iter().flat_map(|leader| leader.driver().problems());
         was_reported |= problems.any(|problem| problem.work == Work::SendState);
@@ -82,23 +79,13 @@ pub fn hung_receiver(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     let store = cluster.running(leader).state_machine.default_store();
     let revision = store.revision().to_wire();
     cluster.propose(leader, &Operation::Compact { revision });
-    for (work, cause) in [
-        (Work::SendState, "the receiver"),
-        (Work::Purge, "a state transfer"),
-    ] {
+    for (work, cause) in [(Work::SendState, "the receiver"), (Work::Purge, "a state transfer")] {
         cluster.wait("a report", |cluster| {
-            let mut problems = cluster
-                .member(leader)
-                .expect("it runs")
-                .driver()
-                .problems()
-                .iter();
+            let mut problems = cluster.member(leader).expect("it runs").driver().problems().iter();
             problems.any(|problem| problem.work == work && problem.cause.contains(cause))
         });
     }
-    cluster.wait("a purge", |cluster| {
-        cluster.member(leader).is_some_and(SimMember::is_purged)
-    });
+    cluster.wait("a purge", |cluster| cluster.member(leader).is_some_and(SimMember::is_purged));
     cluster.running(NEWCOMER).hung_work = None;
     cluster.settle_and_end()
 }
@@ -113,9 +100,7 @@ pub fn late_newcomer(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.rest_for(10_000);
     let leader = cluster.leader().expect("nothing went wrong");
     cluster.add_member(leader, NEWCOMER, Role::Joining);
-    cluster.wait("a new member", |cluster| {
-        cluster.nodes.contains_key(&NEWCOMER)
-    });
+    cluster.wait("a new member", |cluster| cluster.nodes.contains_key(&NEWCOMER));
     cluster.node(NEWCOMER).starts_ms = u64::MAX;
     cluster.wait("a report", |cluster| {
         let leader = cluster.member(leader).expect("it runs");

@@ -27,10 +27,7 @@ impl Cluster {
         if !is_theirs || !auth.users().contains_key(name) || self.rng.one_in(3) {
             return Requester::Member;
         }
-        Requester::User {
-            name: name.into(),
-            revision: auth.revision(),
-        }
+        Requester::User { name: name.into(), revision: auth.revision() }
     }
 
     /// The same for a tenant. The user may exist only in other tenants, or have other roles there.
@@ -42,10 +39,7 @@ impl Cluster {
             Requester::Anonymous
         } else {
             // The model has no auth revisions, so the login is one that never ends.
-            Requester::User {
-                name: (*self.rng.pick(&USERS)).into(),
-                revision: u64::MAX,
-            }
+            Requester::User { name: (*self.rng.pick(&USERS)).into(), revision: u64::MAX }
         }
     }
 
@@ -53,17 +47,9 @@ impl Cluster {
     pub(super) fn add_first_users(&mut self, at: u64, store: StoreId) {
         for user in [USERS[0], *self.rng.pick(&USERS[1..])].map(String::from) {
             let (name, role, password) = (user.clone(), ROLES[0].into(), None);
-            self.propose_for(
-                at,
-                store,
-                &Operation::Auth(Change::AddUser { name, password }),
-            );
+            self.propose_for(at, store, &Operation::Auth(Change::AddUser { name, password }));
             if user == USERS[0] || self.rng.one_in(2) {
-                self.propose_for(
-                    at,
-                    store,
-                    &Operation::Auth(Change::GrantRole { user, role }),
-                );
+                self.propose_for(at, store, &Operation::Auth(Change::GrantRole { user, role }));
             }
         }
         self.propose_for(at, store, &Operation::Auth(Change::Enable));
@@ -82,10 +68,7 @@ impl Cluster {
         };
         let change = match self.rng.below(12) {
             0 => Change::Enable,
-            1..=2 => Change::AddUser {
-                name: user,
-                password: None,
-            },
+            1..=2 => Change::AddUser { name: user, password: None },
             3..=4 => Change::AddRole { name: role },
             5..=6 => Change::GrantRole { user, role },
             7 if user != "root" => Change::RevokeRole { user, role },
@@ -94,11 +77,7 @@ impl Cluster {
                 let kinds = [(true, true), (false, true), (true, false)];
                 let (read, write) = *self.rng.pick(&kinds);
                 let access = Access { read, write };
-                Change::GrantPermission {
-                    role,
-                    range,
-                    access,
-                }
+                Change::GrantPermission { role, range, access }
             }
         };
         self.propose_for(at, store, &Operation::Auth(change));

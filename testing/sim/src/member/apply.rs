@@ -26,21 +26,11 @@ impl SimMember {
         effects: &mut Vec<Effect>,
         out: &mut Vec<MemberEvent>,
     ) -> Result<(), Halt> {
-        let mut applying = Applying {
-            member: self,
-            now,
-            entries,
-            effects,
-            outcomes: None,
-        };
+        let mut applying = Applying { member: self, now, entries, effects, outcomes: None };
         let result = apply_batch(&mut applying);
         let (entries, outcomes) = (applying.entries, applying.outcomes);
         if let Some(outcomes) = outcomes.filter(|_| !entries.is_empty()) {
-            out.push(MemberEvent::Applied {
-                entries,
-                outcomes,
-                has_diverged: self.has_diverged,
-            });
+            out.push(MemberEvent::Applied { entries, outcomes, has_diverged: self.has_diverged });
         }
         result
     }
@@ -49,10 +39,8 @@ impl SimMember {
 impl Applying<'_> {
     /// Checks what a client finds that has just learned of the batch through `source`.
     fn check_visible(&self, source: &str) {
-        let (consensus, state) = (
-            self.member.member.consensus(),
-            self.member.state_machine.state(),
-        );
+        let (consensus, state) =
+            (self.member.member.consensus(), self.member.state_machine.state());
         if consensus.quarantine().is_some() {
             return;
         }
@@ -63,10 +51,7 @@ impl Applying<'_> {
             assert!(is_current, "DRIVER-1: the leases of {id:?} after {source}");
         }
         let (status, applied) = (consensus.status(), self.member.state_machine.applied().0);
-        assert_eq!(
-            status.applied, applied,
-            "DRIVER-1: the status after {source}"
-        );
+        assert_eq!(status.applied, applied, "DRIVER-1: the status after {source}");
     }
 }
 

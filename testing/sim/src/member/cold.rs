@@ -22,10 +22,7 @@ pub(super) struct SliceValues<'a>(pub(super) &'a dyn Values, pub(super) &'a SimL
 
 impl SimLoader {
     pub(super) fn new(rng: Option<Rng>) -> Self {
-        Self {
-            rng: rng.map(RefCell::new),
-            remaining_calls: Cell::new(0),
-        }
+        Self { rng: rng.map(RefCell::new), remaining_calls: Cell::new(0) }
     }
 
     /// Counts a call of `apply`. Returns whether a load is still running.

@@ -34,12 +34,7 @@ impl SimMember {
         let mut found = Vec::new();
         for (id, store) in self.state_machine.state().stores(StoreId::DEFAULT) {
             store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
-                found.push(LiveValue {
-                    store: id,
-                    key: key.clone(),
-                    revision,
-                    at,
-                });
+                found.push(LiveValue { store: id, key: key.clone(), revision, at });
                 true
             });
         }
@@ -109,9 +104,7 @@ impl SimMember {
         };
         // Entries that come again with their locations are not applied.
         let is_new = !self.member.is_paused()
-            && batch
-                .first()
-                .is_some_and(|entry| entry.index > self.state_machine.applied().0);
+            && batch.first().is_some_and(|entry| entry.index > self.state_machine.applied().0);
         if self.misses_put
             && is_new
             && let Some(missed) = batch.iter_mut().find(is_put)
@@ -120,16 +113,11 @@ impl SimMember {
             self.missed = Some(missed.clone());
             missed.data = without_effect(&missed.data);
         }
-        let max_keys = if self.loader.advance() {
-            0
-        } else {
-            self.slice_keys
-        };
+        let max_keys = if self.loader.advance() { 0 } else { self.slice_keys };
         let values = SliceValues(&self.values, &self.loader);
         // Unlike the server, it keeps all replies: the ledger compares them.
         let mut applied =
-            self.state_machine
-                .apply_slice(batch, &values, max_keys, Recipients::All)?;
+            self.state_machine.apply_slice(batch, &values, max_keys, Recipients::All)?;
         // The ledger compares the entries with those of the other members.
         for entry in &mut applied.entries {
             if let Some(missed) = self.missed.take_if(|missed| missed.index == entry.index) {

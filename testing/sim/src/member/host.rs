@@ -50,11 +50,7 @@ impl SimMember {
     }
 
     fn host<'a>(&'a mut self, out: &'a mut Vec<MemberEvent>) -> SimHost<'a> {
-        SimHost {
-            member: self,
-            out,
-            connection: None,
-        }
+        SimHost { member: self, out, connection: None }
     }
 
     /// Runs one step of each job of this work.
@@ -86,9 +82,7 @@ impl SimHost<'_> {
 
     /// The job's connection, unless the driver has closed it.
     fn job_socket(&self) -> Result<&Socket, TransferError> {
-        let open = self
-            .connection
-            .and_then(|id| self.member.sockets.open.get(&id));
+        let open = self.connection.and_then(|id| self.member.sockets.open.get(&id));
         let open = open.ok_or_else(|| TransferError::Connection("it is closed".into()))?;
         Ok(&open.socket)
     }
@@ -148,8 +142,7 @@ impl Host for SimHost<'_> {
     }
 
     fn replace_state(&mut self, state_machine: StateMachine) {
-        self.out
-            .push(MemberEvent::Installed(state_machine.applied().0));
+        self.out.push(MemberEvent::Installed(state_machine.applied().0));
         self.member.state_machine.replace(state_machine);
         (self.member.snapshot, self.member.has_diverged) = (None, false);
     }
@@ -193,10 +186,8 @@ impl Host for SimHost<'_> {
             !saves_state || !works.any(|work| work == Work::Checkpoint),
             "two checkpoints are written at once"
         );
-        let has_lost_log = matches!(
-            self.member.consensus().quarantine(),
-            Some(Quarantine::Lost { .. })
-        );
+        let has_lost_log =
+            matches!(self.member.consensus().quarantine(), Some(Quarantine::Lost { .. }));
         assert!(
             !has_lost_log || job.work() != Work::Checkpoint,
             "MEMBER-3: a member that has lost entries takes a checkpoint"
@@ -300,10 +291,7 @@ impl Worker for SimHost<'_> {
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, ValueError>,
     ) -> Result<T, ValueError> {
         let result = attempt(&self.member.state_machine, &self.member.values);
-        assert!(
-            result.is_ok() || self.has_disk_fault(),
-            "P6: a value of the state can be read"
-        );
+        assert!(result.is_ok() || self.has_disk_fault(), "P6: a value of the state can be read");
         result
     }
 
@@ -314,10 +302,7 @@ impl Worker for SimHost<'_> {
         if version.is_none_or(|version| version.value != Value::Logged(value.at)) {
             return Some(true);
         }
-        assert!(
-            self.has_disk_fault(),
-            "RECLAIM-1: a live value is where the state says"
-        );
+        assert!(self.has_disk_fault(), "RECLAIM-1: a live value is where the state says");
         None
     }
 

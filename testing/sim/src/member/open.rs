@@ -37,10 +37,7 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     pub(crate) fn alone() -> Self {
-        Self {
-            id: ALONE,
-            members: vec![first_member(ALONE)],
-        }
+        Self { id: ALONE, members: vec![first_member(ALONE)] }
     }
 }
 
@@ -113,11 +110,7 @@ impl SimMember {
         };
         let has_state = !has_no_state(disk)?;
         if !bootstrap.members.is_empty() && !has_state {
-            write_genesis(
-                disk.clone(),
-                identity.directory,
-                bootstrap.members.iter().cloned(),
-            )?;
+            write_genesis(disk.clone(), identity.directory, bootstrap.members.iter().cloned())?;
         }
         let values = DiskValues(disk.clone());
         let mut entries = Vec::new();
@@ -138,9 +131,8 @@ impl SimMember {
         }
         let recovered = opened.recovered.entries.iter().cloned();
         entries.extend(recovered.map(Committed::from));
-        let start = entries
-            .first()
-            .map_or(opened.state_machine.applied().0, |entry| entry.index - 1);
+        let start =
+            entries.first().map_or(opened.state_machine.applied().0, |entry| entry.index - 1);
         let found = RecoveredState {
             start,
             entries,
@@ -169,11 +161,7 @@ impl SimMember {
             reclaim_bytes: 4 * u64::from(plan.segment_bytes),
             purge_changes: plan.purge_chunk,
         };
-        let boot = if is_forced {
-            opened.boot_alone(settings)
-        } else {
-            opened.boot(settings)
-        };
+        let boot = if is_forced { opened.boot_alone(settings) } else { opened.boot(settings) };
         let local_member = Member::new(boot, sizes, schedule)?;
         // The history is compacted only by requests of clients.
         let limits = StateLimits {

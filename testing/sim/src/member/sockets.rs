@@ -44,12 +44,7 @@ impl Sockets {
         is_connected: bool,
     ) -> ConnectionId {
         self.last_id += 1;
-        let open = OpenSocket {
-            socket,
-            member,
-            purpose,
-            is_connected,
-        };
+        let open = OpenSocket { socket, member, purpose, is_connected };
         self.open.insert(ConnectionId(self.last_id), open);
         ConnectionId(self.last_id)
     }

@@ -14,15 +14,9 @@ const EVENTS: [(&str, &str); 12] = [
     ("comparing snapshots", "checksums differ"),
     ("no progress", "stall"),
     ("etcd accepts writes again", "release"),
-    (
-        "because the new cluster may be accepting writes",
-        "no release",
-    ),
+    ("because the new cluster may be accepting writes", "no release"),
     ("that etcd may be missing", "refused abort"),
-    (
-        "not checking that the cluster",
-        "abort without the new cluster",
-    ),
+    ("not checking that the cluster", "abort without the new cluster"),
     ("differ in the v2 key", "v2 difference"),
     ("listed v2 keys", "cut-over of v2 keys"),
     ("a write of its own", "stray write"),
@@ -83,15 +77,9 @@ fn cut_over(world: &mut World) {
     let mut keys = new.history.keys_at(new.revision());
     keys.retain(|kv| !kv.key.starts_with(b"/"));
     let expected = etcd.history.keys_at(etcd.revision());
-    assert_eq!(
-        keys, expected,
-        "MIGRATE-4, CUTOVER-1: the keys at the cut-over"
-    );
+    assert_eq!(keys, expected, "MIGRATE-4, CUTOVER-1: the keys at the cut-over");
     let mut leases = etcd.v3.leases.keys();
-    assert!(
-        leases.all(|id| new.store().leases().contains_key(id)),
-        "MIGRATE-4: a lease is lost"
-    );
+    assert!(leases.all(|id| new.store().leases().contains_key(id)), "MIGRATE-4: a lease is lost");
     let (original, copy) = (etcd.listing(), new.listing());
     let copy = copy.permanent();
     for (path, value) in original.permanent() {
@@ -103,22 +91,11 @@ fn cut_over(world: &mut World) {
 fn returned(world: &mut World) {
     world.count("return");
     let (etcd, new, revision) = (&world.etcd, &world.new, world.new.revision());
-    assert!(
-        etcd.revision() >= revision,
-        "MIGRATE-4: etcd is behind at the return"
-    );
+    assert!(etcd.revision() >= revision, "MIGRATE-4: etcd is behind at the return");
     assert_equal(world, revision, "MIGRATE-4");
-    for (id, _) in new
-        .store()
-        .leases()
-        .iter()
-        .filter(|(_, lease)| !lease.keys.is_empty())
-    {
+    for (id, _) in new.store().leases().iter().filter(|(_, lease)| !lease.keys.is_empty()) {
         let promise = new.promises.get(id).copied();
-        assert!(
-            etcd.lease_end(*id) >= promise,
-            "BACK-2: lease {id} ends early in etcd"
-        );
+        assert!(etcd.lease_end(*id) >= promise, "BACK-2: lease {id} ends early in etcd");
     }
 }
 
@@ -144,9 +121,7 @@ fn readable_copy(world: &mut World) {
     let expected = expected.map(|(key, file)| (key, &file.value));
     assert_eq!(
         keys.filter(|(key, _)| is_listed(key)).collect::<Vec<_>>(),
-        expected
-            .filter(|(key, _)| is_listed(key))
-            .collect::<Vec<_>>(),
+        expected.filter(|(key, _)| is_listed(key)).collect::<Vec<_>>(),
         "MIGRATE-5: at index {revision}"
     );
 }
@@ -184,10 +159,7 @@ pub(super) fn output(world: &mut World, line: &str) {
         assert_eq!(new.permanent(), old.permanent(), "MIGRATE-2: the v2 keys");
         world.announced = Side::Target;
     } else if line.starts_with("Switch now: clients must use etcd") {
-        assert!(
-            world.new.is_following(),
-            "MIGRATE-3: the return is incomplete"
-        );
+        assert!(world.new.is_following(), "MIGRATE-3: the return is incomplete");
         world.announced = Side::Source;
     } else if line.starts_with("etcd is read-only again") || line.ends_with("and etcd is read-only")
     {
@@ -202,10 +174,7 @@ pub(super) fn output(world: &mut World, line: &str) {
 pub(super) fn failed_cut_over(world: &mut World, error: &str) {
     count_events(world, error);
     if error.ends_with("etcd accepts writes again") {
-        assert!(
-            !world.etcd.has_alarm && !world.etcd.refuses_v2_writes(),
-            "CUTOVER-2: {error}"
-        );
+        assert!(!world.etcd.has_alarm && !world.etcd.refuses_v2_writes(), "CUTOVER-2: {error}");
     } else if world.command.has_sent_alarm && world.etcd.has_alarm && world.new.is_following() {
         let is_repeat = error.contains("because of an earlier cut-over");
         let is_excused =
@@ -218,10 +187,7 @@ pub(super) fn failed_cut_over(world: &mut World, error: &str) {
 pub(super) fn aborted(world: &World) {
     assert!(!world.etcd.has_alarm, "etcd stays read-only after --abort");
     let is_lost = world.new.has_client_writes && !world.is_abandoned;
-    assert!(
-        !is_lost,
-        "MIGRATE-4: --abort discards writes of the new cluster"
-    );
+    assert!(!is_lost, "MIGRATE-4: --abort discards writes of the new cluster");
 }
 
 pub(super) fn count_events(world: &mut World, line: &str) {
@@ -231,9 +197,6 @@ pub(super) fn count_events(world: &mut World, line: &str) {
 }
 
 fn number_after(line: &str, prefix: &str) -> Option<i64> {
-    let mut digits = line
-        .split_once(prefix)?
-        .1
-        .split(|c: char| !c.is_ascii_digit());
+    let mut digits = line.split_once(prefix)?.1.split(|c: char| !c.is_ascii_digit());
     digits.next()?.parse().ok()
 }

@@ -40,18 +40,9 @@ struct Worker {
 impl Clients {
     /// Gives etcd its first keys.
     pub(super) fn new(world: &mut World) -> Self {
-        let worker = Worker {
-            side: Side::Source,
-            lease: 0,
-            holds_until: 0,
-        };
-        let mut clients = Self {
-            may_move: true,
-            workers: [worker; 3],
-            tick_at: 0,
-            write_at: 0,
-            counter: 0,
-        };
+        let worker = Worker { side: Side::Source, lease: 0, holds_until: 0 };
+        let mut clients =
+            Self { may_move: true, workers: [worker; 3], tick_at: 0, write_at: 0, counter: 0 };
         for _ in 0..world.rng.below(30) {
             clients.write(world);
         }
@@ -66,15 +57,11 @@ impl Clients {
     }
 
     pub(super) fn all_use_etcd(&self) -> bool {
-        self.workers
-            .iter()
-            .all(|worker| worker.side == Side::Source)
+        self.workers.iter().all(|worker| worker.side == Side::Source)
     }
 
     pub(super) fn move_all(&mut self, side: Side) {
-        self.workers
-            .iter_mut()
-            .for_each(|worker| worker.side = side);
+        self.workers.iter_mut().for_each(|worker| worker.side = side);
     }
 
     pub(super) fn next_at(&self) -> u64 {
@@ -123,17 +110,12 @@ impl Clients {
         self.counter += 1;
         let (first, counter) = (world.rng.below(KEYS), self.counter);
         let key = |offset: u64| format!("k{}", (first + offset) % KEYS);
-        let delete = |range| DeleteRange {
-            range,
-            prev_kv: false,
-        };
+        let delete = |range| DeleteRange { range, prev_kv: false };
         let operation = match world.rng.below(10) {
             _ if world.rng.one_in(world.plan.compacts_one_in) => {
                 // Not beyond etcd, or `--back` would rarely have the history that it needs.
                 let newest = world.history(side).2.min(world.etcd.revision());
-                Operation::Compact {
-                    revision: (newest - world.rng.below(3).cast_signed()).max(1),
-                }
+                Operation::Compact { revision: (newest - world.rng.below(3).cast_signed()).max(1) }
             }
             0 | 1 => Operation::DeleteRange(delete(KeyRange::point(key(0).into()))),
             2 => Operation::DeleteRange(delete(KeyRange::from_parts(key(0).into(), "l".into()))),
@@ -207,21 +189,11 @@ impl Clients {
         };
         let result = world.apply(side, Operation::Txn(Box::new(txn)));
         if matches!(result, Ok(Reply::Txn(txn)) if txn.succeeded) {
-            let holder = self
-                .workers
-                .iter()
-                .find(|other| other.holds_until > world.now);
+            let holder = self.workers.iter().find(|other| other.holds_until > world.now);
             let holder = holder.map(|other| (other.side, other.lease));
-            assert_eq!(
-                holder, None,
-                "MIGRATE-1, MIRROR-3: a second holder at {side:?}"
-            );
+            assert_eq!(holder, None, "MIGRATE-1, MIRROR-3: a second holder at {side:?}");
             let holds_until = world.now + ttl_s.cast_unsigned() * 1_000;
-            self.workers[index] = Worker {
-                side,
-                lease: id,
-                holds_until,
-            };
+            self.workers[index] = Worker { side, lease: id, holds_until };
         }
     }
 }
@@ -249,9 +221,7 @@ fn put(key: &str, value: i64, lease: i64) -> Put {
 fn v2_set(path: &'static str, value: i64) -> Operation {
     let write = tree::Write {
         value: Blob::new(value.to_string().into()),
-        ttl_s: path
-            .ends_with('t')
-            .then_some(1 + value.cast_unsigned() % 20),
+        ttl_s: path.ends_with('t').then_some(1 + value.cast_unsigned() % 20),
         refresh: false,
     };
     v2_request(path, tree::Op::Set { dir: false, write })
@@ -263,13 +233,7 @@ fn v2_delete(world: &mut World) -> Operation {
     } else {
         *world.rng.pick(&V2_KEYS)
     };
-    v2_request(
-        path,
-        tree::Op::Delete {
-            dir: true,
-            recursive: true,
-        },
-    )
+    v2_request(path, tree::Op::Delete { dir: true, recursive: true })
 }
 
 fn v2_request(path: &'static str, op: tree::Op) -> Operation {

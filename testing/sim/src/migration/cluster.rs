@@ -53,10 +53,7 @@ impl NewCluster {
     }
 
     fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
-        let position = LogPosition {
-            segment: 0,
-            offset: 0,
-        };
+        let position = LogPosition { segment: 0, offset: 0 };
         let outcome = self.store.apply(command, position, &NoLog);
         outcome.expect("no value is in a log").result
     }
@@ -80,10 +77,8 @@ impl NewCluster {
     }
 
     pub(super) fn apply(&mut self, operation: Operation, now: u64) -> Result<Reply, Refusal> {
-        let (before, is_mirror) = (
-            self.store().revision(),
-            matches!(operation, Operation::Mirror(_)),
-        );
+        let (before, is_mirror) =
+            (self.store().revision(), matches!(operation, Operation::Mirror(_)));
         let lease = match operation {
             Operation::LeaseGrant { id, .. } | Operation::LeaseRenew { id } => id,
             _ => 0,
@@ -105,10 +100,7 @@ impl NewCluster {
 
     fn record_history(&mut self, from: quorate_store::Revision) {
         let store = &self.store;
-        for change in store
-            .changes(from)
-            .filter(|change| change.kind == KeyKind::Key)
-        {
+        for change in store.changes(from).filter(|change| change.kind == KeyKind::Key) {
             let version = store.version_written_at(&change.key, change.revision);
             let kv = match version.filter(|version| version.count > 0) {
                 Some(version) => {
@@ -122,10 +114,7 @@ impl NewCluster {
 
     /// Ends the leases and v2 TTLs that are due, and not paused.
     pub(super) fn expire(&mut self, now: u64) {
-        let running = self
-            .store()
-            .running_leases()
-            .filter(|lease| !lease.is_paused());
+        let running = self.store().running_leases().filter(|lease| !lease.is_paused());
         for lease in running.collect::<Vec<_>>() {
             let restarted = now + lease.ttl_s.cast_unsigned() * 1_000;
             if *self.lease_ends.entry(lease.id).or_insert(restarted) <= now {
@@ -140,10 +129,7 @@ impl NewCluster {
 
     /// The keys that a client reads; `None` if it is refused.
     pub(super) fn read_all(&self) -> Option<Vec<KeyValue>> {
-        let reply = self
-            .store()
-            .range_reply(&Range::all(everything()), &NoLog)
-            .ok()?;
+        let reply = self.store().range_reply(&Range::all(everything()), &NoLog).ok()?;
         Some(reply.kvs.iter().map(key_value).collect())
     }
 
@@ -156,8 +142,7 @@ impl NewCluster {
             Request::Tenants(_) => return Ok(Box::new(TenantsResponse::default())),
             Request::Names(request) => return Ok(Box::new(names(self.store(), &request))),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
-                self.apply(Operation::Compact { revision }, now)
-                    .map_err(error)?;
+                self.apply(Operation::Compact { revision }, now).map_err(error)?;
                 return Ok(Box::new(pb::CompactionResponse::default()));
             }
             Request::Begin(request) => convert::begin(&request),
@@ -191,19 +176,13 @@ impl NewCluster {
     }
 
     fn status(&self, with_leases: bool) -> Response {
-        Box::new(convert::status(
-            self.store(),
-            ResponseHeader::default(),
-            with_leases,
-        ))
+        Box::new(convert::status(self.store(), ResponseHeader::default(), with_leases))
     }
 
     /// Refuses to read an incomplete copy.
     pub(super) fn check_complete(&self) -> Result<(), RequestError> {
-        let refusal = self
-            .store()
-            .incomplete_until()
-            .map(quorate_store::mirror::Refusal::Incomplete);
+        let refusal =
+            self.store().incomplete_until().map(quorate_store::mirror::Refusal::Incomplete);
         refusal.map_or(Ok(()), |refusal| Err(error(refusal.into())))
     }
 
@@ -242,28 +221,16 @@ impl NewCluster {
             let expires_at = row.version.expiry.deadline().map(|deadline| deadline.at.0);
             (row.key, Some(kv.value), kv.create, kv.modified, expires_at)
         });
-        let dirs = View::new(self.store(), revision)
-            .entries_below(b"")
-            .map(|(path, dir)| {
-                let expires_at = dir.deadline.as_ref().map(|deadline| deadline.at.0);
-                (path, None, dir.created, dir.modified, expires_at)
-            });
-        let entries = files
-            .chain(dirs)
-            .map(|(path, value, created, modified, expires_at)| {
-                let (created, modified) = (created.get(), modified.get());
-                let entry = V2Entry {
-                    value,
-                    created,
-                    modified,
-                    expires_at,
-                };
-                (String::from_utf8_lossy(path).into_owned(), entry)
-            });
-        Listing {
-            index: revision.get(),
-            entries: entries.collect(),
-        }
+        let dirs = View::new(self.store(), revision).entries_below(b"").map(|(path, dir)| {
+            let expires_at = dir.deadline.as_ref().map(|deadline| deadline.at.0);
+            (path, None, dir.created, dir.modified, expires_at)
+        });
+        let entries = files.chain(dirs).map(|(path, value, created, modified, expires_at)| {
+            let (created, modified) = (created.get(), modified.get());
+            let entry = V2Entry { value, created, modified, expires_at };
+            (String::from_utf8_lossy(path).into_owned(), entry)
+        });
+        Listing { index: revision.get(), entries: entries.collect() }
     }
 }
 

@@ -75,10 +75,7 @@ impl Etcd {
 
     /// Applies a v2 command, as root.
     pub(super) fn apply_v2(&mut self, operation: Operation, now: u64) -> bool {
-        self.v2
-            .apply(&command(operation, now), times(now))
-            .result
-            .is_ok()
+        self.v2.apply(&command(operation, now), times(now)).result.is_ok()
     }
 
     /// Ends the leases and v2 TTLs that are due.
@@ -104,11 +101,7 @@ impl Etcd {
                 _ if self.v3.leases.contains_key(&id) => return None,
                 _ => 0,
             };
-            Some(pb::LeaseKeepAliveResponse {
-                header: None,
-                id,
-                ttl,
-            })
+            Some(pb::LeaseKeepAliveResponse { header: None, id, ttl })
         };
         ids.iter().map(renew).collect()
     }
@@ -119,39 +112,27 @@ impl Etcd {
             Request::Range(request) => Box::new(self.range(request)?),
             Request::Txn(request) => {
                 let txn = convert::unchecked_txn(request).expect("a valid transaction");
-                let reply = self
-                    .apply(Operation::Txn(Box::new(txn)), now)
-                    .map_err(error)?;
+                let reply = self.apply(Operation::Txn(Box::new(txn)), now).map_err(error)?;
                 let succeeded = matches!(reply, Reply::Txn(txn) if txn.succeeded);
                 let (header, responses) = (self.header(), Vec::new());
-                Box::new(pb::TxnResponse {
-                    header,
-                    succeeded,
-                    responses,
-                })
+                Box::new(pb::TxnResponse { header, succeeded, responses })
             }
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
-                self.apply(Operation::Compact { revision }, now)
-                    .map_err(error)?;
+                self.apply(Operation::Compact { revision }, now).map_err(error)?;
                 Box::new(pb::CompactionResponse::default())
             }
             Request::Grant(pb::LeaseGrantRequest { id, ttl: ttl_s }) => {
-                self.apply(Operation::LeaseGrant { id, ttl_s }, now)
-                    .map_err(error)?;
+                self.apply(Operation::LeaseGrant { id, ttl_s }, now).map_err(error)?;
                 Box::new(pb::LeaseGrantResponse::default())
             }
             Request::Revoke(pb::LeaseRevokeRequest { id }) => {
-                self.apply(Operation::LeaseRevoke { id }, now)
-                    .map_err(error)?;
+                self.apply(Operation::LeaseRevoke { id }, now).map_err(error)?;
                 Box::new(pb::LeaseRevokeResponse::default())
             }
             Request::Alarm(request) => Box::new(self.alarm(&request)),
             Request::MoveLeader(_) => {
                 // A new leader restarts all TTLs.
-                self.v3
-                    .leases
-                    .values_mut()
-                    .for_each(|lease| lease.renewed(now));
+                self.v3.leases.values_mut().for_each(|lease| lease.renewed(now));
                 Box::new(pb::MoveLeaderResponse::default())
             }
             request => return self.describe(&request, now),
@@ -162,31 +143,17 @@ impl Etcd {
     fn describe(&self, request: &Request, now: u64) -> Result<Response, RequestError> {
         Ok(match request {
             Request::TimeToLive(request) => {
-                let lease = self
-                    .v3
-                    .leases
-                    .get(&request.id)
-                    .filter(|lease| lease.ends > now);
+                let lease = self.v3.leases.get(&request.id).filter(|lease| lease.ends > now);
                 let granted_ttl = lease.map_or(0, |lease| lease.ttl_s);
-                Box::new(pb::LeaseTimeToLiveResponse {
-                    granted_ttl,
-                    ..Default::default()
-                })
+                Box::new(pb::LeaseTimeToLiveResponse { granted_ttl, ..Default::default() })
             }
             Request::Leases(_) => Box::new(pb::LeaseLeasesResponse {
                 header: None,
-                leases: self
-                    .v3
-                    .leases
-                    .keys()
-                    .map(|&id| pb::LeaseStatus { id })
-                    .collect(),
+                leases: self.v3.leases.keys().map(|&id| pb::LeaseStatus { id }).collect(),
             }),
             Request::HashKv(request) => Box::new(pb::HashKvResponse {
                 header: self.header(),
-                hash: self
-                    .history
-                    .hash(self.v3.compacted, self.readable(request.revision)?),
+                hash: self.history.hash(self.v3.compacted, self.readable(request.revision)?),
                 compact_revision: self.v3.compacted,
                 hash_revision: 0,
             }),
@@ -196,10 +163,7 @@ impl Etcd {
             }),
             Request::Members(_) => Box::new(pb::MemberListResponse {
                 header: None,
-                members: vec![pb::Member {
-                    id: 2,
-                    ..Default::default()
-                }],
+                members: vec![pb::Member { id: 2, ..Default::default() }],
             }),
             Request::Users(_) => Box::new(pb::AuthUserListResponse::default()),
             Request::Roles(_) => Box::new(pb::AuthRoleListResponse::default()),
@@ -249,10 +213,8 @@ impl Etcd {
         if request.action() != AlarmAction::Get {
             self.has_alarm = request.action() == AlarmAction::Activate;
         }
-        let alarm = pb::AlarmMember {
-            member_id: request.member_id,
-            alarm: pb::AlarmType::Corrupt.into(),
-        };
+        let alarm =
+            pb::AlarmMember { member_id: request.member_id, alarm: pb::AlarmType::Corrupt.into() };
         pb::AlarmResponse {
             header: None,
             alarms: self.has_alarm.then_some(alarm).into_iter().collect(),
@@ -272,10 +234,7 @@ impl Etcd {
         if method == Method::GET {
             let exists = self.v2_auth.contains(path);
             let is_found = exists || [V2_AUTH_ENABLE, "/v2/auth/users"].contains(&path);
-            return respond(
-                if is_found { 200 } else { 404 },
-                &json!({"enabled": exists}),
-            );
+            return respond(if is_found { 200 } else { 404 }, &json!({"enabled": exists}));
         }
         let has_changed = if method == Method::PUT {
             self.v2_auth.insert(path.to_owned())
@@ -289,32 +248,16 @@ impl Etcd {
 
     pub(super) fn listing(&self) -> Listing {
         let files = self.v2.files.iter().map(|(path, file)| {
-            (
-                path,
-                Some(file.value.clone()),
-                file.create,
-                file.modified,
-                file.due,
-            )
+            (path, Some(file.value.clone()), file.create, file.modified, file.due)
         });
         let dirs = self.v2.dirs.iter();
         let dirs = dirs.map(|(path, dir)| (path, None, dir.created, dir.modified, dir.due));
-        let entries = files
-            .chain(dirs)
-            .map(|(path, value, created, modified, due)| {
-                let expires_at = due.map(|due| due.at);
-                let entry = V2Entry {
-                    value,
-                    created,
-                    modified,
-                    expires_at,
-                };
-                (String::from_utf8_lossy(path).into_owned(), entry)
-            });
-        Listing {
-            index: self.v2.revision,
-            entries: entries.collect(),
-        }
+        let entries = files.chain(dirs).map(|(path, value, created, modified, due)| {
+            let expires_at = due.map(|due| due.at);
+            let entry = V2Entry { value, created, modified, expires_at };
+            (String::from_utf8_lossy(path).into_owned(), entry)
+        });
+        Listing { index: self.v2.revision, entries: entries.collect() }
     }
 }
 
@@ -322,10 +265,7 @@ impl Etcd {
 pub(super) fn command(operation: Operation, now: u64) -> Command {
     Command {
         store: StoreId::DEFAULT,
-        id: RequestId {
-            counter: 1,
-            ..RequestId::default()
-        },
+        id: RequestId { counter: 1, ..RequestId::default() },
         time: ClusterTime(now),
         wall: UnixMs(now),
         requester: Requester::Anonymous,
@@ -334,18 +274,11 @@ pub(super) fn command(operation: Operation, now: u64) -> Command {
 }
 
 fn times(now: u64) -> Times {
-    Times {
-        now,
-        ..Times::default()
-    }
+    Times { now, ..Times::default() }
 }
 
 pub(crate) fn permanent(reason: Reason) -> RequestError {
-    RequestError {
-        text: reason.name().to_owned(),
-        reason: Some(reason),
-        is_temporary: false,
-    }
+    RequestError { text: reason.name().to_owned(), reason: Some(reason), is_temporary: false }
 }
 
 /// The error that either cluster sends for a refusal.
@@ -372,10 +305,6 @@ pub(crate) fn error(refusal: Refusal) -> RequestError {
             reason: Reason::of_job(&refusal),
             text: refusal.to_string(),
         },
-        refusal => RequestError {
-            is_temporary: false,
-            reason: None,
-            text: refusal.to_string(),
-        },
+        refusal => RequestError { is_temporary: false, reason: None, text: refusal.to_string() },
     }
 }

@@ -23,18 +23,13 @@ impl History {
 
     /// Adds a version after the others of its revision.
     pub(super) fn append(&mut self, kv: KeyValue) {
-        let last = self
-            .0
-            .last()
-            .filter(|(last, _)| last.mod_revision == kv.mod_revision);
+        let last = self.0.last().filter(|(last, _)| last.mod_revision == kv.mod_revision);
         let sub = last.map_or(0, |(_, sub)| sub + 1);
         self.push(kv, sub);
     }
 
     fn up_to(&self, revision: i64) -> &[(KeyValue, u32)] {
-        &self.0[..self
-            .0
-            .partition_point(|(kv, _)| kv.mod_revision <= revision)]
+        &self.0[..self.0.partition_point(|(kv, _)| kv.mod_revision <= revision)]
     }
 
     /// The keys that existed at `revision`, in order.
@@ -57,10 +52,7 @@ impl History {
             kv.mod_revision > compacted - i64::from(keeps_deletes)
                 || live.iter().any(|live| std::ptr::eq(*live, kv))
         });
-        let write = |(kv, sub): &(KeyValue, u32)| Write {
-            kv: Some(kv.clone()),
-            sub: *sub,
-        };
+        let write = |(kv, sub): &(KeyValue, u32)| Write { kv: Some(kv.clone()), sub: *sub };
         versions.map(write).collect()
     }
 
@@ -73,10 +65,7 @@ impl History {
     pub(super) fn events(&self, revisions: RangeInclusive<i64>) -> Vec<Event> {
         let first = self.up_to(revisions.start() - 1).len();
         let versions = self.up_to(*revisions.end()).iter().skip(first);
-        let event = |(kv, _): &(KeyValue, u32)| Event {
-            kv: Some(kv.clone()),
-            ..Event::default()
-        };
+        let event = |(kv, _): &(KeyValue, u32)| Event { kv: Some(kv.clone()), ..Event::default() };
         versions.map(event).collect()
     }
 
@@ -89,13 +78,10 @@ impl History {
     ) -> Snapshot {
         let versions = self.retained(compacted, revision, keeps_deletes);
         let read = move || {
-            let chunks = versions
-                .chunks(chunk_versions)
-                .map(|writes| (writes.to_vec(), 0));
+            let chunks = versions.chunks(chunk_versions).map(|writes| (writes.to_vec(), 0));
             let chunks = chunks.chain([(Vec::new(), revision)]);
-            let chunks: Vec<_> = chunks
-                .map(|(writes, latest)| Ok(Chunk { writes, latest }))
-                .collect();
+            let chunks: Vec<_> =
+                chunks.map(|(writes, latest)| Ok(Chunk { writes, latest })).collect();
             futures_util::StreamExt::boxed_local(stream::iter(chunks))
         };
         Snapshot {

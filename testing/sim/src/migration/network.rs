@@ -193,11 +193,7 @@ impl Network {
 
     /// Draws whether a fault happens, one in `spacing` times the plan's.
     pub(super) fn has_fault(&mut self, spacing: u64) -> bool {
-        !self.is_calm
-            && self
-                .world
-                .rng
-                .one_in(spacing * self.world.plan.fault_spacing)
+        !self.is_calm && self.world.rng.one_in(spacing * self.world.plan.fault_spacing)
     }
 
     pub(super) fn send(&mut self, side: Side, call: Call) -> Delivery {
@@ -207,10 +203,7 @@ impl Network {
                 verify::checksum(&mut self.world);
             }
         }
-        if call
-            .batch_bytes()
-            .is_some_and(|bytes| !self.admit_batch(bytes))
-        {
+        if call.batch_bytes().is_some_and(|bytes| !self.admit_batch(bytes)) {
             self.world.tally.add(Fault::Overload, 1);
             self.world.log(format_args!("the queue is full"));
             self.world.command.has_overrun_queue = true;
@@ -248,13 +241,8 @@ impl Network {
 
     /// Whether the queue has room for a batch. Checks the window of its sender (WINDOW-1).
     fn admit_batch(&mut self, bytes: usize) -> bool {
-        let awaited = self
-            .in_flight
-            .iter()
-            .filter(|request| Rc::strong_count(&request.slot) > 1);
-        let queued: usize = awaited
-            .filter_map(|request| request.call.batch_bytes())
-            .sum();
+        let awaited = self.in_flight.iter().filter(|request| Rc::strong_count(&request.slot) > 1);
+        let queued: usize = awaited.filter_map(|request| request.call.batch_bytes()).sum();
         let (max_bytes, world) = (self.world.plan.limits.in_flight_bytes, &mut self.world);
         if world.command.has_shrunk_window && queued > 0 {
             let window = max_bytes / 2 + world.command.sent_bytes / 8;
@@ -310,10 +298,7 @@ impl Network {
             let message = &self.in_flight[index];
             if message.is_unfenced || matches!(message.call, Call::Grpc(Request::End(_))) {
                 let precedes = |other: &Message| other.is_unfenced && other.side == message.side;
-                index = self.in_flight[..index]
-                    .iter()
-                    .position(precedes)
-                    .unwrap_or(index);
+                index = self.in_flight[..index].iter().position(precedes).unwrap_or(index);
             }
             let message = self.in_flight.remove(index);
             execute(&mut self.world, message);
@@ -332,20 +317,13 @@ impl Network {
     }
 }
 
-fn execute(
-    world: &mut World,
-    Message {
-        side, call, slot, ..
-    }: Message,
-) {
+fn execute(world: &mut World, Message { side, call, slot, .. }: Message) {
     let is_late = Rc::strong_count(&slot) == 1;
     let late_end = is_late && matches!(call, Call::Grpc(Request::End(_)));
     match &call {
-        Call::Http(http) => world.log(format_args!(
-            "{side:?} gets {} {}",
-            http.method(),
-            http.uri()
-        )),
+        Call::Http(http) => {
+            world.log(format_args!("{side:?} gets {} {}", http.method(), http.uri()))
+        }
         call => world.log(format_args!("{side:?} gets {call:?}, late: {is_late}")),
     }
     let before = Before::of(world);

@@ -62,11 +62,7 @@ impl Plan {
                 txn_ops: *rng.pick(&[2, 3, 32]),
                 sample: 4,
             },
-            queue_bytes: if has_short_queue {
-                *rng.pick(&[100, 250, 1_500])
-            } else {
-                usize::MAX
-            },
+            queue_bytes: if has_short_queue { *rng.pick(&[100, 250, 1_500]) } else { usize::MAX },
             chunk_versions: *rng.pick(&[1, 7, 1_000]),
             watch_revisions: *rng.pick(&[1, 4, 1_000]),
             commands: 5 + rng.below(8),

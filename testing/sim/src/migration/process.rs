@@ -56,9 +56,7 @@ impl Process {
         if self.host.0.borrow().is_killed {
             return None;
         }
-        std::mem::take(&mut self.host.0.borrow_mut().wakers)
-            .into_iter()
-            .for_each(Waker::wake);
+        std::mem::take(&mut self.host.0.borrow_mut().wakers).into_iter().for_each(Waker::wake);
         let waker = Waker::from(self.is_woken.clone());
         loop {
             self.is_woken.0.store(false, Relaxed);
@@ -133,11 +131,7 @@ impl Host for SimHost {
 
     fn connect(&self, side: Side) -> LocalBoxFuture<'_, Result<Box<dyn Cluster>, String>> {
         let (host, endpoints) = (self.clone(), [format!("{side:?}")]);
-        let connection: Box<dyn Cluster> = Box::new(Connection {
-            host,
-            side,
-            endpoints,
-        });
+        let connection: Box<dyn Cluster> = Box::new(Connection { host, side, endpoints });
         Box::pin(std::future::ready(Ok(connection)))
     }
 }
@@ -168,11 +162,7 @@ impl Connection {
                 break;
             }
         }
-        Err(RequestError {
-            text: "no response".to_owned(),
-            reason: None,
-            is_temporary: true,
-        })
+        Err(RequestError { text: "no response".to_owned(), reason: None, is_temporary: true })
     }
 
     async fn call_for<T: 'static>(&self, call: Call) -> Result<T, RequestError> {
@@ -195,11 +185,7 @@ impl Cluster for Connection {
         _: &'a str,
         request: http::Request<String>,
     ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
-        Box::pin(async {
-            self.call_for(Call::Http(request))
-                .await
-                .map_err(|error| error.text)
-        })
+        Box::pin(async { self.call_for(Call::Http(request)).await.map_err(|error| error.text) })
     }
 
     fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
@@ -228,11 +214,7 @@ impl Cluster for Connection {
         &'a self,
         ids: &'a [i64],
     ) -> LocalBoxFuture<'a, Option<Vec<LeaseKeepAliveResponse>>> {
-        Box::pin(async move {
-            self.call_for(Call::Renew(ids.to_vec()))
-                .await
-                .unwrap_or(None)
-        })
+        Box::pin(async move { self.call_for(Call::Renew(ids.to_vec())).await.unwrap_or(None) })
     }
 
     fn disconnect(&self) {}
@@ -276,10 +258,7 @@ impl SimWatch {
     }
 
     fn draw_arrival(&mut self, network: &mut Network) -> u64 {
-        let mut delay_ms = network
-            .world
-            .draw_ms(&[1, network.world.plan.max_latency_ms])
-            - 1;
+        let mut delay_ms = network.world.draw_ms(&[1, network.world.plan.max_latency_ms]) - 1;
         if network.has_fault(12) {
             // The connection breaks. etcd 3.3 then resumes at the first revision.
             delay_ms += network.world.draw_ms(&[1_000, 8_000]);
@@ -288,9 +267,7 @@ impl SimWatch {
                 self.next_revision = self.start_revision;
             }
         }
-        network
-            .reachable_at(self.side)
-            .max(network.world.now + delay_ms)
+        network.reachable_at(self.side).max(network.world.now + delay_ms)
     }
 
     fn respond(&mut self, network: &mut Network) -> WatchResponse {
@@ -317,15 +294,8 @@ impl SimWatch {
             world.tally.add(Fault::Corruption, 1);
         }
         (self.next_revision, self.wants_progress) = (last + 1, false);
-        let header = Some(ResponseHeader {
-            revision: last,
-            ..Default::default()
-        });
-        WatchResponse {
-            header,
-            events,
-            ..Default::default()
-        }
+        let header = Some(ResponseHeader { revision: last, ..Default::default() });
+        WatchResponse { header, events, ..Default::default() }
     }
 }
 

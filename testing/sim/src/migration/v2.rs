@@ -26,23 +26,14 @@ pub(super) struct Listing {
 impl Listing {
     /// The paths and values of the nodes without a TTL.
     pub(super) fn permanent(&self) -> BTreeMap<&str, Option<&Bytes>> {
-        let entries = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.expires_at.is_none());
-        entries
-            .map(|(path, entry)| (&**path, entry.value.as_ref()))
-            .collect()
+        let entries = self.entries.iter().filter(|(_, entry)| entry.expires_at.is_none());
+        entries.map(|(path, entry)| (&**path, entry.value.as_ref())).collect()
     }
 
     /// Answers a GET below `/v2/keys`.
     pub(super) fn get(&self, uri: &http::Uri, now: u64) -> http::Response<Bytes> {
-        let path = uri.path()["/v2/keys".len()..]
-            .trim_end_matches('/')
-            .replace("%5F", "_");
-        let is_recursive = uri
-            .query()
-            .is_some_and(|query| query.contains("recursive=true"));
+        let path = uri.path()["/v2/keys".len()..].trim_end_matches('/').replace("%5F", "_");
+        let is_recursive = uri.query().is_some_and(|query| query.contains("recursive=true"));
         let mut response = if path.is_empty() || self.entries.contains_key(&path) {
             let depth = if is_recursive { usize::MAX } else { 1 };
             respond(200, &json!({"node": self.render(&path, depth, now)}))
@@ -50,12 +41,8 @@ impl Listing {
             respond(404, &json!({"errorCode": 100}))
         };
         let cluster_id = format!("{CLUSTER_ID:x}").parse().expect("ASCII");
-        response
-            .headers_mut()
-            .insert("x-etcd-cluster-id", cluster_id);
-        response
-            .headers_mut()
-            .insert("x-etcd-index", self.index.into());
+        response.headers_mut().insert("x-etcd-cluster-id", cluster_id);
+        response.headers_mut().insert("x-etcd-index", self.index.into());
         response
     }
 
@@ -78,9 +65,7 @@ impl Listing {
             depth > 0 && parent == path && !name.starts_with('_')
         };
         let children = self.entries.keys().filter(is_listed);
-        let children: Vec<_> = children
-            .map(|child| self.render(child, depth - 1, now))
-            .collect();
+        let children: Vec<_> = children.map(|child| self.render(child, depth - 1, now)).collect();
         if !children.is_empty() {
             node["nodes"] = children.into();
         }
@@ -90,7 +75,5 @@ impl Listing {
 
 pub(super) fn respond(status: u16, operation: &Value) -> http::Response<Bytes> {
     let response = http::Response::builder().status(status);
-    response
-        .body(operation.to_string().into())
-        .expect("a valid status")
+    response.body(operation.to_string().into()).expect("a valid status")
 }

@@ -10,10 +10,7 @@ pub(super) const RATE: u64 = 6_000;
 pub(super) fn checksum(world: &mut World) {
     let command = &mut world.command;
     let allowed_bytes = (world.now - command.started_at) * (RATE / 3) / 1_000;
-    assert!(
-        command.hashed_bytes <= allowed_bytes,
-        "the checksums exceed the rate"
-    );
+    assert!(command.hashed_bytes <= allowed_bytes, "the checksums exceed the rate");
     command.hashed_bytes += DATABASE_BYTES;
 }
 
@@ -43,13 +40,6 @@ pub(super) fn last_report(world: &mut World, has_succeeded: bool) {
             "VERIFY-3: {kv:?} is not in {report}"
         );
     }
-    assert!(
-        has_succeeded || world.is_copy_corrupt,
-        "an equal copy is not verified: {report}"
-    );
-    world.count(if has_succeeded {
-        "verified copy"
-    } else {
-        "rejected copy"
-    });
+    assert!(has_succeeded || world.is_copy_corrupt, "an equal copy is not verified: {report}");
+    world.count(if has_succeeded { "verified copy" } else { "rejected copy" });
 }

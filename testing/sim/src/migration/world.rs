@@ -130,16 +130,8 @@ impl World {
     /// The history of a cluster, its last compaction, and its revision.
     pub(super) fn history(&self, side: Side) -> (&History, i64, i64) {
         match side {
-            Side::Source => (
-                &self.etcd.history,
-                self.etcd.v3.compacted,
-                self.etcd.revision(),
-            ),
-            Side::Target => (
-                &self.new.history,
-                self.new.store().compacted(),
-                self.new.revision(),
-            ),
+            Side::Source => (&self.etcd.history, self.etcd.v3.compacted, self.etcd.revision()),
+            Side::Target => (&self.new.history, self.new.store().compacted(), self.new.revision()),
         }
     }
 

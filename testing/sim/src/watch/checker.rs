@@ -89,10 +89,7 @@ impl Checker {
     pub(super) fn check_idle(&mut self, state: &State) {
         for (id, watcher) in &mut self.watchers {
             let missed = watcher.first_missed(&state.model, state.revision());
-            assert_eq!(
-                missed, None,
-                "P4, WATCH-3, HUBS-1: watcher {id} is not woken"
-            );
+            assert_eq!(missed, None, "P4, WATCH-3, HUBS-1: watcher {id} is not woken");
             let may_read = watcher.may_read(state);
             assert!(may_read, "WATCH-1: watcher {id} outlives its permission");
             watcher.is_live = true;
@@ -109,19 +106,11 @@ impl Checker {
     pub(super) fn check_progress_was_reported(&self, state: &State) {
         for (id, watcher) in &self.watchers {
             let is_due = watcher.options.progress_notify && watcher.has_started(state);
-            assert_eq!(
-                watcher.notifications,
-                u64::from(is_due),
-                "progress of watcher {id}"
-            );
+            assert_eq!(watcher.notifications, u64::from(is_due), "progress of watcher {id}");
         }
         let mut watchers = self.watchers.values();
         let is_due = watchers.len() > 0 && watchers.all(|watcher| watcher.has_started(state));
-        assert_eq!(
-            self.progress,
-            (1, u64::from(is_due)),
-            "the progress request"
-        );
+        assert_eq!(self.progress, (1, u64::from(is_due)), "the progress request");
     }
 }
 
@@ -151,20 +140,13 @@ impl Expectation {
     }
 
     fn may_read(&self, state: &State) -> bool {
-        state
-            .model
-            .may_read(&state.requester(), &self.options.range)
+        state.model.may_read(&state.requester(), &self.options.range)
     }
 }
 
 impl<'a> Connection<'a> {
     pub(super) fn new(checker: &'a mut Checker, state: &'a State) -> Self {
-        Self {
-            checker,
-            state,
-            stats: state.stats,
-            trace: Vec::new(),
-        }
+        Self { checker, state, stats: state.stats, trace: Vec::new() }
     }
 
     /// Ends the step. Returns the run's statistics, and lines for its trace.
@@ -220,10 +202,7 @@ impl<'a> Connection<'a> {
     fn events(&mut self, id: i64, header: u64, events: &[Event], is_fragment: bool) {
         let (state, model) = (self.state, &self.state.model);
         let watcher = self.watcher(id);
-        assert!(
-            watcher.may_read(state),
-            "WATCH-1: watcher {id} may not read"
-        );
+        assert!(watcher.may_read(state), "WATCH-1: watcher {id} may not read");
         let mut revisions = Vec::new();
         for event in events {
             let index = watcher.next_change(model);
@@ -237,16 +216,10 @@ impl<'a> Connection<'a> {
         }
         let last = *revisions.last().expect("a response has an event");
         assert!((last..=state.revision()).contains(&header), "the header");
-        assert!(
-            !watcher.is_live || revisions[0] == header,
-            "a live response has one revision"
-        );
+        assert!(!watcher.is_live || revisions[0] == header, "a live response has one revision");
         if !is_fragment {
             let missed = watcher.first_missed(model, header);
-            assert_eq!(
-                missed, None,
-                "P4, WATCHER-2: watcher {id} got the header {header}"
-            );
+            assert_eq!(missed, None, "P4, WATCHER-2: watcher {id} got the header {header}");
             let is_partial = !watcher.is_live && header < state.revision();
             self.stats.partial_replays += u64::from(is_partial);
         }
@@ -289,10 +262,7 @@ impl<'a> Connection<'a> {
         {
             assert!(watcher.has_started(self.state), "progress before the start");
             let missed = watcher.first_missed(&self.state.model, header);
-            assert_eq!(
-                missed, None,
-                "P4, WATCH-2: watcher {id} got progress {header}"
-            );
+            assert_eq!(missed, None, "P4, WATCH-2: watcher {id} got progress {header}");
         }
         self.stats.progress += 1;
     }
@@ -304,10 +274,7 @@ impl<'a> Connection<'a> {
             Some(end) => next <= end.get() && revision == end.to_wire(),
             None => next < store.oldest().get() && revision == store.compacted(),
         };
-        assert!(
-            is_right,
-            "P4: watcher {id} at {next} is compacted at {revision}"
-        );
+        assert!(is_right, "P4: watcher {id} at {next} is compacted at {revision}");
         self.stats.compacted += 1;
     }
 }
@@ -351,19 +318,13 @@ impl Output for Connection<'_> {
             fragment.is_none_or(|fragment| fragment == (id, header)),
             "fragments are interrupted"
         );
-        if !matches!(
-            response.content,
-            Content::Events { .. } | Content::Compacted(_)
-        ) {
+        if !matches!(response.content, Content::Events { .. } | Content::Compacted(_)) {
             assert_eq!(header, self.state.revision(), "the header of {response:?}");
         }
         match response.content {
             Content::Created => self.created(Ok(id)),
             Content::Refused(error) => self.created(Err(error)),
-            Content::Events {
-                events,
-                is_fragment,
-            } => self.events(id, header, events, is_fragment),
+            Content::Events { events, is_fragment } => self.events(id, header, events, is_fragment),
             Content::Progress => self.progress(id, header),
             Content::Canceled => {
                 self.remove(id);
@@ -371,10 +332,7 @@ impl Output for Connection<'_> {
                 assert!(matches!(request, Some(Request::Cancel(canceled_id)) if canceled_id == id));
             }
             Content::Denied => {
-                assert!(
-                    !self.remove(id).may_read(self.state),
-                    "watcher {id} may read"
-                );
+                assert!(!self.remove(id).may_read(self.state), "watcher {id} may read");
                 self.stats.denied += 1;
             }
             Content::Compacted(revision) => self.compacted(id, revision),
@@ -396,10 +354,7 @@ fn expect(options: Create, state: &State) -> Expectation {
     Expectation {
         options,
         first,
-        cursor: state
-            .model
-            .file_log
-            .partition_point(|change| change.0 < first),
+        cursor: state.model.file_log.partition_point(|change| change.0 < first),
         complete_to: first - 1,
         is_live: first > state.revision(),
         notifications: 0,

@@ -197,16 +197,11 @@ impl KeyClient {
 
     fn step(&mut self, state: &mut State) {
         let is_scarce = state.plan.has_scarce_room && state.rng.one_in(4);
-        self.checker.room_bytes = if is_scarce && self.has_faults {
-            state.rng.below(200) as usize
-        } else {
-            usize::MAX
-        };
+        self.checker.room_bytes =
+            if is_scarce && self.has_faults { state.rng.below(200) as usize } else { usize::MAX };
         let mut connection = Connection::new(&mut self.checker, state);
         let (store, values) = (state.store(), state.values(&self.loaded));
-        let stepped = self
-            .stream
-            .step(store, &values, &self.waker, &mut connection);
+        let stepped = self.stream.step(store, &values, &self.waker, &mut connection);
         let (stats, lines) = connection.finish(self.stream.accepts_request());
         state.stats = stats;
         for line in lines {

@@ -28,11 +28,7 @@ impl WatchPlan {
     pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
         let (is_mirror, has_bursts) = (rng.one_in(5), rng.one_in(24));
         Self {
-            steps: if has_bursts {
-                300
-            } else {
-                300 + rng.below(900)
-            },
+            steps: if has_bursts { 300 } else { 300 + rng.below(900) },
             limits: Limits {
                 chunk_bytes: *rng.pick(&[1, 60, 300, 2_000, Limits::CHUNK_BYTES]),
                 changes: *rng.pick(&[1, 3, 20, 200, 4_096]),
@@ -40,11 +36,7 @@ impl WatchPlan {
                 fragment_bytes: *rng.pick(&[1, 80, 400]),
             },
             task_steps: *rng.pick(&[1, 2, 6, 20]),
-            compacts_every: if has_bursts {
-                1_000
-            } else {
-                *rng.pick(&[1, 4, 30])
-            },
+            compacts_every: if has_bursts { 1_000 } else { *rng.pick(&[1, 4, 30]) },
             has_bursts,
             has_users: !is_mirror && rng.one_in(2),
             is_mirror,

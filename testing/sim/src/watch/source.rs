@@ -31,9 +31,7 @@ pub(super) fn first_batch(state: &mut State) -> Vec<Committed> {
     }
     changes.extend(GRANTS.map(grant));
     let operations = changes.into_iter().map(Operation::Auth);
-    operations
-        .map(|operation| commit(state, &operation))
-        .collect()
+    operations.map(|operation| commit(state, &operation)).collect()
 }
 
 pub(super) fn next_batch(state: &mut State) -> Vec<Committed> {
@@ -71,10 +69,7 @@ fn draw_command(state: &mut State) -> Operation {
     if !plan.is_mirror && rng.one_in(30) {
         return Operation::Expire;
     }
-    let sizes = Plan {
-        longest_value: 300,
-        ..Plan::default()
-    };
+    let sizes = Plan { longest_value: 300, ..Plan::default() };
     loop {
         match workload::request(rng, &state.model, &sizes) {
             // An alarm would refuse most writes.
@@ -117,11 +112,7 @@ fn execute(state: &mut State, operation: &Operation) -> Bytes {
 
 fn encode(state: &mut State, operation: &Operation) -> Bytes {
     state.note(format_args!("commits {operation:?}"));
-    let id = RequestId {
-        member: 1,
-        incarnation: 1,
-        counter: 1 + state.commands,
-    };
+    let id = RequestId { member: 1, incarnation: 1, counter: 1 + state.commands };
     let now_ms = state.commands * COMMAND_MS;
     Proposal::requested_by(&Requester::Member, id, UnixMs(now_ms), operation)
         .stamp(ClusterTime(now_ms))
@@ -133,11 +124,7 @@ fn append_mirror(state: &mut State, change: mirror::Change) -> Committed {
 }
 
 fn begin_copy(state: &mut State, complete_at: Revision) -> Committed {
-    let begin = mirror::Change::Begin {
-        source: 1,
-        complete_at,
-        attempt: 1,
-    };
+    let begin = mirror::Change::Begin { source: 1, complete_at, attempt: 1 };
     append_mirror(state, begin)
 }
 
@@ -173,11 +160,7 @@ fn retained_writes(source: &Model, mirror: &Store, last: u64) -> Vec<mirror::Wri
         let (revision, key, file) = &log[index];
         // Of the compacted changes, only the last of each key is left. A key that was created and
         // deleted in between leaves no trace.
-        let is_overwritten = || {
-            log[index + 1..compacted]
-                .iter()
-                .any(|change| change.1 == *key)
-        };
+        let is_overwritten = || log[index + 1..compacted].iter().any(|change| change.1 == *key);
         let is_untraceable = file.is_none() && mirror.version_at(key, after).is_none();
         if *revision < source.oldest() && (is_overwritten() || is_untraceable) {
             continue;

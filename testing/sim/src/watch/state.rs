@@ -89,10 +89,7 @@ impl State {
 
     /// The user of a client that logs in now.
     pub(super) fn requester(&self) -> Requester {
-        Requester::User {
-            name: USER.into(),
-            revision: self.store().auth().revision(),
-        }
+        Requester::User { name: USER.into(), revision: self.store().auth().revision() }
     }
 
     /// A revision to watch from, on either side of the oldest and the latest one; 0 for the next.
@@ -134,14 +131,8 @@ impl State {
         max_keys: usize,
     ) -> Result<Applied, Halt> {
         self.state_machine.purge(1 + self.rng.below(30) as usize);
-        let values = LogValues {
-            log: &self.log,
-            cold_segments: 0,
-            loaded: &BTreeSet::new(),
-        };
-        let applied = self
-            .state_machine
-            .apply_slice(batch, &values, max_keys, Recipients::All)?;
+        let values = LogValues { log: &self.log, cold_segments: 0, loaded: &BTreeSet::new() };
+        let applied = self.state_machine.apply_slice(batch, &values, max_keys, Recipients::All)?;
         if self.plan.is_mirror {
             let mut outcomes = applied.outcomes.iter();
             let refused = outcomes.find(|(_, outcome)| outcome.result.is_err());
@@ -172,11 +163,7 @@ impl State {
     }
 
     pub(super) fn values<'a>(&'a self, loaded: &'a Loaded) -> LogValues<'a> {
-        LogValues {
-            log: &self.log,
-            cold_segments: self.cold_segments,
-            loaded: &loaded.0,
-        }
+        LogValues { log: &self.log, cold_segments: self.cold_segments, loaded: &loaded.0 }
     }
 }
 

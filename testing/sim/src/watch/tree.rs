@@ -48,20 +48,12 @@ impl TreeClient {
     pub(super) fn connect(state: &mut State) -> Option<Self> {
         let modes = [TreeMode::Once, TreeMode::Stream, TreeMode::Resumable];
         let (mode, wait_index) = (*state.rng.pick(&modes), state.draw_start());
-        let first = if wait_index == 0 {
-            state.revision() + 1
-        } else {
-            wait_index
-        };
+        let first = if wait_index == 0 { state.revision() + 1 } else { wait_index };
         let is_resumable = mode == TreeMode::Resumable;
         let rules = Watch {
             path: Path::parse((*state.rng.pick(&PATHS)).into()).expect("a clean path"),
             recursive: !state.rng.one_in(3),
-            accepted: Revision::new(if is_resumable {
-                first - 1
-            } else {
-                state.revision()
-            }),
+            accepted: Revision::new(if is_resumable { first - 1 } else { state.revision() }),
         };
         let request = TreeRequest {
             path: rules.path.clone(),
@@ -73,17 +65,8 @@ impl TreeClient {
         };
         state.note(format_args!("{request:?}"));
         may_read(&rules, state).then_some(())?;
-        let watch = TreeWatch::new(
-            state.hubs.clone(),
-            state.plan.limits,
-            state.store(),
-            request,
-        );
-        assert_eq!(
-            watch.is_ok(),
-            first > state.store().oldest().get(),
-            "index {first}"
-        );
+        let watch = TreeWatch::new(state.hubs.clone(), state.plan.limits, state.store(), request);
+        assert_eq!(watch.is_ok(), first > state.store().oldest().get(), "index {first}");
         Some(Self {
             watch: watch.ok()?,
             mode,
@@ -184,10 +167,7 @@ impl TreeClient {
             return;
         }
         let (events, limit) = (operation.events, state.plan.limits.chunk_bytes);
-        assert!(
-            events.len() <= limit.div_ceil(EVENT_BYTES),
-            "P8: a long chunk"
-        );
+        assert!(events.len() <= limit.div_ceil(EVENT_BYTES), "P8: a long chunk");
         for (event, siblings) in &events {
             state.note(format_args!("sends {event:?}"));
             self.check_event(event, *siblings, state);
@@ -195,10 +175,7 @@ impl TreeClient {
         // A client of server-sent events resumes after this index.
         let sent_up_to = self.watch.sent_up_to().get();
         let missed = self.first_missed(&state.model, sent_up_to);
-        assert_eq!(
-            missed, None,
-            "P4, TREEWATCH-2: a v2 watch is at {sent_up_to}"
-        );
+        assert_eq!(missed, None, "P4, TREEWATCH-2: a v2 watch is at {sent_up_to}");
         self.check_end(events.len(), state);
         state.stats.tree_events += events.len() as u64;
         self.silent_steps.take_if(|_| !events.is_empty());
@@ -237,11 +214,7 @@ impl TreeClient {
             Some(TreeEnd::Denied) => !may_read(&self.rules, state),
             Some(TreeEnd::Stopping) => false,
         };
-        assert!(
-            is_right,
-            "P4: a v2 watch at {} ends: {end:?}",
-            self.complete_to
-        );
+        assert!(is_right, "P4: a v2 watch at {} ends: {end:?}", self.complete_to);
         state.stats.tree_compacted += u64::from(end == Some(TreeEnd::Compacted));
         state.stats.tree_denied += u64::from(end == Some(TreeEnd::Denied));
     }

@@ -6,14 +6,7 @@ use quorate_store::tree;
 use crate::rng::Rng;
 
 const SIGNED: [i64; 6] = [i64::MIN, i64::MIN + 1, -1, 1 << 32, i64::MAX - 1, i64::MAX];
-const UNSIGNED: [u64; 6] = [
-    0,
-    9_000_000_000,
-    u64::MAX / 1_000,
-    i64::MAX as u64,
-    1 << 63,
-    u64::MAX,
-];
+const UNSIGNED: [u64; 6] = [0, 9_000_000_000, u64::MAX / 1_000, i64::MAX as u64, 1 << 63, u64::MAX];
 /// A grant with a higher TTL is refused before it becomes a command.
 const LEASE_TTLS_S: [i64; 5] = [i64::MIN, -1, 0, 1 << 32, 9_000_000_000];
 

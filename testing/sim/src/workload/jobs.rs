@@ -43,16 +43,10 @@ pub(crate) fn job_command(rng: &mut Rng, model: &Model) -> (Requester, StoreId, 
         return (Requester::Job(sender), job.store, operation);
     }
     let revision = Revision::new(store.revision + u64::from(rng.one_in(12)));
-    let commit = Action::Commit {
-        revision,
-        bump_revision: *rng.pick(&[0, 0, 10, 5_000]),
-    };
+    let commit = Action::Commit { revision, bump_revision: *rng.pick(&[0, 0, 10, 5_000]) };
     let prepare = Action::Prepare {
         revision,
-        tenant: Box::new(Tenant {
-            is_suspended: rng.one_in(4),
-            ..job.plan.tenant.clone()
-        }),
+        tenant: Box::new(Tenant { is_suspended: rng.one_in(4), ..job.plan.tenant.clone() }),
     };
     let renew = Action::Renew(Progress {
         activity: "copying keys".to_owned(),
@@ -64,17 +58,7 @@ pub(crate) fn job_command(rng: &mut Rng, model: &Model) -> (Requester, StoreId, 
         _ if is_any => {
             let start = Action::Start(Box::new(job.plan.clone()));
             let (expire, acknowledge) = (Action::Expire, Action::Acknowledge);
-            vec![
-                start,
-                renew,
-                prepare,
-                commit,
-                cancel,
-                expire,
-                serve,
-                abort,
-                acknowledge,
-            ]
+            vec![start, renew, prepare, commit, cancel, expire, serve, abort, acknowledge]
         }
         Step::Copying if job.plan.kind == Kind::MoveIn => vec![prepare],
         Step::Copying => vec![commit.clone(), commit, renew],
@@ -112,19 +96,12 @@ fn plan(rng: &mut Rng, model: &Model) -> Plan {
         tenant.instance = 0;
     }
     let command = format!("{kind:?}");
-    Plan {
-        kind,
-        tenant,
-        command,
-    }
+    Plan { kind, tenant, command }
 }
 
 /// The next part of a copy into `store`.
 fn copy(rng: &mut Rng, store: &Model) -> mirror::Change {
-    let lease = (
-        1 + rng.below(3).cast_signed(),
-        1 + rng.below(6).cast_signed(),
-    );
+    let lease = (1 + rng.below(3).cast_signed(), 1 + rng.below(6).cast_signed());
     if store.mirror.is_none() || rng.one_in(10) {
         return mirror::Change::Begin {
             source: 1,
@@ -145,13 +122,7 @@ fn copy(rng: &mut Rng, store: &Model) -> mirror::Change {
             version: old.map_or(1, |old| old.version + 1),
             lease: if sub == 1 { lease.0 } else { 0 },
             // The first value stays in the index, and the others in the log.
-            value: Blob::new(
-                revision
-                    .get()
-                    .to_le_bytes()
-                    .repeat(1 + 20 * sub as usize)
-                    .into(),
-            ),
+            value: Blob::new(revision.get().to_le_bytes().repeat(1 + 20 * sub as usize).into()),
         }
     };
     let keys = KEYS.into_iter().take(1 + rng.below(3) as usize);

@@ -49,12 +49,7 @@ pub(crate) fn tenant_settings(
     is_suspended: Option<bool>,
     limits: &[(Limit, u64)],
 ) -> Change {
-    Change::Set {
-        id,
-        is_open: None,
-        is_suspended,
-        limits: limits.to_vec(),
-    }
+    Change::Set { id, is_open: None, is_suspended, limits: limits.to_vec() }
 }
 
 /// Sets some limits to a low value, and removes some.

@@ -73,10 +73,7 @@ impl World {
         let now = self.node.now(self.now_ms);
         let member = self.node.member.as_mut().expect("a member that is asked");
         let renewal = member.renew(now, StoreId::DEFAULT, lease);
-        self.trace.note(format_args!(
-            "{}: renewed {lease}: {renewal:?}",
-            self.now_ms
-        ));
+        self.trace.note(format_args!("{}: renewed {lease}: {renewal:?}", self.now_ms));
         match renewal {
             Renewal::Done { .. } => self.oracle.renewed(lease, self.now_ms),
             Renewal::ByLog => self.propose(&Operation::LeaseRenew { id: lease }),

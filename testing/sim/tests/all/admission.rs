@@ -8,10 +8,7 @@ fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: 
     let runs = (0..seeds).map(|seed| run(seed, Trace::Silent));
     let reached: BTreeSet<_> = runs.flat_map(|stats| stats.decisions.into_keys()).collect();
     for decision in decisions {
-        assert!(
-            reached.contains(decision),
-            "no member {decision}: {reached:?}"
-        );
+        assert!(reached.contains(decision), "no member {decision}: {reached:?}");
     }
 }
 

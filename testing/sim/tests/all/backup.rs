@@ -28,9 +28,7 @@ fn every_promised_moment_is_restored_despite_faults() {
     check("contested claims", |run| run.contested_claims);
     check("a clone", |run| run.survived_clones);
     check("a replaced key", |run| run.key_reports);
-    check("a cluster that has lost writes", |run| {
-        run.refused_rollbacks
-    });
+    check("a cluster that has lost writes", |run| run.refused_rollbacks);
 }
 
 /// BACKUP-8, BACKUP-9, BACKUP-12

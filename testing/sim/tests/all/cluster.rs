@@ -120,20 +120,14 @@ fn a_stopping_leader_hands_over_although_a_follower_does_not_respond() {
 #[test]
 fn members_with_a_wrong_state_are_detected_and_repaired() {
     let diverged = count(missed_put, |stats| stats.diverged);
-    assert!(
-        diverged > threshold(40),
-        "only {diverged} wrong states were detected"
-    );
+    assert!(diverged > threshold(40), "only {diverged} wrong states were detected");
 }
 
 // MEMBER-3.
 #[test]
 fn corrupt_values_and_log_records_are_replaced() {
     let quarantined = count(corrupt_disks, |stats| stats.quarantined);
-    assert!(
-        quarantined > threshold(3),
-        "only {quarantined} members were quarantined"
-    );
+    assert!(quarantined > threshold(3), "only {quarantined} members were quarantined");
 }
 
 // REPAIR-2.
@@ -141,10 +135,7 @@ fn corrupt_values_and_log_records_are_replaced() {
 fn a_log_that_is_corrupt_before_uncommitted_entries_is_replaced_without_writes() {
     let run = |seed| corrupt_leader(ClusterPlan::draw(seed), Trace::Silent).1;
     let quarantined: u64 = seeds(8).map(|seed| run(seed).quarantined).sum();
-    assert!(
-        quarantined > threshold(2),
-        "only {quarantined} members were quarantined"
-    );
+    assert!(quarantined > threshold(2), "only {quarantined} members were quarantined");
 }
 
 // REPAIR-1.
@@ -171,14 +162,8 @@ fn a_lock_has_one_holder_and_fences_former_holders() {
         written += stats.written_locked;
         refused += stats.refused_unlocked;
     }
-    assert!(
-        acquired > threshold(50),
-        "the lock was acquired {acquired} times"
-    );
-    assert!(
-        written > threshold(50),
-        "lock holders wrote {written} times"
-    );
+    assert!(acquired > threshold(50), "the lock was acquired {acquired} times");
+    assert!(written > threshold(50), "lock holders wrote {written} times");
     assert!(refused > threshold(10), "{refused} writes were too late");
 }
 
@@ -204,12 +189,7 @@ fn states_sent(recent_bytes: usize) -> u64 {
         (plan.faults_ms, plan.clients) = (20_000, 1);
         plan.sizes.recent_bytes = recent_bytes;
         // These make members lag far, whatever is kept for them.
-        plan.without = vec![
-            Fault::Partition,
-            Fault::Pause,
-            Fault::Stall,
-            Fault::Disconnect,
-        ];
+        plan.without = vec![Fault::Partition, Fault::Pause, Fault::Stall, Fault::Disconnect];
         run(plan).installed
     };
     (0..40).map(run).sum()
@@ -218,10 +198,7 @@ fn states_sent(recent_bytes: usize) -> u64 {
 #[test]
 fn restarted_members_can_send_entries_to_members_that_lag_a_little() {
     let (with, without) = (states_sent(64 << 10), states_sent(0));
-    assert!(
-        3 * with < 2 * without,
-        "states sent: {with}, else {without}"
-    );
+    assert!(3 * with < 2 * without, "states sent: {with}, else {without}");
 }
 
 #[test]

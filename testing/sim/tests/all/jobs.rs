@@ -28,12 +28,8 @@ fn a_job_rolls_back_or_finishes_after_a_kill_at_each_step() {
 /// `cargo test --test seeds` runs all of these cases.
 #[test]
 fn jobs_survive_pauses_rivals_cancellations_and_crashes() {
-    let expected = [
-        "Restore was cancelled",
-        "MoveIn was cancelled",
-        "MoveOut was cancelled",
-        "abort",
-    ];
+    let expected =
+        ["Restore was cancelled", "MoveIn was cancelled", "MoveOut was cancelled", "abort"];
     check((JOB_STEPS..2 * JOB_CASES).step_by(7), &expected);
 }
 

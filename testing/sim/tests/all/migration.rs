@@ -38,11 +38,7 @@ fn migrations_keep_their_invariants_on_each_rare_path() {
     ]
     .into_iter()
     .filter(|event| !events.contains(event));
-    assert_eq!(
-        missing.collect::<Vec<_>>(),
-        [""; 0],
-        "no seed reaches these"
-    );
+    assert_eq!(missing.collect::<Vec<_>>(), [""; 0], "no seed reaches these");
 }
 
 #[test]

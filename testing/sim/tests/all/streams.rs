@@ -12,9 +12,7 @@ macro_rules! assert_reached {
 /// TREEWATCH-3
 #[test]
 fn watch_streams_send_the_events_of_the_model() {
-    let runs: Vec<_> = (0..40)
-        .map(|seed| watch_streams(seed, Trace::Silent))
-        .collect();
+    let runs: Vec<_> = (0..40).map(|seed| watch_streams(seed, Trace::Silent)).collect();
     assert_reached!(runs, events, partial_replays, fragments, progress);
     assert_reached!(runs, refused, compacted, denied);
     assert_reached!(runs, final_progress, refused_reservations);
@@ -34,9 +32,7 @@ fn a_watch_run_depends_only_on_its_seed() {
 /// LEASECALL-1, LEASECALL-2, LEASECALL-3
 #[test]
 fn keep_alive_streams_respond_in_order_and_lose_no_lease() {
-    let runs: Vec<_> = (0..40)
-        .map(|seed| keep_alive_streams(seed, Trace::Silent))
-        .collect();
+    let runs: Vec<_> = (0..40).map(|seed| keep_alive_streams(seed, Trace::Silent)).collect();
     assert_reached!(runs, responses, overtaking, throttled, failed);
     let calls: Vec<_> = runs.iter().map(|run| run.calls).collect();
     assert_reached!(calls, forwarded, retried, logged, caught_up, timed_out);

@@ -5,9 +5,7 @@ use quorate_sim::{ClusterStats, KINDS, Trace, backup_with_tenants, tenants};
 /// TENANT-1, TENANT-2, TENANT-3, TENANT-4, PHASE-2, PHASE-3
 #[test]
 fn each_tenant_equals_a_model_that_sees_only_its_requests() {
-    let runs: Vec<_> = (0..2 * KINDS)
-        .map(|seed| tenants(seed, &[], Trace::Silent))
-        .collect();
+    let runs: Vec<_> = (0..2 * KINDS).map(|seed| tenants(seed, &[], Trace::Silent)).collect();
     let check = |event: &str, count: fn(&ClusterStats) -> u64| {
         assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
     };
@@ -18,14 +16,10 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
     check("replaced stores", |run| run.tenants.replaced);
     check("expired jobs", |run| run.tenants.expired_jobs);
     check("a transfer of a copy", |run| run.tenants.loaded_filling);
-    check("a transfer of a prepared copy", |run| {
-        run.tenants.loaded_prepared
-    });
+    check("a transfer of a prepared copy", |run| run.tenants.loaded_prepared);
     check("a transfer of a held store", |run| run.tenants.loaded_held);
     check("moved tenants", |run| run.tenants.refused_after_move);
-    check("a deletion in a transfer", |run| {
-        run.tenants.deleted_in_transfer
-    });
+    check("a deletion in a transfer", |run| run.tenants.deleted_in_transfer);
     check("paused commands", |run| run.tenants.paused_reads);
     check("outdated snapshots", |run| run.tenants.outdated_snapshots);
     check("full histories", |run| run.tenants.automatic_compactions);
@@ -38,9 +32,7 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
 /// TENANT-1, BACKUP-8
 #[test]
 fn restored_backups_have_each_tenant_as_it_was() {
-    let runs: Vec<_> = (0..12)
-        .map(|seed| backup_with_tenants(seed, Trace::Silent))
-        .collect();
+    let runs: Vec<_> = (0..12).map(|seed| backup_with_tenants(seed, Trace::Silent)).collect();
     let restored: u64 = runs.iter().map(|run| run.restored_tenants).sum();
     assert!(restored > 100, "only {restored} tenants were restored");
     assert!(runs.iter().any(|run| run.restored_filling > 0));

@@ -164,8 +164,7 @@ impl Client {
     pub(super) async fn flood(mut self, count: usize) -> Result<Vec<Call>> {
         for at in 0..count {
             let value = format!("{}-{at}", self.name);
-            self.call(draw::put_text(&format!("{PREFIX}flood"), value))
-                .await?;
+            self.call(draw::put_text(&format!("{PREFIX}flood"), value)).await?;
         }
         Ok(self.calls)
     }

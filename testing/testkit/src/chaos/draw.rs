@@ -34,12 +34,7 @@ pub(super) struct Drawn {
 
 impl Drawn {
     pub(super) fn new(name: &str, longest_value: usize) -> Self {
-        Self {
-            name: name.to_owned(),
-            values: 0,
-            leases: Vec::new(),
-            longest_value,
-        }
+        Self { name: name.to_owned(), values: 0, leases: Vec::new(), longest_value }
     }
 
     fn value(&mut self) -> Blob {
@@ -105,19 +100,13 @@ fn point(key: &str) -> KeyRange {
 /// A delete that returns the previous value.
 pub(super) fn delete(key: &str) -> DeleteRange {
     let range = point(key);
-    DeleteRange {
-        range,
-        prev_kv: true,
-    }
+    DeleteRange { range, prev_kv: true }
 }
 
 /// A read of the short values at a revision; 0 for the latest.
 fn all(revision: i64) -> Range {
     let range = KeyRange::from_parts("/chaos/k".into(), "/chaos/l".into());
-    Range {
-        revision,
-        ..Range::all(range)
-    }
+    Range { revision, ..Range::all(range) }
 }
 
 /// A v3 read of all keys of the test.
@@ -152,10 +141,7 @@ pub(super) fn v3(drawn: &mut Drawn, shared: &Shared, rng: &mut Rng) -> Request {
             let (range, is_local) = (Range::all(point(&key)), false);
             Request::Range { range, is_local }
         }
-        62..82 => Request::Range {
-            range: now,
-            is_local: rng.bool(),
-        },
+        62..82 => Request::Range { range: now, is_local: rng.bool() },
         82..92 => {
             let newest = shared.newest();
             let from = shared.base_revision.max(newest.saturating_sub(200));
@@ -182,11 +168,7 @@ fn transaction(drawn: &mut Drawn, shared: &Shared, key: &str, rng: &mut Rng) -> 
         (_, None) => Some(Operand::Version(0)),
     };
     let (range, relation) = (point(key), Relation::Equal);
-    let compare = operand.map(|operand| Compare {
-        range,
-        relation,
-        operand,
-    });
+    let compare = operand.map(|operand| Compare { range, relation, operand });
     let second = if rng.u8(..3) == 0 {
         Op::DeleteRange(delete(&other))
     } else {
@@ -221,11 +203,7 @@ fn lease(drawn: &mut Drawn, rng: &mut Rng) -> Request {
 
 pub(super) fn v2(drawn: &mut Drawn, shared: &Shared, rng: &mut Rng) -> Request {
     let (dir, in_order, recursive) = (false, false, false);
-    let write = |value| tree::Write {
-        value,
-        ttl_s: None,
-        refresh: false,
-    };
+    let write = |value| tree::Write { value, ttl_s: None, refresh: false };
     if let Some((key, value)) = drawn.long_write(rng) {
         let write = write(value);
         return node(&key, tree::Op::Set { dir, write });
@@ -233,11 +211,7 @@ pub(super) fn v2(drawn: &mut Drawn, shared: &Shared, rng: &mut Rng) -> Request {
     let (key, write) = (key(rng), write(drawn.value()));
     let op = match (rng.u8(..100), shared.value(&key)) {
         (0..25, _) => tree::Op::Set { dir, write },
-        (25..35, _) => tree::Op::Create {
-            dir,
-            in_order,
-            write,
-        },
+        (25..35, _) => tree::Op::Create { dir, in_order, write },
         (35..45, Some(old)) if !old.is_empty() => {
             let value = Some(old);
             let condition = tree::Condition { value, index: 0 };
@@ -265,33 +239,17 @@ fn directory(write: tree::Write, rng: &mut Rng) -> Request {
         0..2 => {
             let (dir, value) = (true, Blob::new(Bytes::new()));
             let write = tree::Write { value, ..write };
-            node(
-                &format!("{DIRECTORIES}/{name}"),
-                tree::Op::Create {
-                    dir,
-                    in_order,
-                    write,
-                },
-            )
+            node(&format!("{DIRECTORIES}/{name}"), tree::Op::Create { dir, in_order, write })
         }
         2..4 => delete_directory(&format!("{DIRECTORIES}/{name}"), false),
-        4..7 => node(
-            &format!("{TREE}/{name}"),
-            tree::Op::Set { dir: false, write },
-        ),
+        4..7 => node(&format!("{TREE}/{name}"), tree::Op::Set { dir: false, write }),
         _ => delete_directory(TREE, true),
     }
 }
 
 /// Deletes a directory, with its content if `recursive`.
 pub(super) fn delete_directory(path: &str, recursive: bool) -> Request {
-    node(
-        path,
-        tree::Op::Delete {
-            dir: true,
-            recursive,
-        },
-    )
+    node(path, tree::Op::Delete { dir: true, recursive })
 }
 
 fn node(path: &str, op: tree::Op) -> Request {

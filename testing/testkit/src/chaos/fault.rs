@@ -98,9 +98,7 @@ impl Fault {
                 killed.iter().for_each(|member| cluster.kill(*member));
                 if rng.u8(..4) == 0 {
                     // Start them, and kill them again during the start.
-                    killed
-                        .iter()
-                        .for_each(|member| cluster.start_member(*member));
+                    killed.iter().for_each(|member| cluster.start_member(*member));
                     tokio::time::sleep(Duration::from_millis(rng.u64(..150))).await;
                     killed.iter().for_each(|member| cluster.kill(*member));
                 }
@@ -203,9 +201,8 @@ fn bridge(cluster: &Cluster, leader: Member, rng: &mut Rng) -> Result<()> {
     others.pop();
     others.push(leader);
     let (one_half, other_half) = others.split_at(others.len() / 2);
-    let mut pairs = one_half
-        .iter()
-        .flat_map(|one| other_half.iter().map(move |other| (one, other)));
+    let mut pairs =
+        one_half.iter().flat_map(|one| other_half.iter().map(move |other| (one, other)));
     pairs.try_for_each(|(one, other)| cluster.network.cut(*one, *other))
 }
 

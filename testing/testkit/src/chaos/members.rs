@@ -93,9 +93,7 @@ impl Cluster {
         for replica in voters..cluster.size() {
             let learner = json!({"peerURLs": [cluster.peer_url(replica)], "isLearner": true});
             cluster.servers[0].call("cluster/member/add", learner);
-            cluster.servers[replica]
-                .variables
-                .insert("ETCD_REPLICA", "true".to_owned());
+            cluster.servers[replica].variables.insert("ETCD_REPLICA", "true".to_owned());
             cluster.start_first(replica, &initial(&cluster, replica + 1), "existing");
             cluster.wait_ready();
         }
@@ -107,19 +105,15 @@ impl Cluster {
         let server = |member| Server::new(&setup.server, &format!("m{member}"));
         let servers: Vec<_> = (0..setup.members).map(server).collect();
         let proxy_ports: Vec<_> = servers.iter().map(|_| Port::reserve()).collect();
-        let ports = servers
-            .iter()
-            .zip(&proxy_ports)
-            .map(|(server, proxy)| Ports {
-                client: server.client.number,
-                dialled: proxy.number,
-                behind: server.peer.number,
-            });
-        let ports: Vec<_> = ports.collect();
-        let endpoints = ports.iter().map(|ports| Endpoint {
-            client_port: ports.client,
-            run: AtomicU32::new(0),
+        let ports = servers.iter().zip(&proxy_ports).map(|(server, proxy)| Ports {
+            client: server.client.number,
+            dialled: proxy.number,
+            behind: server.peer.number,
         });
+        let ports: Vec<_> = ports.collect();
+        let endpoints = ports
+            .iter()
+            .map(|ports| Endpoint { client_port: ports.client, run: AtomicU32::new(0) });
         let scratch = scratch();
         if setup.can_stall {
             stall::build_library(scratch.path())?;
@@ -158,10 +152,7 @@ impl Cluster {
     /// Gives a member the peer address of one that never runs, from its next start on.
     pub fn move_peer(&mut self, member: Member, unused: Member) {
         let client = self.ports[member].client;
-        self.ports[member] = Ports {
-            client,
-            ..self.ports[unused]
-        };
+        self.ports[member] = Ports { client, ..self.ports[unused] };
     }
 
     /// Returns the members that have a process, even if it is paused.

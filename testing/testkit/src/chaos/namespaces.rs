@@ -131,9 +131,7 @@ fn remove_orphans() -> Result<()> {
     let listed = Command::new("ip").args(["netns", "list"]).output()?;
     for line in String::from_utf8_lossy(&listed.stdout).lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
-        let pid = name
-            .strip_prefix("quorate-")
-            .and_then(|rest| rest.split('-').next());
+        let pid = name.strip_prefix("quorate-").and_then(|rest| rest.split('-').next());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
             ip(&format!("netns del {name}"))?;
         }

@@ -142,10 +142,7 @@ async fn connection(
         onward.set_nodelay(true)?;
         let (near_read, near_write) = stream.into_split();
         let (far_read, far_write) = onward.into_split();
-        tokio::try_join!(
-            carry(near_read, far_write, out),
-            carry(far_read, near_write, back)
-        )
+        tokio::try_join!(carry(near_read, far_write, out), carry(far_read, near_write, back))
     };
     let mut carried = pin!(carried);
     let is_reset = |gate: &Gate| gate.resets != initial.resets;

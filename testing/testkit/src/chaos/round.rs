@@ -69,11 +69,7 @@ pub(super) async fn run(
 /// Only v3 is tested on etcd: its v2 API has a separate store, and resumed v2 watches stop sending
 /// events.
 fn apis(cluster: &Cluster) -> &'static [Api] {
-    if cluster.is_etcd() {
-        &[Api::V3]
-    } else {
-        &[Api::V3, Api::V2]
-    }
+    if cluster.is_etcd() { &[Api::V3] } else { &[Api::V3, Api::V2] }
 }
 
 impl Busy {
@@ -147,10 +143,7 @@ impl Busy {
     /// Stops the clients, waits for all watches, and collects the history.
     pub async fn finish(mut self, cluster: &Cluster, rng: &mut Rng) -> Result<History> {
         self.shared.stop();
-        let mut history = History {
-            base: std::mem::take(&mut self.base),
-            ..History::default()
-        };
+        let mut history = History { base: std::mem::take(&mut self.base), ..History::default() };
         while let Some(calls) = self.loads.join_next().await {
             history.calls.extend(calls??);
         }
@@ -227,9 +220,7 @@ async fn read_base(shared: &Arc<Shared>, apis: &[Api]) -> Result<Model> {
     if apis.contains(&Api::V2) {
         // The v3 API does not show directories, so delete them.
         let delete = draw::delete_directory(DIRECTORIES, true);
-        let done = Client::new(Api::V2, "base", 0, shared)?
-            .call(delete)
-            .await?;
+        let done = Client::new(Api::V2, "base", 0, shared)?.call(delete).await?;
         let is_done = matches!(done, Outcome::Ok(_));
         ensure!(is_done, "the directories are still there: {done:?}");
     }
@@ -280,10 +271,7 @@ pub async fn same_hash(cluster: &Cluster, revision: u64) -> Result<()> {
         let hash = (response.hash, response.compact_revision);
         let expected = *first.get_or_insert(hash);
         let is_same = hash == expected;
-        ensure!(
-            is_same,
-            "HashKV at {revision}: {hash:?} at m{member}, else {expected:?}"
-        );
+        ensure!(is_same, "HashKV at {revision}: {hash:?} at m{member}, else {expected:?}");
     }
     Ok(())
 }

@@ -19,13 +19,8 @@ pub(super) fn build_library(dir: &Path) -> Result<()> {
 
 /// Makes a member load the library in `dir` at each start.
 pub(super) fn preload(dir: &Path, member: &mut Member) {
-    let paths = [
-        ("LD_PRELOAD", dir.join(LIBRARY)),
-        ("STALL_FILE", file(member)),
-    ];
-    member
-        .variables
-        .extend(paths.map(|(name, path)| (name, path.display().to_string())));
+    let paths = [("LD_PRELOAD", dir.join(LIBRARY)), ("STALL_FILE", file(member))];
+    member.variables.extend(paths.map(|(name, path)| (name, path.display().to_string())));
 }
 
 /// Makes each sync of a member take `delay` longer, from its next start on. `dir` must outlive it.
@@ -37,9 +32,7 @@ pub fn delay_syncs(dir: &Path, member: &mut Member, delay: Duration) -> Result<(
         build_library(dir)?;
     }
     preload(dir, member);
-    member
-        .variables
-        .insert("STALL_US", delay.as_micros().to_string());
+    member.variables.insert("STALL_US", delay.as_micros().to_string());
     Ok(())
 }
 

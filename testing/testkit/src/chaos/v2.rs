@@ -33,11 +33,7 @@ pub(super) async fn call(http: &Http, request: &Request) -> Result<Outcome> {
         Ok(Err(error)) => {
             let text = format!("{error:#}");
             let is_unsent = error.downcast_ref().is_some_and(ClientError::is_connect);
-            Ok(if is_unsent {
-                Outcome::NotDone(text)
-            } else {
-                Outcome::Unknown(text)
-            })
+            Ok(if is_unsent { Outcome::NotDone(text) } else { Outcome::Unknown(text) })
         }
         Err(error) => Ok(Outcome::Unknown(error.to_string())),
     }
@@ -65,11 +61,7 @@ fn encode(request: &Request) -> (&'static str, String, String) {
         tree::Op::Update { write } => ("PUT", path, format!("{}&prevExist=true", value(write))),
         tree::Op::CompareAndSwap { condition, write } => {
             let expected = text(condition.value.as_deref().unwrap_or_default());
-            (
-                "PUT",
-                path,
-                format!("{}&prevValue={expected}", value(write)),
-            )
+            ("PUT", path, format!("{}&prevValue={expected}", value(write)))
         }
         tree::Op::Delete { dir, recursive } => {
             let path = format!("{path}?dir={dir}&recursive={recursive}");
@@ -83,11 +75,7 @@ fn decode(request: &Request, response: &HttpResponse) -> Result<Outcome> {
     let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     let is_read = matches!(request, Request::List { .. });
     let done = |revision, succeeded, results| {
-        let observation = Observation {
-            revision,
-            succeeded,
-            results,
-        };
+        let observation = Observation { revision, succeeded, results };
         Ok(Outcome::Ok(observation))
     };
     if matches!(response.status, 200 | 201) {

@@ -33,10 +33,7 @@ pub(super) struct V3 {
 
 impl V3 {
     pub(super) fn new(port: u16) -> Result<Self> {
-        Ok(Self {
-            kv: grpc::kv(port)?,
-            lease: LeaseClient::new(grpc::channel(port)?),
-        })
+        Ok(Self { kv: grpc::kv(port)?, lease: LeaseClient::new(grpc::channel(port)?) })
     }
 
     /// Sends a request and reads its response.
@@ -55,10 +52,7 @@ impl V3 {
         let operation = match request {
             Request::Command(operation) => operation,
             Request::Range { range, is_local } => {
-                let request = RangeRequest {
-                    serializable: *is_local,
-                    ..range_request(range)
-                };
+                let request = RangeRequest { serializable: *is_local, ..range_request(range) };
                 let response = self.kv.range(request).await?.into_inner();
                 return Ok(done(response.header.as_ref(), observed(&response.kvs)));
             }
@@ -84,10 +78,7 @@ impl V3 {
                 }
             }
             Operation::LeaseGrant { id, ttl_s } => {
-                let request = LeaseGrantRequest {
-                    id: *id,
-                    ttl: *ttl_s,
-                };
+                let request = LeaseGrantRequest { id: *id, ttl: *ttl_s };
                 let response = self.lease.lease_grant(request).await?.into_inner();
                 done(response.header.as_ref(), Nodes::new())
             }
@@ -131,21 +122,12 @@ fn put_request(put: &Put) -> PutRequest {
 
 fn delete_request(delete: &DeleteRange) -> DeleteRangeRequest {
     let (key, range_end) = range_of(&delete.range);
-    DeleteRangeRequest {
-        key,
-        range_end,
-        prev_kv: delete.prev_kv,
-    }
+    DeleteRangeRequest { key, range_end, prev_kv: delete.prev_kv }
 }
 
 fn range_request(range: &Range) -> RangeRequest {
     let (key, range_end) = range_of(&range.range);
-    RangeRequest {
-        key,
-        range_end,
-        revision: range.revision,
-        ..RangeRequest::default()
-    }
+    RangeRequest { key, range_end, revision: range.revision, ..RangeRequest::default() }
 }
 
 fn range_of(range: &KeyRange) -> (Bytes, Bytes) {

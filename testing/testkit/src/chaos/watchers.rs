@@ -52,21 +52,8 @@ impl Watcher {
         end: End,
         rng: Rng,
     ) -> Self {
-        let watch = Watch {
-            name,
-            api,
-            from: shared.base_revision + 1,
-            events: Vec::new(),
-        };
-        Self {
-            shared: Arc::clone(shared),
-            member,
-            is_bound: false,
-            end,
-            rng,
-            watch,
-            message: 0,
-        }
+        let watch = Watch { name, api, from: shared.base_revision + 1, events: Vec::new() };
+        Self { shared: Arc::clone(shared), member, is_bound: false, end, rng, watch, message: 0 }
     }
 
     /// Watches until the last write arrives, or `grace` after it.
@@ -153,11 +140,7 @@ impl Watcher {
                 let is_put = event.r#type() == EventType::Put;
                 let kv = event.kv.context("an event without a key")?;
                 let (key, observed) = v3::node(&kv);
-                let change = if is_put {
-                    Change::Put(observed)
-                } else {
-                    Change::Delete
-                };
+                let change = if is_put { Change::Put(observed) } else { Change::Delete };
                 self.push(kv.mod_revision.cast_unsigned(), key, change);
             }
         }

@@ -21,31 +21,16 @@ const RULES: &[(&str, &str)] = &[
     // Log lines of etcdctl, such as retries.
     (r#"(?m)^\{"level":.*\n?"#, ""),
     (r"(127\.0\.0\.1|[a-z.]+\.etcd\.test):\d+", "<address>"),
-    (
-        r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?Z|[+-]\d\d:\d\d| [+-]\d{4} [A-Z]+)?",
-        "<time>",
-    ),
-    (
-        r"\b[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT\b",
-        "<time>",
-    ),
+    (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?Z|[+-]\d\d:\d\d| [+-]\d{4} [A-Z]+)?", "<time>"),
+    (r"\b[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT\b", "<time>"),
     (r"(took (?:= )?)[\d.]+[nµm]?s", "${1}<duration>"),
     (r#"("took":")[\d.]+[nµm]?s"#, "${1}<duration>"),
     (r"\b3\.\d+\.\d+\b", "<version>"),
     (r"\b\d+(\.\d+)? [kMG]?B\b", "<size>"),
-    (
-        r#"("raft_term":|"raftTerm":|"RaftTerm" : |Raft-Term: )\d+"#,
-        "${1}<term>",
-    ),
+    (r#"("raft_term":|"raftTerm":|"RaftTerm" : |Raft-Term: )\d+"#, "${1}<term>"),
     (r#"("ttl":|TTL: |remaining\()\d+"#, "${1}<ttl>"),
-    (
-        r"\b(true|false), (true|false), \d+, \d+, \d+,",
-        "$1, $2, <term>, <index>, <index>,",
-    ),
-    (
-        r#"(?i)("(?:raftIndex|raftAppliedIndex|dbSize|dbSizeInUse|hash)" ?: ?)\d+"#,
-        "${1}<number>",
-    ),
+    (r"\b(true|false), (true|false), \d+, \d+, \d+,", "$1, $2, <term>, <index>, <index>,"),
+    (r#"(?i)("(?:raftIndex|raftAppliedIndex|dbSize|dbSizeInUse|hash)" ?: ?)\d+"#, "${1}<number>"),
     (r"(Raft-Index: )\d+", "${1}<number>"),
     // etcdctl pads ids with spaces: one in 16 is shorter.
     (r"\b(Member|cluster) +([0-9a-f]{12,15})\b", "$1 $2"),
@@ -65,10 +50,7 @@ impl Normaliser {
     pub fn new(base: Option<i64>) -> Self {
         let compile = |pattern: &str| Regex::new(pattern).expect("the patterns are constants");
         Self {
-            rules: RULES
-                .iter()
-                .map(|(pattern, to)| (compile(pattern), *to))
-                .collect(),
+            rules: RULES.iter().map(|(pattern, to)| (compile(pattern), *to)).collect(),
             indexes: INDEXES.iter().map(|pattern| compile(pattern)).collect(),
             in_order_key: compile(r"\b0\d{19}\b"),
             id: compile(r"\b(?:\d{16,20}|[0-9a-f]{12,16})\b"),
@@ -87,9 +69,7 @@ impl Normaliser {
             text = self.relative(&text, base);
         }
         let ids = &mut self.ids;
-        let text = self
-            .id
-            .replace_all(&text, |found: &Captures<'_>| number(ids, &found[0]));
+        let text = self.id.replace_all(&text, |found: &Captures<'_>| number(ids, &found[0]));
         text.trim_end().to_owned()
     }
 
@@ -113,15 +93,8 @@ impl Normaliser {
         };
         let pattern = Regex::new(r"<i([+-]\d+)(:020)?>").expect("the pattern is a constant");
         let real = |found: &Captures<'_>| {
-            let index = base
-                + found[1]
-                    .parse::<i64>()
-                    .expect("the pattern admits only digits");
-            if found.get(2).is_some() {
-                format!("{index:020}")
-            } else {
-                index.to_string()
-            }
+            let index = base + found[1].parse::<i64>().expect("the pattern admits only digits");
+            if found.get(2).is_some() { format!("{index:020}") } else { index.to_string() }
         };
         pattern.replace_all(command, real).into_owned()
     }
@@ -156,10 +129,7 @@ mod tests {
             normaliser.text("Error:  100: Key not found (/a) [6]"),
             "Error:  100: Key not found (/a) [<i+2>]"
         );
-        assert_eq!(
-            normaliser.command("rm --with-index <i+2> /a"),
-            "rm --with-index 6 /a"
-        );
+        assert_eq!(normaliser.command("rm --with-index <i+2> /a"), "rm --with-index 6 /a");
     }
 
     #[test]

@@ -30,12 +30,7 @@ pub(super) struct Generator {
 
 impl Generator {
     pub(super) fn new(seed: u64) -> Self {
-        Self {
-            rng: Rng::with_seed(seed),
-            revision: 1,
-            compacted: 1,
-            keys: 0,
-        }
+        Self { rng: Rng::with_seed(seed), revision: 1, compacted: 1, keys: 0 }
     }
 
     /// Returns the same request for gRPC and for the gateway.
@@ -85,11 +80,7 @@ impl Generator {
     fn nested_txn(&mut self) -> TxnRequest {
         // A thousand small keys, so that most txns stay within the limits of one command.
         let (key, end) = ("/small/", "/small/00001");
-        let range = RangeRequest {
-            key: key.into(),
-            range_end: end.into(),
-            ..self.range()
-        };
+        let range = RangeRequest { key: key.into(), range_end: end.into(), ..self.range() };
         let compare = message!(Compare; key: key, range_end: end,
             result: compare::CompareResult::Greater);
         let mut txn = grpc::txn([Op::RequestPut(self.put()), Op::RequestRange(range)]);
@@ -108,19 +99,16 @@ impl Generator {
             U::Auth(method) => self.auth(method),
             U::Election(method) => self.election(method),
             U::Inspect(method) => self.inspect(method),
-            U::Lock(LockMethod::Lock) => (
-                "lock/lock",
-                encode!(lock::LockRequest; name: "/lock", lease: self.lease_id()),
-            ),
-            U::Lock(LockMethod::Unlock) => (
-                "lock/unlock",
-                encode!(lock::UnlockRequest; key: self.value()),
-            ),
+            U::Lock(LockMethod::Lock) => {
+                ("lock/lock", encode!(lock::LockRequest; name: "/lock", lease: self.lease_id()))
+            }
+            U::Lock(LockMethod::Unlock) => {
+                ("lock/unlock", encode!(lock::UnlockRequest; key: self.value()))
+            }
             U::Cluster(C::MemberList) => ("cluster/member/list", Vec::new()),
-            U::Maintenance(M::Alarm) => (
-                "maintenance/alarm",
-                encode!(AlarmRequest; action: 2, alarm: AlarmType::Nospace),
-            ),
+            U::Maintenance(M::Alarm) => {
+                ("maintenance/alarm", encode!(AlarmRequest; action: 2, alarm: AlarmType::Nospace))
+            }
             U::Maintenance(M::Status) => ("maintenance/status", Vec::new()),
             U::Maintenance(M::Defragment) => ("maintenance/defragment", Vec::new()),
             U::Maintenance(M::Hash) => ("maintenance/hash", Vec::new()),
@@ -220,10 +208,7 @@ impl Generator {
     fn inspect(&mut self, method: InspectMethod) -> Request {
         use {InspectMethod as I, inspect::*};
         let revision = self.old_revision();
-        let object = format!(
-            r#"{{"apiVersion":"v1","kind":"A","a":[{}0]}}"#,
-            "[],".repeat(20_000)
-        );
+        let object = format!(r#"{{"apiVersion":"v1","kind":"A","a":[{}0]}}"#, "[],".repeat(20_000));
         let recover = encode!(RecoverRequest; keys: ["/".into()], is_prefix: true);
         match method {
             I::Names => ("inspect/names", encode!(NamesRequest; limit: 10_000)),
@@ -232,10 +217,7 @@ impl Generator {
             I::History => ("inspect/history", encode!(HistoryRequest; key: "/x0")),
             I::Decode => ("inspect/decode", encode!(DecodeRequest; value: object)),
             I::Changes => ("inspect/changes", encode!(ChangesRequest; limit: 1_000)),
-            I::Deletions => (
-                "inspect/deletions",
-                encode!(DeletionsRequest; with_backup: true),
-            ),
+            I::Deletions => ("inspect/deletions", encode!(DeletionsRequest; with_backup: true)),
             I::Recover => ("inspect/recover", recover),
             I::Undo => ("inspect/undo", encode!(UndoRequest; revision: revision)),
             // A tenant may not call these, whatever the message.

@@ -47,11 +47,7 @@ pub(super) enum Next {
 
 impl Client {
     pub(super) fn new(port: u16) -> Self {
-        Self {
-            port,
-            host: "127.0.0.1".to_owned(),
-            max_latency: Duration::ZERO,
-        }
+        Self { port, host: "127.0.0.1".to_owned(), max_latency: Duration::ZERO }
     }
 
     /// Sends a request on a new connection, and reads the response's headers.

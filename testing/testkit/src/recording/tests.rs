@@ -12,11 +12,7 @@ fn differences(api: Api, steps: Value, responses: &[&str]) -> Vec<String> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = Client::new(listener.local_addr().unwrap().port());
     let base = "HTTP/1.1 200 OK\r\nX-Etcd-Index: 10\r\n\r\n{\"header\":{\"revision\":\"10\"}}";
-    let responses: Vec<_> = [base]
-        .iter()
-        .chain(responses)
-        .map(|text| text.to_string())
-        .collect();
+    let responses: Vec<_> = [base].iter().chain(responses).map(|text| text.to_string()).collect();
     std::thread::spawn(move || {
         for response in responses {
             let (mut stream, _) = listener.accept().unwrap();
@@ -134,37 +130,17 @@ fn v2_markers_match_only_their_values() {
     let time = |rest: &str| format!("1970-01-01T00:{rest}");
     let cases = json!([
         ["+2", [2], [3, "2", "+2"]],
-        [
-            "{+2}/{+3:020}{x}",
-            ["2/00000000000000000003{x}"],
-            ["2/3{x}"]
-        ],
+        ["{+2}/{+3:020}{x}", ["2/00000000000000000003{x}"], ["2/3{x}"]],
         ["<uint>", [0], [-1, 1.5, "1"]],
         ["<number>", [1.5], ["1"]],
         ["<string>", [""], [1]],
         ["<hexid>", ["0f"], ["", "0F", "00000000000000000", 1]],
         ["<url>", ["http://a"], ["a"]],
-        [
-            "<duration>",
-            ["1h2m3.5s", "5ms", "1.5µs"],
-            ["s", "5", "1m", "1m2h3s"]
-        ],
-        [
-            "<rfc3339>",
-            [time("00:00Z"), time("00:00.5-01:30")],
-            [time("00:00"), time("00:00.Z")]
-        ],
+        ["<duration>", ["1h2m3.5s", "5ms", "1.5µs"], ["s", "5", "1m", "1m2h3s"]],
+        ["<rfc3339>", [time("00:00Z"), time("00:00.5-01:30")], [time("00:00"), time("00:00.Z")]],
         ["<ttl:9>", [8, 9], [7, 10, "9"]],
-        [
-            "<expiration:+9>",
-            [time("01:47.5Z"), time("01:51Z")],
-            [time("01:46.9Z")]
-        ],
-        [
-            "<expiration:+9>",
-            [],
-            [time("01:51.2Z"), time("01:49+00:00")]
-        ],
+        ["<expiration:+9>", [time("01:47.5Z"), time("01:51Z")], [time("01:46.9Z")]],
+        ["<expiration:+9>", [], [time("01:51.2Z"), time("01:49+00:00")]],
     ]);
     for case in cases.as_array().unwrap() {
         for (values, count) in [(&case[1], 0), (&case[2], 1)] {

@@ -35,10 +35,7 @@ pub(super) fn replay(
     let mut context = Context::default();
     let root = json!({"method": "GET", "path": "/v2/keys/", "basic_auth": "root:pw"});
     let index = client.send(&context.request(&root))?.header("X-Etcd-Index");
-    context.base = index
-        .unwrap_or_default()
-        .parse()
-        .map_err(io::Error::other)?;
+    context.base = index.unwrap_or_default().parse().map_err(io::Error::other)?;
 
     let mut watches = BTreeMap::new();
     for step in items(&scenario["steps"]) {
@@ -76,9 +73,8 @@ impl Context {
             Value::String(query) => target += &format!("?{}", self.fill(query)),
             pairs => target += &format!("?{}", self.encode(pairs)),
         }
-        let mut headers: Vec<_> = fields(&step["headers"])
-            .map(|(k, v)| (k, v.to_owned()))
-            .collect();
+        let mut headers: Vec<_> =
+            fields(&step["headers"]).map(|(k, v)| (k, v.to_owned())).collect();
         if let Some(credentials) = step["basic_auth"].as_str() {
             headers.push(("Authorization", format!("Basic {}", base64(credentials))));
         }
@@ -100,12 +96,7 @@ impl Context {
             _ if byte.is_ascii_alphanumeric() || b"_.-~".contains(&byte) => char::from(byte).into(),
             _ => format!("%{byte:02X}"),
         };
-        let escape = |text| {
-            self.fill(string(text))
-                .bytes()
-                .map(escape_byte)
-                .collect::<String>()
-        };
+        let escape = |text| self.fill(string(text)).bytes().map(escape_byte).collect::<String>();
         let pairs = items(pairs).iter();
         let pairs = pairs.map(|pair| format!("{}={}", escape(&pair[0]), escape(&pair[1])));
         pairs.collect::<Vec<_>>().join("&")
@@ -205,10 +196,7 @@ impl Context {
         }
         let mut differences = self.compare("events", expected, &events.into(), span);
         let next = watch.next(if then == "silent" { SILENCE } else { TIMEOUT })?;
-        if !matches!(
-            (then, &next),
-            ("eof", Next::End) | ("silent", Next::Silence)
-        ) {
+        if !matches!((then, &next), ("eof", Next::End) | ("silent", Next::Silence)) {
             differences.push(format!("then: expected {then}, got {next:?}"));
         }
         Ok(differences)
@@ -228,18 +216,12 @@ impl Context {
 
     fn is_match(&mut self, parent: &Value, pattern: &str, actual: &Value, span: Span) -> bool {
         let argument = |prefix: &str| -> Option<i64> {
-            pattern
-                .strip_prefix(prefix)?
-                .strip_suffix('>')?
-                .parse()
-                .ok()
+            pattern.strip_prefix(prefix)?.strip_suffix('>')?.parse().ok()
         };
         if let Some(ttl) = argument("<ttl:") {
             let (start, end) = self.since_write(parent, span);
             let min = ttl - 1 - (end - start) as i64;
-            return actual
-                .as_i64()
-                .is_some_and(|actual| (min..=ttl).contains(&actual));
+            return actual.as_i64().is_some_and(|actual| (min..=ttl).contains(&actual));
         }
         let text = actual.as_str().unwrap_or_default();
         let zone = time_zone(text).map(zero_digits);

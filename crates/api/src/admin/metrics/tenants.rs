@@ -121,9 +121,7 @@ fn summarize(rows: Vec<Row>, top_count: usize) -> Vec<Row> {
     let mut is_top = vec![false; rows.len()];
     for column in 0..NAMES.len() {
         // Zeros are skipped, or idle tenants would fill the top of an unused metric.
-        let mut order: Vec<_> = (0..rows.len())
-            .filter(|row| rows[*row].1[column] > 0)
-            .collect();
+        let mut order: Vec<_> = (0..rows.len()).filter(|row| rows[*row].1[column] > 0).collect();
         order.sort_by_key(|row| Reverse(rows[*row].1[column]));
         for row in order.into_iter().take(top_count) {
             is_top[row] = true;
@@ -148,9 +146,7 @@ mod tests {
     #[test]
     fn ten_thousand_tenants_have_few_series_with_the_same_sums() {
         let values = |row: u64| std::array::from_fn(|column| (row + 100 * column as u64) % 10_000);
-        let rows: Vec<_> = (0..10_000)
-            .map(|row| (row.to_string(), values(row)))
-            .collect();
+        let rows: Vec<_> = (0..10_000).map(|row| (row.to_string(), values(row))).collect();
         let summary = summarize(rows, TOP_TENANTS);
         assert_eq!(summary.len(), TOP_TENANTS * NAMES.len() + 1);
         for column in 0..NAMES.len() {

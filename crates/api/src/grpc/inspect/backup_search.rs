@@ -124,17 +124,15 @@ impl BackupAccess {
             // A send fails once the call is gone. The reader then stops in `on_progress`.
             let send = |message| _ = sender.blocking_send(Some(message));
             let repository = (self.location.open()).and_then(|all| all.of_cluster(self.cluster_id));
-            let result = repository
-                .map_err(HistoryError::from)
-                .and_then(|repository| {
-                    let reader = HistoryReader {
-                        repository: &repository,
-                        max_bytes: self.max_bytes,
-                        // A full channel only means that the call is busy. Stop if it is closed.
-                        on_progress: &|| sender.try_send(None).is_ok() || !sender.is_closed(),
-                    };
-                    work(&reader, &mut |event| send(Ok(Message::Event(event))))
-                });
+            let result = repository.map_err(HistoryError::from).and_then(|repository| {
+                let reader = HistoryReader {
+                    repository: &repository,
+                    max_bytes: self.max_bytes,
+                    // A full channel only means that the call is busy. Stop if it is closed.
+                    on_progress: &|| sender.try_send(None).is_ok() || !sender.is_closed(),
+                };
+                work(&reader, &mut |event| send(Ok(Message::Event(event))))
+            });
             // Release the turn first: the final send blocks until the call reads it.
             drop(turn);
             send(result.map(Message::End));
@@ -229,10 +227,8 @@ impl BackupFeed {
                 // The gap reaches the local history, so the backup has nothing more to add.
                 Ok(Message::Event(HistoryEvent::Gap(_, last))) if last >= oldest => return None,
                 Ok(Message::Event(HistoryEvent::Gap(first, last))) => {
-                    let gap = Gap {
-                        first_revision: first.to_wire(),
-                        last_revision: last.to_wire(),
-                    };
+                    let gap =
+                        Gap { first_revision: first.to_wire(), last_revision: last.to_wire() };
                     break (Vec::new(), Some(gap), Position::start_of(last.next()));
                 }
                 Ok(Message::Event(HistoryEvent::Problem(error))) => self.note(&error.into()),
@@ -248,11 +244,7 @@ impl BackupFeed {
             }
         };
         (self.messages, self.next) = (Some(messages), Some(next));
-        Some(Batch::of(
-            writes.into_iter().map(convert).collect(),
-            gap,
-            next,
-        ))
+        Some(Batch::of(writes.into_iter().map(convert).collect(), gap, next))
     }
 
     fn note(&mut self, error: &SearchError) {
@@ -281,10 +273,7 @@ mod tests {
     async fn a_hanging_backup_store_takes_one_thread_and_fails_each_search() {
         let directory = tempfile::tempdir().unwrap();
         let access = BackupAccess {
-            location: Location {
-                url: directory.path().display().to_string(),
-                key_file: None,
-            },
+            location: Location { url: directory.path().display().to_string(), key_file: None },
             cluster_id: 1,
             max_bytes: 1 << 20,
             is_failing: false,

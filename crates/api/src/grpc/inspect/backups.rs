@@ -47,10 +47,7 @@ impl ClusterApi<'_> {
         let response = response.map_err(|_| Status::internal("the backup thread panicked"))?;
         // Errors can contain the backup URL, and that can contain credentials.
         let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
-        Ok(BackupsResponse {
-            header: self.api.latest_header(),
-            ..response.map_err(failed)?
-        })
+        Ok(BackupsResponse { header: self.api.latest_header(), ..response.map_err(failed)? })
     }
 }
 

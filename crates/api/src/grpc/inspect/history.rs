@@ -54,13 +54,9 @@ impl InspectApi<'_> {
         let access = (self.backup.clone()).ok_or_else(|| Status::failed_precondition(reason))?;
         let before = Revision::from_wire(request.before_revision).unwrap_or(Revision::MAX_LOADED);
         let (key, limit) = (request.key.clone(), limit(request.limit, LIMIT));
-        let page = access
-            .run(move |reader| reader.versions(&key, before, limit))
-            .await;
+        let page = access.run(move |reader| reader.versions(&key, before, limit)).await;
         let page = page.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let problem = page
-            .problem
-            .map(|error| SearchError::from(error).to_string());
+        let problem = page.problem.map(|error| SearchError::from(error).to_string());
         let versions = page.versions.into_iter();
         let versions = versions.map(|(version, time, value)| version_of(&version, time, value));
         Ok(HistoryResponse {
@@ -68,9 +64,7 @@ impl InspectApi<'_> {
             versions: versions.collect(),
             more: page.next_before.is_some(),
             next_before_revision: page.next_before.map_or(0, Revision::to_wire),
-            backup: Some(BackupSearch {
-                problems: problem.into_iter().collect(),
-            }),
+            backup: Some(BackupSearch { problems: problem.into_iter().collect() }),
         })
     }
 

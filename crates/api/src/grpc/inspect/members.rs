@@ -74,8 +74,7 @@ impl ClusterApi<'_> {
                 or use `member add` and `member remove`";
             return Err(Status::failed_precondition(reason));
         }
-        self.change_members(requester, 0, MemberChange::Resize { voters: size })
-            .await?;
+        self.change_members(requester, 0, MemberChange::Resize { voters: size }).await?;
         let header = Some(self.api.header(self.api.revision()));
         Ok(ResizeResponse { header })
     }
@@ -84,10 +83,8 @@ impl ClusterApi<'_> {
 /// What an operator can do about a cluster of this size; nothing if it has none.
 fn advice(size: u32, members: &[Member]) -> String {
     let voters = members.iter().filter(|member| !member.is_learner);
-    let (count, reachable) = (
-        voters.clone().count(),
-        voters.filter(|one| one.is_reachable).count(),
-    );
+    let (count, reachable) =
+        (voters.clone().count(), voters.filter(|one| one.is_reachable).count());
     // The arms are ordered by urgency, and only the first problem is reported.
     match size as usize {
         0 => String::new(),
@@ -220,17 +217,8 @@ mod tests {
             (alarm(3, AlarmKind::NoSpace), AlarmBy::Client),
             (alarm(4, AlarmKind::NoSpace), AlarmBy::Member),
         ]);
-        let alarms = alarms(
-            &raised,
-            &[member(1, true), member(2, false), member(4, false)],
-        );
-        let causes = [
-            "different data",
-            "disk is full",
-            "quota",
-            "a client",
-            "memory",
-        ];
+        let alarms = alarms(&raised, &[member(1, true), member(2, false), member(4, false)]);
+        let causes = ["different data", "disk is full", "quota", "a client", "memory"];
         assert_eq!(alarms.len(), causes.len());
         for (alarm, cause) in alarms.iter().zip(causes) {
             assert!(alarm.cause.contains(cause), "{alarm:?}");

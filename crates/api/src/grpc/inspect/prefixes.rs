@@ -63,11 +63,7 @@ impl Groups {
         }
         Ok(Self {
             prefix,
-            delimiter: if delimiter.is_empty() {
-                "/".to_owned()
-            } else {
-                delimiter
-            },
+            delimiter: if delimiter.is_empty() { "/".to_owned() } else { delimiter },
             depth: usize::try_from(depth).unwrap_or(0).max(1),
             grouping: Grouping::ByPrefix,
             kubernetes_root: String::new(),
@@ -183,10 +179,7 @@ struct Measured {
 
 impl Measured {
     fn new(groups: Groups, limit: usize) -> Self {
-        let total = Usage {
-            name: groups.prefix.clone(),
-            ..Usage::default()
-        };
+        let total = Usage { name: groups.prefix.clone(), ..Usage::default() };
         Self {
             groups,
             current: Usage::default(),
@@ -264,12 +257,7 @@ struct Counted {
 
 impl Counted {
     fn new(groups: Groups) -> Self {
-        Self {
-            groups,
-            counts: Sums::default(),
-            total: 0,
-            times: None,
-        }
+        Self { groups, counts: Sums::default(), total: 0, times: None }
     }
 
     fn add(&mut self, key: &Key, wall_ms: u64) {
@@ -285,20 +273,14 @@ impl Counted {
     fn into_response(self, limit: usize) -> WritesResponse {
         let (mut largest, has_overflowed) = (Largest::new(limit), self.counts.has_overflowed);
         for (name, count) in self.counts.into_sorted() {
-            largest.add(count, || Writes {
-                name,
-                count: encode::count(count),
-            });
+            largest.add(count, || Writes { name, count: encode::count(count) });
         }
         let (mut groups, mut more) = largest.into_items();
         more |= truncate_list(&mut groups);
         let (first_at, last_at) = self.times.unwrap_or_default();
         WritesResponse {
             groups,
-            total: Some(Writes {
-                name: self.groups.prefix,
-                count: encode::count(self.total),
-            }),
+            total: Some(Writes { name: self.groups.prefix, count: encode::count(self.total) }),
             more: more || has_overflowed,
             first_at,
             last_at,
@@ -370,11 +352,7 @@ impl InspectApi<'_> {
         let mut counted = Counted::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
-            let step = self
-                .api
-                .node
-                .reader()
-                .view_in_turn(|store| changes(store, at));
+            let step = self.api.node.reader().view_in_turn(|store| changes(store, at));
             let (piece, rest) = step.await;
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
@@ -398,13 +376,8 @@ fn changes(store: &Store, at: Position) -> (Vec<(Key, u64)>, Option<Position>) {
     let piece = changes.by_ref().take(PIECE);
     // v2 directories are in the history too, but they are not keys.
     let files = piece.filter(|change| change.kind != KeyKind::Dir);
-    let files: Vec<_> = files
-        .map(|change| (change.key.clone(), change.wall.0))
-        .collect();
-    let next = changes.next().map(|change| Position {
-        revision: change.revision,
-        sub: change.sub,
-    });
+    let files: Vec<_> = files.map(|change| (change.key.clone(), change.wall.0)).collect();
+    let next = changes.next().map(|change| Position { revision: change.revision, sub: change.sub });
     (files, next)
 }
 
@@ -447,11 +420,7 @@ mod tests {
             ("", "", 1, "//", "//"),
         ] {
             let found = name(prefix, delimiter, depth, key);
-            assert_eq!(
-                found.as_deref(),
-                Some(group),
-                "{prefix} {delimiter} {depth} {key}"
-            );
+            assert_eq!(found.as_deref(), Some(group), "{prefix} {delimiter} {depth} {key}");
         }
         assert_eq!(name("/a/", "", 1, "/b/c"), None);
     }

@@ -52,9 +52,7 @@ impl InspectApi<'_> {
         request: ChangesRequest,
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
-        self.api
-            .permit_read(requester, &below(&request.prefix))
-            .await?;
+        self.api.permit_read(requester, &below(&request.prefix)).await?;
         let permit = self.api.allowance.decoder.admit()?;
         let access = self.backup.clone().filter(|_| request.with_backup);
         let mut feed = BackupFeed::of_writes(self.api, access, Changes::new(&request)).await?;
@@ -105,9 +103,7 @@ impl InspectApi<'_> {
                 Some(batch) => batch,
                 None => (self.api.node.reader().read_in_turn(read).await).map_err(status::value)?,
             };
-            (has_more, deletions) = permit
-                .run(move || (deletions.add(batch), deletions))
-                .await?;
+            (has_more, deletions) = permit.run(move || (deletions.add(batch), deletions)).await?;
         }
         let is_failing = self.backup.as_ref().is_some_and(|backup| backup.is_failing);
         if is_failing || (feed.report.as_ref()).is_some_and(|report| !report.problems.is_empty()) {
@@ -115,14 +111,8 @@ impl InspectApi<'_> {
         }
         // The commands name the backup, because the history may be compacted before they run. But
         // one that is unreachable would not help.
-        let flags = self
-            .backup
-            .as_ref()
-            .filter(|_| !feed.is_unreachable)
-            .map(BackupAccess::flags);
-        let response = permit
-            .run(move || deletions.finish(&flags.unwrap_or_default()))
-            .await?;
+        let flags = self.backup.as_ref().filter(|_| !feed.is_unreachable).map(BackupAccess::flags);
+        let response = permit.run(move || deletions.finish(&flags.unwrap_or_default())).await?;
         Ok(framed(&DeletionsResponse {
             header: Some(self.api.header(revision)),
             is_stale,
@@ -197,9 +187,8 @@ impl InspectApi<'_> {
         let reader = self.api.node.reader();
         // Resolve and pin under one lock, so that no compaction comes in between.
         let pinned = reader.read(|store, values| {
-            let revision = at.map_or(Some(store.revision()), |at| {
-                Source::of(store, values).revision_at(at)
-            });
+            let revision =
+                at.map_or(Some(store.revision()), |at| Source::of(store, values).revision_at(at));
             let revision = revision.ok_or_else(|| store.refuse_compacted(0))?;
             Ok(reader.pin_in(store, store.resolve_revision(revision.to_wire())?))
         });
@@ -258,10 +247,7 @@ mod tests {
             assert!(permit.run(move || released.recv()).now_or_never().is_none());
             drop(permit);
 
-            let inspect = InspectApi {
-                api: &api,
-                backup: None,
-            };
+            let inspect = InspectApi { api: &api, backup: None };
             let call = |_| inspect.changes(&Requester::Anonymous, ChangesRequest::default());
             let mut calls: FuturesUnordered<_> = (0..100 * MAX_CALLS).map(call).collect();
             while calls.len() > MAX_CALLS {

@@ -24,9 +24,7 @@ impl ClusterApi<'_> {
         let (mut next, count) = match request.name.as_str() {
             "" => (StoreId::DEFAULT, usize::MAX),
             name => {
-                let store = self
-                    .node
-                    .view_cluster(|state| convert::tenant::find(state, name));
+                let store = self.node.view_cluster(|state| convert::tenant::find(state, name));
                 (store.await.map_err(status::refused)?, 1)
             }
         };
@@ -37,9 +35,7 @@ impl ClusterApi<'_> {
             let step = self.node.view_cluster(|state| {
                 let stores = state.stores(next).take(count.min(STEP_TENANTS));
                 let load = |id| self.node.state().load(id);
-                stores
-                    .map(|(id, store)| (id, describe(state, store, load(id))))
-                    .collect()
+                stores.map(|(id, store)| (id, describe(state, store, load(id)))).collect()
             });
             let step: Vec<_> = step.await;
             let Some((last, _)) = step.last() else {
@@ -49,11 +45,7 @@ impl ClusterApi<'_> {
             tenants.extend(step.into_iter().filter_map(|(_, tenant)| tenant));
         }
         // It may have been deleted or restored between the two reads.
-        if count == 1
-            && tenants
-                .first()
-                .is_none_or(|tenant| tenant.name != request.name)
-        {
+        if count == 1 && tenants.first().is_none_or(|tenant| tenant.name != request.name) {
             return Err(status::tenant(&tenant::Refusal::Closed));
         }
         tenants.sort_by(|one, other| one.name.cmp(&other.name));
@@ -91,10 +83,7 @@ impl ClusterApi<'_> {
         };
         let host = format!("{name}.{domain}");
         let is_member = self.node.view_cluster(|state| {
-            let mut urls = state
-                .members()
-                .values()
-                .flat_map(|member| &member.client_urls);
+            let mut urls = state.members().values().flat_map(|member| &member.client_urls);
             urls.any(|url| host_name(url) == host)
         });
         if is_member.await {
@@ -114,27 +103,20 @@ impl ClusterApi<'_> {
         self.api.linearize().await?;
         // Randomness is drawn here, since applying the command must be deterministic.
         let random = [random(), random()].map(u64::from_le_bytes);
-        let change = self
-            .node
-            .view_cluster(|state| convert::tenant::change(state, request, random));
+        let change =
+            self.node.view_cluster(|state| convert::tenant::change(state, request, random));
         let (id, change) = change.await.map_err(status::refused)?;
         if let Change::Create(tenant) = &change {
             self.check_new_tenant(&tenant.name).await?;
         }
-        let (header, _) = self
-            .api
-            .propose(requester, 0, Operation::Tenant(change))
-            .await?;
+        let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
         let header = Some(header);
         Ok(ChangeTenantResponse { header, id })
     }
 
     pub(super) async fn jobs(&self, request: JobsRequest) -> Result<JobsResponse, Status> {
         self.api.linearize().await?;
-        let jobs = self
-            .node
-            .view_cluster(|state| convert::job::list(state, &request))
-            .await;
+        let jobs = self.node.view_cluster(|state| convert::job::list(state, &request)).await;
         let header = self.api.latest_header();
         Ok(JobsResponse { header, jobs })
     }
@@ -158,10 +140,7 @@ impl ClusterApi<'_> {
         let id = JobId(request.id);
         let change = convert::job::change(request).map_err(status::refused)?;
         let plan = match &change {
-            Change::Job {
-                action: Action::Start(plan),
-                ..
-            } => Some(plan),
+            Change::Job { action: Action::Start(plan), .. } => Some(plan),
             Change::Job { .. } | Change::Create(_) | Change::Set { .. } | Change::Delete { .. } => {
                 None
             }
@@ -175,14 +154,8 @@ impl ClusterApi<'_> {
             });
             return Err(status::refused(refusal));
         }
-        let (header, _) = self
-            .api
-            .propose(requester, 0, Operation::Tenant(change))
-            .await?;
-        let job = self
-            .node
-            .view_cluster(|state| state.job(id).map(convert::job::describe))
-            .await;
+        let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
+        let job = self.node.view_cluster(|state| state.job(id).map(convert::job::describe)).await;
         let header = Some(header);
         Ok(ChangeJobResponse { header, job })
     }

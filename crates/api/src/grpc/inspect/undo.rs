@@ -63,11 +63,7 @@ impl InspectApi<'_> {
         let differences = self.differences(&scope, &keys).await?;
         let operation = Operation::Txn(Box::new(txn(&differences)));
         // A preview needs the write permissions too, so that it shows only what can be undone.
-        self.api
-            .permit(requester, |store, _| {
-                store.permit(requester, &operation).is_ok()
-            })
-            .await?;
+        self.api.permit(requester, |store, _| store.permit(requester, &operation).is_ok()).await?;
         // Read before the write: a compaction could follow it.
         let preview = preview(&scope, &differences, limit(request.limit, LIMIT)).await?;
         let mut response = UndoResponse {
@@ -90,9 +86,7 @@ impl InspectApi<'_> {
             match reply {
                 Reply::Txn(reply) if reply.succeeded => {}
                 Reply::Txn(_) => {
-                    let changed = self
-                        .api
-                        .view(|store| changed_meanwhile(store, &differences));
+                    let changed = self.api.view(|store| changed_meanwhile(store, &differences));
                     return Err(changed.await);
                 }
                 other => return Err(status::mismatch(&other)),
@@ -266,9 +260,7 @@ fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
         let now = store.live_version(&one.key).map(|now| now.revision);
         one.op.is_ok() && now != one.now
     });
-    let key = changed.map_or_else(String::new, |one| {
-        format!(" \"{}\"", one.key.escape_ascii())
-    });
+    let key = changed.map_or_else(String::new, |one| format!(" \"{}\"", one.key.escape_ascii()));
     Status::failed_precondition(format!(
         "key{key} was changed after the preview, so nothing was written: preview the undo again"
     ))

@@ -62,10 +62,7 @@ impl Encoder<'_> {
             ..WatchResponse::default()
         };
         match response.content {
-            Content::Events {
-                events,
-                is_fragment,
-            } => {
+            Content::Events { events, is_fragment } => {
                 head.fragment = is_fragment;
                 return (head, events);
             }
@@ -126,10 +123,7 @@ impl Output for Encoder<'_> {
 
 impl Outgoing {
     pub(super) fn new() -> Self {
-        Self {
-            charge: MemoryCharge::current(),
-            ..Self::default()
-        }
+        Self { charge: MemoryCharge::current(), ..Self::default() }
     }
 
     /// Notes that the stream holds no events.
@@ -264,18 +258,12 @@ mod tests {
     /// A put whose encoded field has `len` bytes.
     fn event(number: i64, len: usize) -> (mvccpb::Event, Event) {
         let mut put = mvccpb::Event {
-            kv: Some(mvccpb::KeyValue {
-                mod_revision: number,
-                ..mvccpb::KeyValue::default()
-            }),
+            kv: Some(mvccpb::KeyValue { mod_revision: number, ..mvccpb::KeyValue::default() }),
             ..mvccpb::Event::default()
         };
         let wrap = |put: &mvccpb::Event| {
             let events = vec![put.clone()];
-            let response = WatchResponse {
-                events,
-                ..WatchResponse::default()
-            };
+            let response = WatchResponse { events, ..WatchResponse::default() };
             Bytes::from(response.encode_to_vec())
         };
         while wrap(&put).len() < len {
@@ -303,12 +291,7 @@ mod tests {
     }
 
     fn header() -> ResponseHeader {
-        ResponseHeader {
-            cluster_id: u64::MAX,
-            member_id: 300,
-            revision: 7,
-            raft_term: 2,
-        }
+        ResponseHeader { cluster_id: u64::MAX, member_id: 300, revision: 7, raft_term: 2 }
     }
 
     #[test]
@@ -326,11 +309,8 @@ mod tests {
             ..WatchResponse::default()
         };
         out.add(&created, &[]);
-        let head = WatchResponse {
-            header: Some(header()),
-            watch_id: 5,
-            ..WatchResponse::default()
-        };
+        let head =
+            WatchResponse { header: Some(header()), watch_id: 5, ..WatchResponse::default() };
         out.add(&head, &events[..1]);
         out.add(&head, &events);
         let len = out.bytes;

@@ -137,11 +137,7 @@ impl WatchBody {
             Some(RequestUnion::CreateRequest(create)) => {
                 let key_bytes = create.key.len() + create.range_end.len();
                 self.api.admit_watch(key_bytes)?;
-                self.api
-                    .node
-                    .scope()
-                    .meter
-                    .grow(&mut self.watcher_charge, key_bytes as u64)
+                self.api.node.scope().meter.grow(&mut self.watcher_charge, key_bytes as u64)
             }
             _ => Ok(()),
         }

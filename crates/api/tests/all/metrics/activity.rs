@@ -19,11 +19,8 @@ fn samples_of_another_member_count_its_requests_but_not_those_of_operators() {
             kv.put(put("a", "b")).await.expect("a put");
         }
         let mut inspect = InspectClient::new(cluster.members[0].channel().await);
-        let request = ActivityRequest {
-            samples: u32::MAX,
-            events: u32::MAX,
-            ..ActivityRequest::default()
-        };
+        let request =
+            ActivityRequest { samples: u32::MAX, events: u32::MAX, ..ActivityRequest::default() };
         let requests = |member: &MemberActivity| -> u64 {
             member.samples.iter().map(|sample| sample.requests).sum()
         };

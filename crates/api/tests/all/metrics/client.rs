@@ -38,24 +38,13 @@ pub(crate) trait HttpClient {
 
     /// Sends a JSON body.
     async fn send_json(&self, request: &str, body: &str) -> HttpResponse {
-        fetch(
-            self.member().client.address,
-            request,
-            "Content-Type: application/json\r\n",
-            body,
-        )
-        .await
+        fetch(self.member().client.address, request, "Content-Type: application/json\r\n", body)
+            .await
     }
 
     /// Gets `target` from the metrics port.
     async fn fetch_metrics(&self, target: &str) -> HttpResponse {
-        fetch(
-            self.member().metrics.address,
-            &format!("GET {target}"),
-            "",
-            "",
-        )
-        .await
+        fetch(self.member().metrics.address, &format!("GET {target}"), "", "").await
     }
 
     /// Reads `/metrics`.
@@ -109,13 +98,6 @@ async fn fetch(address: SocketAddr, request: &str, headers: &str, body: &str) ->
     let received = String::from_utf8(received).expect("text");
     let (head, body) = received.split_once("\r\n\r\n").expect("an answer");
     let status = head.split(' ').nth(1).and_then(|word| word.parse().ok());
-    assert!(
-        !head.to_ascii_lowercase().contains("transfer-encoding"),
-        "{head}"
-    );
-    HttpResponse {
-        status: status.expect("a status"),
-        head: head.to_owned(),
-        body: body.to_owned(),
-    }
+    assert!(!head.to_ascii_lowercase().contains("transfer-encoding"), "{head}");
+    HttpResponse { status: status.expect("a status"), head: head.to_owned(), body: body.to_owned() }
 }

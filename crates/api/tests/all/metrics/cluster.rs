@@ -59,11 +59,7 @@ impl Cluster {
     /// The followers apply a write `delay` after the leader has responded.
     pub(crate) async fn with_delay(count: usize, delay: Duration) -> Self {
         let peers: Vec<_> = (0..count).map(|_| ReservedUrl::new()).collect();
-        let mut cluster = Self {
-            peers,
-            members: Vec::new(),
-            delay,
-        };
+        let mut cluster = Self { peers, members: Vec::new(), delay };
         let members = (0..count).map(|at| cluster.start_member(at, ClusterState::New));
         cluster.members = join_all(members).await;
         cluster
@@ -75,9 +71,7 @@ impl Cluster {
         let all = parse_peer_urls(&urls.collect::<Vec<_>>().join(",")).expect("URLs");
         let mut listen_url = self.peers[at].to_listen_url();
         if !self.delay.is_zero() {
-            let listener = TcpListener::bind(listen_url.address)
-                .await
-                .expect("reserved");
+            let listener = TcpListener::bind(listen_url.address).await.expect("reserved");
             let inner = ReservedUrl::new();
             listen_url = inner.to_listen_url();
             tokio::spawn(forward_slowly(listener, inner, self.delay));
@@ -97,17 +91,11 @@ impl Cluster {
     /// The index of the leader, once all know it, and of a follower.
     pub(crate) async fn leader_and_follower(&self) -> (usize, usize) {
         loop {
-            let leaders: Vec<_> = self
-                .members
-                .iter()
-                .map(|m| m.node.cluster().status().leader)
-                .collect();
+            let leaders: Vec<_> =
+                self.members.iter().map(|m| m.node.cluster().status().leader).collect();
             let first = leaders[0];
             if first.is_some() && leaders.iter().all(|leader| *leader == first) {
-                let ids = self
-                    .members
-                    .iter()
-                    .map(|member| Some(member.node.member_id()));
+                let ids = self.members.iter().map(|member| Some(member.node.member_id()));
                 let leader = ids.into_iter().position(|id| id == first);
                 let leader = leader.expect("a member leads");
                 return (leader, (leader + 1) % self.members.len());
@@ -119,9 +107,7 @@ impl Cluster {
 
 fn needing_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert("hasleader", "true".parse().expect("text"));
+    request.metadata_mut().insert("hasleader", "true".parse().expect("text"));
     request
 }
 
@@ -144,10 +130,7 @@ fn v2_changes_members_and_each_member_reports_its_peers() {
         let response = leads.fetch("GET /v2/stats/leader").await;
         let stats: serde_json::Value = serde_json::from_str(&response.body).expect("JSON");
         let id = format!("{:x}", follows.node.member_id());
-        assert!(
-            stats["followers"][&id]["latency"]["current"].is_number(),
-            "{stats}"
-        );
+        assert!(stats["followers"][&id]["latency"]["current"].is_number(), "{stats}");
         assert_eq!(stats["followers"].as_object().map(|all| all.len()), Some(2));
         leads
             .scrape_until(|scrape| {
@@ -164,33 +147,14 @@ fn v2_changes_members_and_each_member_reports_its_peers() {
         let same_urls = format!(r#"{{"peerURLs":["{}"]}}"#, cluster.peers[third].url);
         let path = format!("/v2/members/{gone}");
         for (request, body, status, text) in [
-            (
-                "PUT",
-                &other[..],
-                409,
-                r#"{"message":"membership: peerURL exists"}"#,
-            ),
+            ("PUT", &other[..], 409, r#"{"message":"membership: peerURL exists"}"#),
             ("PUT", &same_urls, 204, ""),
             ("DELETE", "", 204, ""),
-            (
-                "DELETE",
-                "",
-                410,
-                &format!(r#"{{"message":"Member permanently removed: {gone}"}}"#),
-            ),
-            (
-                "PUT",
-                &same_urls,
-                500,
-                r#"{"message":"Internal Server Error"}"#,
-            ),
+            ("DELETE", "", 410, &format!(r#"{{"message":"Member permanently removed: {gone}"}}"#)),
+            ("PUT", &same_urls, 500, r#"{"message":"Internal Server Error"}"#),
         ] {
             let response = follows.send_json(&format!("{request} {path}"), body).await;
-            assert_eq!(
-                (response.status, &response.body[..]),
-                (status, text),
-                "{request} {body}"
-            );
+            assert_eq!((response.status, &response.body[..]), (status, text), "{request} {body}");
         }
         let removed = cluster.members.remove(third);
         let reason = removed.ended().await;
@@ -272,10 +236,8 @@ fn added_voter_is_reported_as_a_voter() {
         let mut cluster = Cluster::start(1).await;
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
         let peer = ReservedUrl::new();
-        let request = MemberAddRequest {
-            peer_ur_ls: vec![peer.url.to_string()],
-            is_learner: false,
-        };
+        let request =
+            MemberAddRequest { peer_ur_ls: vec![peer.url.to_string()], is_learner: false };
         let added = members.member_add(request).await.expect("it is added");
         let added = added.into_inner();
         assert!(added.member.is_some_and(|member| !member.is_learner));
@@ -292,10 +254,7 @@ fn a_member_can_be_removed_and_added_again_within_a_second() {
         let mut cluster = Cluster::start(1).await;
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
         let peer = ReservedUrl::new();
-        let add = MemberAddRequest {
-            peer_ur_ls: vec![peer.url.to_string()],
-            is_learner: false,
-        };
+        let add = MemberAddRequest { peer_ur_ls: vec![peer.url.to_string()], is_learner: false };
         for _ in 0..3 {
             let added = members.member_add(add.clone()).await.expect("it is added");
             let id = added.into_inner().member.expect("the new member").id;
@@ -342,10 +301,7 @@ fn learner_serves_only_learner_methods_until_promoted() {
         ];
         for refusal in refusals {
             let refusal = refusal.expect_err("it is refused");
-            assert_eq!(
-                code_and_text(&refusal),
-                (Code::FailedPrecondition, NOT_FOR_LEARNER)
-            );
+            assert_eq!(code_and_text(&refusal), (Code::FailedPrecondition, NOT_FOR_LEARNER));
         }
         kv.range(range(true)).await.expect("it reads its own");
         let mut maintenance = MaintenanceClient::new(channel.clone());
@@ -355,11 +311,7 @@ fn learner_serves_only_learner_methods_until_promoted() {
         assert_eq!(learner.fetch("GET /livez").await.status, 200);
         let ready = learner.fetch("GET /readyz").await;
         let failed = "[-]non_learner failed: not supported for learner";
-        assert!(
-            ready.status == 503 && ready.body.contains(failed),
-            "{}",
-            ready.body
-        );
+        assert!(ready.status == 503 && ready.body.contains(failed), "{}", ready.body);
 
         loop {
             match members.member_promote(MemberPromoteRequest { id }).await {
@@ -370,10 +322,7 @@ fn learner_serves_only_learner_methods_until_promoted() {
         let again = members.member_promote(MemberPromoteRequest { id }).await;
         assert_eq!(
             code_and_text(&again.expect_err("it votes")),
-            (
-                Code::FailedPrecondition,
-                "etcdserver: can only promote a learner member"
-            )
+            (Code::FailedPrecondition, "etcdserver: can only promote a learner member")
         );
         let promoted = |status: u16| status == 200;
         while !promoted(learner.fetch("GET /readyz").await.status) {
@@ -411,77 +360,41 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
         let requests = || tokio_stream::iter([create.clone()]).chain(tokio_stream::pending());
         let bound = watches.watch(needing_leader(requests())).await;
         let mut bound = bound.expect("a stream").into_inner();
-        assert!(
-            bound
-                .next()
-                .await
-                .expect("an answer")
-                .expect("created")
-                .created
-        );
+        assert!(bound.next().await.expect("an answer").expect("created").created);
         let free = watches.watch(requests()).await;
         let mut free = free.expect("a stream").into_inner();
-        assert!(
-            free.next()
-                .await
-                .expect("an answer")
-                .expect("created")
-                .created
-        );
+        assert!(free.next().await.expect("an answer").expect("created").created);
 
         for member in cluster.members {
             member.stop().await;
         }
         let ended = bound.next().await.expect("an end").expect_err("an error");
         assert_eq!(code_and_text(&ended), (Code::Unavailable, NO_LEADER));
-        let ended = renewals
-            .next()
-            .await
-            .expect("an end")
-            .expect_err("an error");
+        let ended = renewals.next().await.expect("an end").expect_err("an error");
         assert_eq!(code_and_text(&ended), (Code::Unavailable, NO_LEADER));
         let refused = kv.put(needing_leader(PutRequest::default())).await;
-        assert_eq!(
-            code_and_text(&refused.expect_err("at once")),
-            (Code::Unavailable, NO_LEADER)
-        );
+        assert_eq!(code_and_text(&refused.expect_err("at once")), (Code::Unavailable, NO_LEADER));
 
         let mut maintenance = MaintenanceClient::new(channel.clone());
         let status = maintenance.status(StatusRequest::default()).await;
         let status = status.expect("it says how it is").into_inner();
-        assert_eq!(
-            (status.leader, &status.errors[..]),
-            (0, &[NO_LEADER.to_owned()][..])
-        );
+        assert_eq!((status.leader, &status.errors[..]), (0, &[NO_LEADER.to_owned()][..]));
         let health = last.fetch("GET /health").await;
         assert_eq!(
             (health.status, &health.body[..]),
-            (
-                503,
-                "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"
-            )
+            (503, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n")
         );
         let response = last.fetch("GET /v2/members/leader").await;
         assert_eq!(
             (response.status, &response.body[..]),
             (503, r#"{"message":"During election"}"#)
         );
-        let local = RangeRequest {
-            key: "k".into(),
-            serializable: true,
-            ..RangeRequest::default()
-        };
+        let local = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
         kv.range(local).await.expect("it reads its own");
         assert_eq!(last.fetch("GET /v2/keys/k").await.status, 404);
 
-        let put = PutRequest {
-            key: "k".into(),
-            ..PutRequest::default()
-        };
-        let range = RangeRequest {
-            key: "k".into(),
-            ..RangeRequest::default()
-        };
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
         let (mut other_kv, new_member) = (kv.clone(), r#"{"peerURLs":["http://127.0.0.1:9"]}"#);
         let (put, range, written, read, added) = tokio::join!(
             kv.put(put),
@@ -492,10 +405,7 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
         );
         let late = "etcdserver: request timed out";
         for failed in [put.map(drop), range.map(drop)] {
-            assert_eq!(
-                code_and_text(&failed.expect_err("late")),
-                (Code::Unavailable, late)
-            );
+            assert_eq!(code_and_text(&failed.expect_err("late")), (Code::Unavailable, late));
         }
         let body = format!(
             "{{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"cause\":\"{late}\",\"index\":0}}\n"
@@ -519,18 +429,12 @@ async fn progress(member: &Member) -> i64 {
         RequestUnion::CreateRequest(WatchCreateRequest::default()),
         RequestUnion::ProgressRequest(Default::default()),
     ];
-    let requests = requests.map(|request| WatchRequest {
-        request_union: Some(request),
-    });
+    let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
     let mut client = WatchClient::new(member.channel().await);
     let responses = client.watch(tokio_stream::iter(requests)).await;
     let mut responses = responses.expect("a stream").into_inner().skip(1);
     let progress = responses.next().await.expect("an answer");
-    progress
-        .expect("progress")
-        .header
-        .expect("a header")
-        .revision
+    progress.expect("progress").header.expect("a header").revision
 }
 
 #[test]
@@ -546,10 +450,7 @@ fn a_follower_catches_up_before_it_answers_a_progress_request() {
             for member in &cluster.members {
                 member.node.reader().read_index().await.expect("a leader");
             }
-            let put = PutRequest {
-                key: "k".into(),
-                ..PutRequest::default()
-            };
+            let put = PutRequest { key: "k".into(), ..PutRequest::default() };
             let header = kv.put(put).await.expect("a put").into_inner().header;
             let written = header.expect("a header").revision;
             if join_all(cluster.members.iter().map(progress)).await == [written; 3] {

@@ -41,10 +41,7 @@ fn an_object_is_printed_or_compared_by_field() {
         assert!(printed.is_object && !printed.is_compared && !printed.is_secret);
         let end = "kind: ConfigMap\nmetadata:\n  resourceVersion: \"7\"\n";
         assert!(printed.yaml.ends_with(end), "{}", printed.yaml);
-        let unfolded = DecodeRequest {
-            show_managed_fields: true,
-            ..request("", &new)
-        };
+        let unfolded = DecodeRequest { show_managed_fields: true, ..request("", &new) };
         let unfolded = decode(&member, unfolded).await.unwrap();
         assert!(unfolded.yaml.contains("- manager: helm"));
 
@@ -62,23 +59,14 @@ fn the_data_of_a_secret_is_only_in_the_response_on_request() {
         let member = Member::start_with(|_| {}).await;
         let [old, new] =
             ["private1", "private2"].map(|value| object("Secret", json!({"a": value})));
-        for other in [
-            "",
-            "text",
-            "k8s:enc:aescbc:v1:k:",
-            &old,
-            &old[..old.len() - 1],
-        ] {
+        for other in ["", "text", "k8s:enc:aescbc:v1:k:", &old, &old[..old.len() - 1]] {
             for request in [request(other, &new), request(&new, other)] {
                 let response = decode(&member, request).await.unwrap();
                 assert!(response.is_secret, "{response:?}");
                 assert!(!format!("{response:?}").contains("private"), "{response:?}");
             }
         }
-        let request = DecodeRequest {
-            show_secrets: true,
-            ..request(&old, &new)
-        };
+        let request = DecodeRequest { show_secrets: true, ..request(&old, &new) };
         let response = decode(&member, request).await.unwrap();
         assert_eq!(lines(&response), ["data.a private1|private2"]);
         member.stop().await;
@@ -112,9 +100,8 @@ fn long_responses_are_cut_and_long_requests_refused() {
         let member = Member::start_with(|_| {}).await;
         // Each of the 50,000 fields is indented by 200 columns, and has a path of 200 bytes.
         let wide = |value: i32| {
-            let fields = (0..50_000)
-                .map(|at| (format!("é{at}"), value.into()))
-                .collect::<Map<_, _>>();
+            let fields =
+                (0..50_000).map(|at| (format!("é{at}"), value.into())).collect::<Map<_, _>>();
             let (open, close) = (r#"{"a":"#.repeat(100), "}".repeat(100));
             let nested = format!("{open}{}{close}", Value::from(fields));
             object("ConfigMap", Value::Null).replace("null", &nested)

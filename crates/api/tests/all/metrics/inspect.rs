@@ -61,10 +61,7 @@ fn a_member_reports_the_others_also_those_that_do_not_respond() {
         let leads = response.members.iter().filter(|member| member.is_leader);
         assert_eq!(leads.count(), 1);
         for member in &response.members {
-            assert!(
-                member.is_reachable && member.name.starts_with('m'),
-                "{member:?}"
-            );
+            assert!(member.is_reachable && member.name.starts_with('m'), "{member:?}");
             let status = member.status.as_ref().expect("a status");
             assert_eq!(status.version, env!("CARGO_PKG_VERSION"));
             assert_eq!(status.election_timeout_ms, 500);
@@ -100,10 +97,7 @@ fn the_gateway_reports_members_as_json() {
             (&local_member["is_leader"], &local_member["is_reachable"]),
             (&true.into(), &true.into())
         );
-        assert!(
-            local_member["status"]["disk_free"].is_string(),
-            "{local_member}"
-        );
+        assert!(local_member["status"]["disk_free"].is_string(), "{local_member}");
         member.stop().await;
     });
 }
@@ -147,14 +141,8 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
         let [watch] = &watches.watches[..] else {
             panic!("there is one watch: {watches:?}");
         };
-        assert_eq!(
-            (&watch.key[..], &watch.range_end[..]),
-            (&b"k"[..], &b"l"[..])
-        );
-        assert_eq!(
-            (watch.client_id, watch.revision, watch.behind),
-            (client.id, 6, 0)
-        );
+        assert_eq!((&watch.key[..], &watch.range_end[..]), (&b"k"[..], &b"l"[..]));
+        assert_eq!((watch.client_id, watch.revision, watch.behind), (client.id, 6, 0));
 
         let request = |id| CloseClientRequest { id, member_id: 0 };
         let mut close = async |id| inspect.close_client(request(id)).await;
@@ -181,10 +169,7 @@ async fn fill(kv: &mut KvClient<Channel>) {
                 "0123456789",
             ))),
         });
-        let txn = TxnRequest {
-            success: puts.collect(),
-            ..TxnRequest::default()
-        };
+        let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
         kv.txn(txn).await.expect("a txn");
     }
 }
@@ -253,18 +238,10 @@ fn space_and_writes_are_summed_by_prefix() {
         let (mut kv, mut inspect) = (KvClient::new(channel.clone()), InspectClient::new(channel));
         fill(&mut kv).await;
         let before = member.node.reader().revision().to_wire();
-        for (key, value) in [
-            ("/few/a", "1"),
-            ("/few/a", "22"),
-            ("/few/b", "3"),
-            ("alone", "4"),
-        ] {
+        for (key, value) in [("/few/a", "1"), ("/few/a", "22"), ("/few/b", "3"), ("alone", "4")] {
             kv.put(put(key, value)).await.expect("a put");
         }
-        let delete = DeleteRangeRequest {
-            key: "/few/b".into(),
-            ..DeleteRangeRequest::default()
-        };
+        let delete = DeleteRangeRequest { key: "/few/b".into(), ..DeleteRangeRequest::default() };
         kv.delete_range(delete).await.expect("a delete");
 
         let response = inspect.usage(UsageRequest::default()).await;
@@ -286,21 +263,10 @@ fn space_and_writes_are_summed_by_prefix() {
         let quota_bytes = member.node.reader().view(|store| store.live_bytes()).await;
         assert_eq!((total.keys, total.total_bytes as u64), (3_002, quota_bytes));
 
-        let request = UsageRequest {
-            prefix: "/many/".into(),
-            limit: 7,
-            ..UsageRequest::default()
-        };
-        let many = inspect
-            .usage(request)
-            .await
-            .expect("the usage")
-            .into_inner();
+        let request = UsageRequest { prefix: "/many/".into(), limit: 7, ..UsageRequest::default() };
+        let many = inspect.usage(request).await.expect("the usage").into_inner();
         assert_eq!((many.groups.len(), many.more), (7, true));
-        assert_eq!(
-            (&many.groups[0].name[..], many.groups[0].keys),
-            (&b"/many/00/"[..], 100)
-        );
+        assert_eq!((&many.groups[0].name[..], many.groups[0].keys), (&b"/many/00/"[..], 100));
         assert_eq!(many.total.map(|total| total.keys), Some(3_000));
 
         for (since_revision, expected) in [
@@ -308,10 +274,7 @@ fn space_and_writes_are_summed_by_prefix() {
             (before, vec![("/few/", 4), ("alone", 1)]),
             (before + 5, vec![]),
         ] {
-            let request = WritesRequest {
-                since_revision,
-                ..WritesRequest::default()
-            };
+            let request = WritesRequest { since_revision, ..WritesRequest::default() };
             let writes = inspect.writes(request).await.expect("writes").into_inner();
             let groups = writes.groups.iter();
             let groups =
@@ -332,10 +295,7 @@ fn the_history_of_a_key_ends_at_the_compaction() {
         for value in ["1", "2"] {
             kv.put(put("k", value)).await.expect("a put");
         }
-        let delete = DeleteRangeRequest {
-            key: "k".into(),
-            ..DeleteRangeRequest::default()
-        };
+        let delete = DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() };
         kv.delete_range(delete).await.expect("a delete");
         kv.put(put("k", &"long ".repeat(100))).await.expect("a put");
 
@@ -359,10 +319,7 @@ fn the_history_of_a_key_ends_at_the_compaction() {
         assert_eq!(read(0, 0).await, (all.to_vec(), false));
         assert_eq!(read(2, 0).await, (all[..2].to_vec(), true));
         assert_eq!(read(2, 4).await, (all[2..].to_vec(), false));
-        let compaction = CompactionRequest {
-            revision: 3,
-            physical: true,
-        };
+        let compaction = CompactionRequest { revision: 3, physical: true };
         kv.compact(compaction).await.expect("a compaction");
         assert_eq!(read(0, 0).await, (all[..3].to_vec(), false));
         member.stop().await;
@@ -384,9 +341,7 @@ pub(crate) async fn add_users(channel: Channel, permission: Type) {
             range_end: "a0".into(),
         }),
     };
-    auth.role_grant_permission(grant)
-        .await
-        .expect("a permission");
+    auth.role_grant_permission(grant).await.expect("a permission");
     for (name, role) in [("root", "root".to_owned()), ("ann", role())] {
         let user = name.to_owned();
         let add = AuthUserAddRequest {
@@ -404,10 +359,7 @@ pub(crate) async fn add_users(channel: Channel, permission: Type) {
 
 /// Returns a token for a user of [`add_users`].
 pub(crate) async fn log_in(channel: &Channel, name: &str) -> String {
-    let request = AuthenticateRequest {
-        name: name.to_owned(),
-        password: "pw".to_owned(),
-    };
+    let request = AuthenticateRequest { name: name.to_owned(), password: "pw".to_owned() };
     let response = AuthClient::new(channel.clone()).authenticate(request).await;
     response.expect("a login").into_inner().token
 }
@@ -433,39 +385,25 @@ fn users_see_the_keys_that_they_may_read_and_only_root_sees_clients() {
             prefix: prefix.to_owned().into(),
             ..UsageRequest::default()
         };
-        let history = |key: &str| HistoryRequest {
-            key: key.to_owned().into(),
-            ..HistoryRequest::default()
-        };
+        let history =
+            |key: &str| HistoryRequest { key: key.to_owned().into(), ..HistoryRequest::default() };
         assert!(inspect.usage(by(&ann, below("a/"))).await.is_ok());
         assert!(inspect.history(by(&ann, history("a/1"))).await.is_ok());
         let denied = [
             inspect.usage(by(&ann, below("a"))).await.map(drop),
             inspect.usage(by(&ann, below(""))).await.map(drop),
-            inspect
-                .writes(by(&ann, WritesRequest::default()))
-                .await
-                .map(drop),
+            inspect.writes(by(&ann, WritesRequest::default())).await.map(drop),
             inspect.history(by(&ann, history("b"))).await.map(drop),
             inspect.members(by(&ann, MembersRequest {})).await.map(drop),
-            inspect
-                .watches(by(&ann, WatchesRequest::default()))
-                .await
-                .map(drop),
-            inspect
-                .close_client(by(&ann, CloseClientRequest::default()))
-                .await
-                .map(drop),
+            inspect.watches(by(&ann, WatchesRequest::default())).await.map(drop),
+            inspect.close_client(by(&ann, CloseClientRequest::default())).await.map(drop),
         ];
         for denied in denied {
             assert_eq!(denied.expect_err("denied").code(), Code::PermissionDenied);
         }
         let clients = inspect.clients(by(&root, ClientsRequest::default())).await;
         let clients = clients.expect("root may").into_inner().clients;
-        assert!(
-            clients.iter().all(|client| client.user == "root"),
-            "{clients:?}"
-        );
+        assert!(clients.iter().all(|client| client.user == "root"), "{clients:?}");
         member.stop().await;
     });
 }

@@ -143,10 +143,7 @@ fn etcd_peer_stops_only_a_member_that_never_had_a_leader() {
         assert_eq!(paths, ["/quorate/link", "/raft/probing"]);
         let reason = waits.ended().await;
         let text = format!("the member at {} is running etcd", alone.peers[1].url);
-        assert!(
-            reason.contains(&text) && reason.contains("util import"),
-            "{reason}"
-        );
+        assert!(reason.contains(&text) && reason.contains("util import"), "{reason}");
 
         let mut cluster = Cluster::start(2).await;
         cluster.leader_and_follower().await;

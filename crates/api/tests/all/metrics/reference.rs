@@ -21,9 +21,7 @@ async fn exported() -> BTreeMap<String, String> {
         secured.fetch(&format!("{request} /v2/keys/a")).await;
     }
     secured.fetch("GET /v2/keys/a").await;
-    let put = secured
-        .send_json("POST /v3/kv/put", r#"{"key":"YQ=="}"#)
-        .await;
+    let put = secured.send_json("POST /v3/kv/put", r#"{"key":"YQ=="}"#).await;
     assert_eq!(put.status, 200, "{}", put.body);
     let tenant = quorate_store::tenant::Change::Create(quorate_store::tenant::Tenant::new(1, "a"));
     let (proposer, create) = (secured.node.proposer(), Operation::Tenant(tenant));
@@ -38,19 +36,10 @@ async fn exported() -> BTreeMap<String, String> {
     for member in cluster.members.into_iter().chain([secured]) {
         member.stop().await;
     }
-    let families: BTreeSet<_> = scrapes
-        .iter()
-        .flat_map(|scrape| scrape.families())
-        .collect();
+    let families: BTreeSet<_> = scrapes.iter().flat_map(|scrape| scrape.families()).collect();
     let described = families.into_iter().map(|(name, kind)| {
-        let labels: BTreeSet<_> = scrapes
-            .iter()
-            .flat_map(|scrape| scrape.labels(name))
-            .collect();
-        let labels: Vec<_> = labels
-            .into_iter()
-            .map(|label| format!("`{label}`"))
-            .collect();
+        let labels: BTreeSet<_> = scrapes.iter().flat_map(|scrape| scrape.labels(name)).collect();
+        let labels: Vec<_> = labels.into_iter().map(|label| format!("`{label}`")).collect();
         (name.to_owned(), format!("{kind} | {}", labels.join(", ")))
     });
     described.collect()
@@ -61,25 +50,18 @@ fn the_reference_has_all_metrics_of_a_cluster() {
     let mut exported = block_on(exported());
     let found = std::fs::read_to_string(FILE).expect("docs/metrics.md is readable");
     let lines = found.lines().map(|line| {
-        let row = line
-            .strip_prefix("| `")
-            .and_then(|row| row.split_once("` | "));
+        let row = line.strip_prefix("| `").and_then(|row| row.split_once("` | "));
         let Some((name, rest)) = row else {
             return line.to_owned();
         };
-        let (_, help) = rest
-            .rsplit_once(" | ")
-            .expect("the help is the last column");
+        let (_, help) = rest.rsplit_once(" | ").expect("the help is the last column");
         let exported = exported.remove(name);
         let exported =
             exported.unwrap_or_else(|| panic!("no member reports {name}: remove its row"));
         format!("| `{name}` | {exported} | {help}")
     });
     let text = lines.collect::<Vec<_>>().join("\n") + "\n";
-    assert!(
-        exported.is_empty(),
-        "add a row to docs/metrics.md for each of {exported:?}"
-    );
+    assert!(exported.is_empty(), "add a row to docs/metrics.md for each of {exported:?}");
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(FILE, text).expect("it is writable");
         return;

@@ -24,10 +24,7 @@ struct Client {
 impl Client {
     async fn of(member: &Member) -> Self {
         let channel = member.channel().await;
-        Self {
-            kv: KvClient::new(channel.clone()),
-            maintenance: MaintenanceClient::new(channel),
-        }
+        Self { kv: KvClient::new(channel.clone()), maintenance: MaintenanceClient::new(channel) }
     }
 
     async fn put(&mut self, key: &str, len: usize) -> Result<(), Status> {
@@ -45,30 +42,21 @@ impl Client {
                 continue;
             };
             assert_eq!(number, 9);
-            assert_eq!(
-                (refused.code(), refused.message()),
-                (Code::ResourceExhausted, NO_SPACE)
-            );
+            assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, NO_SPACE));
             return;
         }
     }
 
     async fn alarm(&mut self, action: AlarmAction, member_id: u64) -> Vec<AlarmMember> {
-        let request = AlarmRequest {
-            action: action.into(),
-            member_id,
-            alarm: AlarmType::Nospace.into(),
-        };
+        let request =
+            AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Nospace.into() };
         let response = self.maintenance.alarm(request).await.expect("an answer");
         response.into_inner().alarms
     }
 
     async fn delete_all(&mut self) {
-        let all = DeleteRangeRequest {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            prev_kv: false,
-        };
+        let all =
+            DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: false };
         let deleted = self.kv.delete_range(all).await.expect("deletes go on");
         let request = CompactionRequest {
             revision: deleted.into_inner().header.expect("a header").revision,
@@ -98,40 +86,22 @@ fn quota_alarm_is_raised_and_clears_when_space_is_freed() {
         // All writes that add data are refused, even small ones. Others work.
         let id = member.node.member_id();
         let refused = client.put("small", 1).await.expect_err("refused");
-        assert_eq!(
-            (refused.code(), refused.message()),
-            (Code::ResourceExhausted, NO_SPACE)
-        );
+        assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, NO_SPACE));
         let mut leases = LeaseClient::new(member.channel().await);
-        let lease = leases
-            .lease_grant(LeaseGrantRequest { id: 0, ttl: 60 })
-            .await;
+        let lease = leases.lease_grant(LeaseGrantRequest { id: 0, ttl: 60 }).await;
         assert_eq!(lease.expect_err("refused").message(), NO_SPACE);
         let response = member.fetch("PUT /v2/keys/small?value=x").await;
-        let index = response
-            .header("x-etcd-index")
-            .expect("an index")
-            .to_owned();
+        let index = response.header("x-etcd-index").expect("an index").to_owned();
         let body = format!(
             "{{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"cause\":\"{NO_SPACE}\",\"index\":{index}}}\n"
         );
         assert_eq!((response.status, response.body), (500, body));
-        let raised = vec![AlarmMember {
-            member_id: id,
-            alarm: AlarmType::Nospace.into(),
-        }];
+        let raised = vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }];
         assert_eq!(client.alarm(AlarmAction::Get, 0).await, raised);
-        let status = client
-            .maintenance
-            .status(StatusRequest {})
-            .await
-            .expect("a status");
+        let status = client.maintenance.status(StatusRequest {}).await.expect("a status");
         let errors = status.into_inner().errors;
         assert_eq!(errors, [format!("memberID:{id}  alarm:NOSPACE")]);
-        let read = RangeRequest {
-            key: "k3".into(),
-            ..RangeRequest::default()
-        };
+        let read = RangeRequest { key: "k3".into(), ..RangeRequest::default() };
         let read = client.kv.range(read).await.expect("reads go on");
         assert_eq!(read.into_inner().kvs[0].value.len(), LARGE);
 
@@ -162,10 +132,7 @@ fn a_client_clears_the_alarm_until_a_write_is_refused_again() {
         client.alarm(AlarmAction::Activate, id).await;
         client.delete_all().await;
         member.node.state().purged().await;
-        client
-            .put("small", 1)
-            .await
-            .expect_err("the alarm is the client's");
+        client.put("small", 1).await.expect_err("the alarm is the client's");
         client.alarm(AlarmAction::Deactivate, id).await;
         client.put("small", 1).await.expect("nothing is in the way");
         member.stop().await;

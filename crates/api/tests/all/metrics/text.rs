@@ -13,10 +13,7 @@ pub(crate) struct Scrape {
 impl Scrape {
     pub(crate) fn parse(text: &str) -> Self {
         assert!(text.ends_with('\n'), "the last line is whole");
-        let mut scrape = Self {
-            families: BTreeMap::new(),
-            samples: BTreeMap::new(),
-        };
+        let mut scrape = Self { families: BTreeMap::new(), samples: BTreeMap::new() };
         let mut family = String::new();
         let mut lines = text.lines();
         while let Some(line) = lines.next() {
@@ -44,9 +41,7 @@ impl Scrape {
     /// Names and types.
     pub(crate) fn families(&self) -> BTreeSet<(&str, &str)> {
         let families = self.families.iter();
-        families
-            .map(|(name, kind)| (&name[..], &kind[..]))
-            .collect()
+        families.map(|(name, kind)| (&name[..], &kind[..])).collect()
     }
 
     /// The names of a metric's labels, without `le`.
@@ -60,9 +55,7 @@ impl Scrape {
 
     /// The sample with exactly these labels.
     pub(crate) fn get(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
-        let labels = labels
-            .iter()
-            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
+        let labels = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
         let key = (name.to_owned(), labels.collect());
         self.samples.get(&key).copied()
     }
@@ -92,10 +85,7 @@ impl Scrape {
         let families = self.families.iter();
         for (name, _) in families.filter(|(_, kind)| *kind == "histogram") {
             let counts = format!("{name}_count");
-            let counts = self
-                .samples
-                .iter()
-                .filter(|((sample, _), _)| *sample == counts);
+            let counts = self.samples.iter().filter(|((sample, _), _)| *sample == counts);
             let counts: Vec<_> = counts.collect();
             let has_buckets = !self.all(&format!("{name}_bucket"), &[]).is_empty();
             assert_eq!(has_buckets, !counts.is_empty(), "{name} has a count");
@@ -111,14 +101,10 @@ impl Scrape {
             let mut others = labels.iter().filter(|(label, _)| *label != "le");
             *sample == bucket && others.all(|(label, text)| of.get(label) == Some(text))
         });
-        let mut buckets: Vec<(f64, f64)> = series
-            .map(|((_, labels), count)| (number(&labels["le"]), *count))
-            .collect();
+        let mut buckets: Vec<(f64, f64)> =
+            series.map(|((_, labels), count)| (number(&labels["le"]), *count)).collect();
         buckets.sort_by(|a, b| a.partial_cmp(b).expect("no NaN"));
-        assert!(
-            buckets.is_sorted_by_key(|(_, count)| *count),
-            "{name}: {buckets:?}"
-        );
+        assert!(buckets.is_sorted_by_key(|(_, count)| *count), "{name}: {buckets:?}");
         let last = buckets.last().expect("a bucket");
         assert_eq!(*last, (f64::INFINITY, count), "{name}");
     }
@@ -134,14 +120,9 @@ fn sample(line: &str) -> (String, Labels, f64) {
     let mut read = Labels::new();
     for pair in labels.split(',').filter(|pair| !pair.is_empty()) {
         let (label, text) = pair.split_once('=').expect(line);
-        let text = text
-            .strip_prefix('"')
-            .and_then(|text| text.strip_suffix('"'));
+        let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
         let text = text.expect(line);
-        assert!(
-            is_name(label) && !text.contains(['"', '\\', '\n']),
-            "{line}"
-        );
+        assert!(is_name(label) && !text.contains(['"', '\\', '\n']), "{line}");
         let before = read.insert(label.to_owned(), text.to_owned());
         assert_eq!(before, None, "{line}");
     }
@@ -149,8 +130,7 @@ fn sample(line: &str) -> (String, Labels, f64) {
 }
 
 fn number(text: &str) -> f64 {
-    text.parse()
-        .unwrap_or_else(|_| panic!("{text:?} is no number"))
+    text.parse().unwrap_or_else(|_| panic!("{text:?} is no number"))
 }
 
 fn is_name(text: &str) -> bool {

@@ -42,16 +42,9 @@ impl Session {
     /// Writes at one revision, and returns it.
     async fn txn(&self, ops: Vec<Op>) -> i64 {
         let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
-        let txn = TxnRequest {
-            success: ops.collect(),
-            ..TxnRequest::default()
-        };
+        let txn = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
         let done = KvClient::new(self.channel.clone()).txn(txn).await;
-        done.expect("a txn")
-            .into_inner()
-            .header
-            .expect("a header")
-            .revision
+        done.expect("a txn").into_inner().header.expect("a header").revision
     }
 
     async fn delete(&self, prefix: &str) -> i64 {
@@ -60,18 +53,13 @@ impl Session {
 
     /// All keys, with their values and leases.
     async fn keys(&self) -> BTreeMap<String, (String, i64)> {
-        let all = RangeRequest {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            ..RangeRequest::default()
-        };
+        let all =
+            RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
         let kv = KvClient::new(self.channel.clone());
         let found = kv.max_decoding_message_size(usize::MAX).range(all).await;
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
         let found = found.expect("a range").into_inner().kvs.into_iter();
-        found
-            .map(|pair| (text(&pair.key), (text(&pair.value), pair.lease)))
-            .collect()
+        found.map(|pair| (text(&pair.key), (text(&pair.value), pair.lease))).collect()
     }
 
     async fn undo(&self, request: &UndoRequest) -> Result<UndoResponse, Status> {
@@ -83,15 +71,9 @@ impl Session {
     async fn preview_and_undo(&self, request: &UndoRequest) -> Result<UndoResponse, Status> {
         let preview = self.undo(request).await?;
         assert!(!preview.is_done);
-        let request = UndoRequest {
-            shown_revision: revision(&preview),
-            ..request.clone()
-        };
+        let request = UndoRequest { shown_revision: revision(&preview), ..request.clone() };
         let done = self.undo(&request).await?;
-        assert_eq!(
-            (done.restored, done.deleted),
-            (preview.restored, preview.deleted)
-        );
+        assert_eq!((done.restored, done.deleted), (preview.restored, preview.deleted));
         Ok(done)
     }
 }
@@ -105,10 +87,7 @@ fn delete(prefix: &str) -> Op {
 }
 
 fn of(revision: i64) -> UndoRequest {
-    UndoRequest {
-        revision,
-        ..UndoRequest::default()
-    }
+    UndoRequest { revision, ..UndoRequest::default() }
 }
 
 /// All keys that begin with `prefix`, at `to_revision`.
@@ -140,14 +119,8 @@ fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
         session.put("other", "2").await;
         assert_eq!(session.keys().await.len(), 1);
 
-        let done = session
-            .preview_and_undo(&of(mistake))
-            .await
-            .expect("undone");
-        assert_eq!(
-            (done.is_done, done.restored, done.deleted),
-            (true, 10_000, 0)
-        );
+        let done = session.preview_and_undo(&of(mistake)).await.expect("undone");
+        assert_eq!((done.is_done, done.restored, done.deleted), (true, 10_000, 0));
         assert_eq!(done.keys.len(), 100);
         let mut expected = before;
         expected.insert("other".to_owned(), ("2".to_owned(), 0));
@@ -197,11 +170,7 @@ fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
                     the keys before \"long/15\" fit";
         assert!(refused.message().ends_with(fits), "{refused}");
         for (key, range_end) in [("long/", "long/15"), ("long/15", "long0")] {
-            let part = UndoRequest {
-                key: key.into(),
-                range_end: range_end.into(),
-                ..of(mistake)
-            };
+            let part = UndoRequest { key: key.into(), range_end: range_end.into(), ..of(mistake) };
             let done = session.preview_and_undo(&part).await.expect("it fits");
             assert_eq!(done.keys.len(), 1, "a response ends after 1 MiB");
         }
@@ -215,29 +184,16 @@ fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
 fn a_key_that_is_changed_after_the_difference_was_shown_is_not_overwritten() {
     block_on(async {
         let session = Session::start().await;
-        let created = session.txn(
-            ["a", "b", "c"]
-                .map(|key| Op::RequestPut(put(key, "1")))
-                .to_vec(),
-        );
+        let created =
+            session.txn(["a", "b", "c"].map(|key| Op::RequestPut(put(key, "1"))).to_vec());
         let created = created.await;
-        let mistake = session
-            .txn(vec![delete("a"), Op::RequestPut(put("b", "2"))])
-            .await;
+        let mistake = session.txn(vec![delete("a"), Op::RequestPut(put("b", "2"))]).await;
         let preview = session.undo(&of(mistake)).await.expect("a difference");
         assert_eq!((preview.restored, revision(&preview)), (2, mistake));
-        for write in [
-            Op::RequestPut(put("a", "3")),
-            Op::RequestPut(put("b", "3")),
-            delete("b"),
-        ] {
+        for write in [Op::RequestPut(put("a", "3")), Op::RequestPut(put("b", "3")), delete("b")] {
             session.txn(vec![write]).await;
             let before = session.keys().await;
-            let request = UndoRequest {
-                shown_revision: mistake,
-                overwrite: true,
-                ..of(mistake)
-            };
+            let request = UndoRequest { shown_revision: mistake, overwrite: true, ..of(mistake) };
             let refused = session.undo(&request).await.expect_err("it was changed");
             assert_eq!(refused.code(), Code::FailedPrecondition);
             assert!(refused.message().contains("\"a\" was changed"), "{refused}");
@@ -245,31 +201,19 @@ fn a_key_that_is_changed_after_the_difference_was_shown_is_not_overwritten() {
         }
 
         // The later changes are shown, and undone only on request.
-        let refused = session
-            .preview_and_undo(&of(mistake))
-            .await
-            .expect_err("changed again");
+        let refused = session.preview_and_undo(&of(mistake)).await.expect_err("changed again");
         assert!(refused.message().contains("set `overwrite`"), "{refused}");
         let preview = session.undo(&of(mistake)).await.expect("a difference");
         let again = preview.keys.iter().map(|key| key.changed_again - mistake);
-        assert_eq!(
-            (preview.changed_again, again.collect::<Vec<_>>()),
-            (2, vec![1, 3])
-        );
-        let request = UndoRequest {
-            overwrite: true,
-            ..of(mistake)
-        };
+        assert_eq!((preview.changed_again, again.collect::<Vec<_>>()), (2, vec![1, 3]));
+        let request = UndoRequest { overwrite: true, ..of(mistake) };
         session.preview_and_undo(&request).await.expect("undone");
         let values = session.keys().await.into_values();
         assert!(values.map(|(value, _)| value).eq(["1", "1", "1"]));
 
         // Without the keys that did not exist.
         session.put("d", "4").await;
-        let all = session
-            .preview_and_undo(&to(created, "d"))
-            .await
-            .expect("undone");
+        let all = session.preview_and_undo(&to(created, "d")).await.expect("undone");
         assert_eq!((all.restored, all.deleted), (0, 1));
         session.member.stop().await;
     });
@@ -284,10 +228,7 @@ fn a_key_that_would_never_expire_is_left_out() {
         for (id, key) in [(7, "lock/gone"), (8, "lock/held")] {
             let grant = LeaseGrantRequest { id, ttl: 600 };
             leases.lease_grant(grant).await.expect("a lease");
-            let put = PutRequest {
-                lease: id,
-                ..put(key, "1")
-            };
+            let put = PutRequest { lease: id, ..put(key, "1") };
             session.txn(vec![Op::RequestPut(put)]).await;
         }
         for request in [
@@ -302,31 +243,15 @@ fn a_key_that_would_never_expire_is_left_out() {
             assert_eq!(response.status, 201, "{}", response.body);
         }
         let before = session.member.node.reader().revision().to_wire();
-        session
-            .txn(vec![
-                delete("lock/"),
-                delete("/long"),
-                delete("/short/deleted"),
-            ])
-            .await;
-        let change = PutRequest {
-            ignore_lease: true,
-            ..put("/short/changed", "2")
-        };
+        session.txn(vec![delete("lock/"), delete("/long"), delete("/short/deleted")]).await;
+        let change = PutRequest { ignore_lease: true, ..put("/short/changed", "2") };
         session.txn(vec![Op::RequestPut(change)]).await;
-        let deleted = session
-            .member
-            .fetch("DELETE /v2/keys/dir?recursive=true")
-            .await;
+        let deleted = session.member.fetch("DELETE /v2/keys/dir?recursive=true").await;
         assert_eq!(deleted.status, 200, "{}", deleted.body);
         let revoke = LeaseRevokeRequest { id: 7 };
         leases.lease_revoke(revoke).await.expect("it exists");
 
-        let all = UndoRequest {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            ..to(before, "")
-        };
+        let all = UndoRequest { key: "\0".into(), range_end: "\0".into(), ..to(before, "") };
         let done = session.preview_and_undo(&all).await.expect("undone");
         let left_out = done.keys.iter().filter(|key| !key.left_out.is_empty());
         let left_out = left_out.map(|key| (&key.key[..], &key.left_out[..]));
@@ -337,14 +262,8 @@ fn a_key_that_would_never_expire_is_left_out() {
         ];
         assert_eq!(left_out.collect::<Vec<_>>(), expected);
         let keys = session.keys().await;
-        let keys = keys
-            .iter()
-            .map(|(key, (value, lease))| (&key[..], &value[..], *lease));
-        let expected = [
-            ("/long/file", "1", 0),
-            ("/short/changed", "1", 0),
-            ("lock/held", "1", 8),
-        ];
+        let keys = keys.iter().map(|(key, (value, lease))| (&key[..], &value[..], *lease));
+        let expected = [("/long/file", "1", 0), ("/short/changed", "1", 0), ("lock/held", "1", 8)];
         assert_eq!(keys.collect::<Vec<_>>(), expected);
         let changed = session.member.fetch("GET /v2/keys/short/changed").await;
         assert!(changed.body.contains("\"ttl\":"), "{}", changed.body);
@@ -364,10 +283,7 @@ fn a_key_is_left_out_if_its_directory_ends_after_the_difference_was_shown() {
         let preview = session.undo(&of(mistake)).await.expect("a difference");
         assert_eq!(preview.restored, 1);
         member.fetch("DELETE /v2/keys/dir?recursive=true").await;
-        let confirmed = UndoRequest {
-            shown_revision: revision(&preview),
-            ..of(mistake)
-        };
+        let confirmed = UndoRequest { shown_revision: revision(&preview), ..of(mistake) };
         let done = session.undo(&confirmed).await.expect("a response");
         assert_eq!((done.is_done, done.left_out), (false, 1));
         session.member.stop().await;
@@ -385,18 +301,12 @@ fn an_undo_requires_permission_for_all_its_keys() {
         let ann = log_in(&session.channel, "ann").await;
         let mut inspect = InspectClient::new(session.channel.clone());
         let mut undo = async |request| inspect.undo(by(&ann, request)).await;
-        let all = UndoRequest {
-            shown_revision: mistake,
-            ..of(mistake)
-        };
+        let all = UndoRequest { shown_revision: mistake, ..of(mistake) };
         for denied in [of(mistake), all.clone(), to(mistake - 1, "b/")] {
             let denied = undo(denied).await.expect_err("keys of others");
             assert_eq!(denied.code(), Code::PermissionDenied);
         }
-        let permitted_undo = UndoRequest {
-            key: "a/1".into(),
-            ..all
-        };
+        let permitted_undo = UndoRequest { key: "a/1".into(), ..all };
         let done = undo(permitted_undo).await.expect("her own").into_inner();
         assert_eq!((done.is_done, done.restored), (true, 1));
         session.member.stop().await;
@@ -425,10 +335,7 @@ fn a_revision_that_cannot_be_read_is_refused() {
         for value in 2..=9 {
             session.put("k", &value.to_string()).await;
         }
-        let compaction = CompactionRequest {
-            revision: 6,
-            physical: true,
-        };
+        let compaction = CompactionRequest { revision: 6, physical: true };
         let mut kv = KvClient::new(session.channel.clone());
         kv.compact(compaction).await.expect("a compaction");
         let nothing = "set either `revision`, or `to_revision` and `key`";
@@ -439,46 +346,17 @@ fn a_revision_that_cannot_be_read_is_refused() {
                 "the state before revision 6 has been compacted: \
                  only revisions after 6 can be undone",
             ),
-            (
-                of(99),
-                Code::OutOfRange,
-                "revision 99 is in the future; the latest is 9",
-            ),
-            (
-                to(5, "k"),
-                Code::OutOfRange,
-                "revision 5 is compacted; the oldest available is 6",
-            ),
-            (
-                to(10, "k"),
-                Code::OutOfRange,
-                "revision 10 is in the future; the latest is 9",
-            ),
+            (of(99), Code::OutOfRange, "revision 99 is in the future; the latest is 9"),
+            (to(5, "k"), Code::OutOfRange, "revision 5 is compacted; the oldest available is 6"),
+            (to(10, "k"), Code::OutOfRange, "revision 10 is in the future; the latest is 9"),
             (of(0), Code::InvalidArgument, nothing),
-            (
-                UndoRequest {
-                    revision: 7,
-                    ..to(7, "k")
-                },
-                Code::InvalidArgument,
-                nothing,
-            ),
-            (
-                UndoRequest {
-                    to_revision: 7,
-                    ..of(0)
-                },
-                Code::InvalidArgument,
-                nothing,
-            ),
+            (UndoRequest { revision: 7, ..to(7, "k") }, Code::InvalidArgument, nothing),
+            (UndoRequest { to_revision: 7, ..of(0) }, Code::InvalidArgument, nothing),
         ] {
             let refused = session.undo(&request).await.expect_err("refused");
             assert_eq!((refused.code(), refused.message()), (code, text));
         }
-        let request = UndoRequest {
-            overwrite: true,
-            ..of(7)
-        };
+        let request = UndoRequest { overwrite: true, ..of(7) };
         session.preview_and_undo(&request).await.expect("undone");
         assert_eq!(session.keys().await["k"].0, "6");
         session.member.stop().await;

@@ -56,11 +56,7 @@ impl Setup {
         let member = member.await;
         create(&member.node, 0xa, "a", false).await;
         create(&member.node, 0xb, "b", false).await;
-        Self {
-            member,
-            authority,
-            _directory: directory,
-        }
+        Self { member, authority, _directory: directory }
     }
 
     /// Connects with a certificate for root that has `uris`.
@@ -142,10 +138,7 @@ fn a_connection_counts_for_its_tenant_from_the_handshake_on() {
         let setup = Setup::start().await;
         super::limits::set(&setup.member, Limit::Connections, 1).await;
         let (address, node) = (setup.member.client.address, &setup.member.node);
-        let store = node
-            .view_cluster(|state| state.find_by_id(0xa))
-            .await
-            .unwrap();
+        let store = node.view_cluster(|state| state.find_by_id(0xa)).await.unwrap();
         let mut silent = Vec::new();
         for _ in 0..20 {
             silent.push(setup.tls(address, NO_NAME, &[A]).await);
@@ -185,10 +178,7 @@ fn a_common_name_is_a_user_only_in_the_store_of_its_certificate() {
         change(&setup.member.node, Change::Delete { id: 0xa }).await;
         create(&setup.member.node, 0xc, "a", true).await;
         for server_name in [NO_NAME, "a.etcd.test"] {
-            assert_refused(
-                setup.connect(server_name, &[A]).await.get().await,
-                NOT_SERVED,
-            );
+            assert_refused(setup.connect(server_name, &[A]).await.get().await, NOT_SERVED);
         }
         setup.member.stop().await;
     });

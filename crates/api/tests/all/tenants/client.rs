@@ -57,21 +57,13 @@ pub(super) async fn change(node: &Node, change: Change) {
 }
 
 pub(super) async fn create(node: &Node, id: u64, name: &str, is_open: bool) {
-    let tenant = Tenant {
-        is_open,
-        ..Tenant::new(id, name)
-    };
+    let tenant = Tenant { is_open, ..Tenant::new(id, name) };
     change(node, Change::Create(tenant)).await;
 }
 
 pub(super) async fn set(node: &Node, id: u64, is_open: Option<bool>, is_suspended: Option<bool>) {
     let limits = Vec::new();
-    let set = Change::Set {
-        id,
-        is_open,
-        is_suspended,
-        limits,
-    };
+    let set = Change::Set { id, is_open, is_suspended, limits };
     change(node, set).await;
 }
 
@@ -94,11 +86,8 @@ fn descriptor(name: &str) -> MethodDescriptor {
     let mut services = POOL.services();
     let service =
         services.find(|candidate| [candidate.name(), candidate.full_name()].contains(&service));
-    let found = service.and_then(|service| {
-        service
-            .methods()
-            .find(|candidate| candidate.name() == method)
-    });
+    let found =
+        service.and_then(|service| service.methods().find(|candidate| candidate.name() == method));
     found.expect("a known method")
 }
 
@@ -135,21 +124,14 @@ impl Client {
         host: &str,
     ) -> (Self, JoinHandle<()>) {
         let (sender, connection) = h2::client::handshake(stream).await.expect("HTTP/2");
-        let client = Self {
-            sender,
-            host: host.to_owned(),
-            headers: Vec::new(),
-        };
+        let client = Self { sender, host: host.to_owned(), headers: Vec::new() };
         (client, tokio::spawn(async { drop(connection.await) }))
     }
 
     /// The same connection with another host.
     pub(super) fn at(&self, host: &str) -> Self {
         let host = host.to_owned();
-        Self {
-            host,
-            ..self.clone()
-        }
+        Self { host, ..self.clone() }
     }
 
     /// The same connection with one more header.
@@ -168,9 +150,7 @@ impl Client {
         let request = Request::builder().method(method);
         let request = request.uri(format!("http://{}{path}", self.host));
         let headers = self.headers.iter();
-        headers.fold(request, |request, (name, value)| {
-            request.header(*name, value)
-        })
+        headers.fold(request, |request, (name, value)| request.header(*name, value))
     }
 
     /// Sends a request that is not gRPC, and returns its status, headers and body.
@@ -208,12 +188,7 @@ impl Client {
         body.send_data(framed.into(), true).expect("open");
         let response = timeout(HANG_TIMEOUT, response).await.expect("no hang");
         let (head, body) = response.expect("a response").into_parts();
-        Responses {
-            method,
-            headers: head.headers,
-            body,
-            received: Vec::new(),
-        }
+        Responses { method, headers: head.headers, body, received: Vec::new() }
     }
 
     /// Returns the first response to a call.

@@ -22,10 +22,8 @@ const RANGE: &str = r#"POST /v3/kv/range {"key":"aw=="}"#;
 const ADD_ROOT: &str = r#"PUT /v2/auth/users/root {"user":"root","password":"pw"}"#;
 
 fn remote(node: &Node) -> Arc<quorate_api::Router> {
-    Arc::new(router(node)).for_connection(ClientInfo {
-        has_network_listener: true,
-        ..ClientInfo::default()
-    })
+    Arc::new(router(node))
+        .for_connection(ClientInfo { has_network_listener: true, ..ClientInfo::default() })
 }
 
 /// Sends `METHOD PATH BODY`, and returns the status and the body of the response.
@@ -37,16 +35,9 @@ async fn send(router: &quorate_api::Router, line: &str, authorization: &str) -> 
         request = request.header("authorization", authorization);
     }
     let request = request.body(Body::from(word().to_owned()));
-    let (head, body) = router
-        .respond(request.expect("a request"))
-        .await
-        .into_parts();
+    let (head, body) = router.respond(request.expect("a request")).await.into_parts();
     let body = to_bytes(body, usize::MAX).await.expect("a body");
-    format!(
-        "{} {}",
-        head.status.as_u16(),
-        String::from_utf8_lossy(&body)
-    )
+    format!("{} {}", head.status.as_u16(), String::from_utf8_lossy(&body))
 }
 
 /// EXPOSURE-1.
@@ -56,19 +47,10 @@ fn the_default_store_needs_a_login_from_the_network_while_tenants_exist() {
         let member = start_with(|_| ()).await;
         let (remote, local) = (remote(&member.node), router(&member.node));
         let basic = format!("Basic {}", base64("root:pw"));
-        let requests = [
-            RANGE,
-            "GET /v2/keys/",
-            "GET /metrics",
-            "GET /v2/stats/self",
-            "GET /debug/vars",
-        ];
-        let is_fast = || {
-            matches!(
-                remote.parse_fast(b"GET /v2/keys HTTP/1.1\r\n\r\n"),
-                Parsed::Complete(..)
-            )
-        };
+        let requests =
+            [RANGE, "GET /v2/keys/", "GET /metrics", "GET /v2/stats/self", "GET /debug/vars"];
+        let is_fast =
+            || matches!(remote.parse_fast(b"GET /v2/keys HTTP/1.1\r\n\r\n"), Parsed::Complete(..));
         let expect = async |router, authorization, requests: &[&str], text: &str| {
             for request in requests {
                 let response = send(router, request, authorization).await;

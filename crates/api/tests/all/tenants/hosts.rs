@@ -38,11 +38,7 @@ async fn http1(member: &Member, requests: &[(&str, &str)]) -> String {
 
 /// Writes the name of each store to its key `k`, and to `/k` in v2.
 async fn fill(member: &Member) {
-    for (host, name) in [
-        ("localhost", "default"),
-        ("a.etcd.test", "a"),
-        ("b.etcd.test", "b"),
-    ] {
+    for (host, name) in [("localhost", "default"), ("a.etcd.test", "a"), ("b.etcd.test", "b")] {
         let client = Client::connect(member, host).await;
         client.put(name).await.expect("a put");
         let path = format!("/v2/keys/k?value=of-{name}");
@@ -128,10 +124,7 @@ fn a_list_of_endpoints_selects_a_store_only_if_all_of_them_do() {
                     .header("content-type", "application/grpc");
                 let sent = sender.send_request(request.body(()).unwrap(), false);
                 let (response, mut body) = sent.unwrap();
-                let range = RangeRequest {
-                    key: "k".into(),
-                    ..RangeRequest::default()
-                };
+                let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
                 body.send_data(framed(&range), true).unwrap();
                 let (head, mut body) = response.await.unwrap().into_parts();
                 let status = tonic::Status::from_header_map(&head.headers);
@@ -172,10 +165,7 @@ fn a_connection_keeps_the_store_of_its_first_request() {
                 assert!(v2.contains(CONTRADICTORY), "{v2}");
                 assert_eq!(v2.matches("of-").count(), 1, "{v2}");
             }
-            assert_eq!(
-                client.at(&first.to_uppercase()).get().await.unwrap(),
-                first_response
-            );
+            assert_eq!(client.at(&first.to_uppercase()).get().await.unwrap(), first_response);
         }
         member.stop().await;
     });
@@ -221,10 +211,7 @@ fn members_have_urls_that_select_the_tenant_and_their_own_hosts_select_none() {
         let list = tenant.ok("Cluster/MemberList", json!({})).await;
         assert_eq!(list["members"][0]["clientURLs"], json!(urls));
         assert_eq!(list["members"][0]["peerURLs"], json!(null));
-        assert_eq!(
-            tenant.http("GET", "/v2/machines", "").await.2,
-            urls.join(", ")
-        );
+        assert_eq!(tenant.http("GET", "/v2/machines", "").await.2, urls.join(", "));
         for path in ["/v2/members", "/v2/members/leader"] {
             let (_, _, text) = tenant.http("GET", path, "").await;
             let expected = format!("\"peerURLs\":[],\"clientURLs\":{}", json!(urls));
@@ -244,12 +231,7 @@ fn a_host_gives_access_only_to_an_active_tenant_that_is_open_or_has_users() {
         set(&member.node, 0xa, None, Some(true)).await;
         move_out(&Client::connect(&member, "localhost").await, 0xb, "b").await;
         let mut responses = Vec::new();
-        for host in [
-            "unknown.etcd.test",
-            "a.etcd.test",
-            "b.etcd.test",
-            "c.etcd.test",
-        ] {
+        for host in ["unknown.etcd.test", "a.etcd.test", "b.etcd.test", "c.etcd.test"] {
             let (client, end) = Client::with_end(&member, host).await;
             let status = client.get().await.unwrap_err();
             timeout(HANG_TIMEOUT, end).await.unwrap().unwrap();
@@ -258,10 +240,7 @@ fn a_host_gives_access_only_to_an_active_tenant_that_is_open_or_has_users() {
             responses.push((status.code(), status.message().to_owned(), code, text));
         }
         assert!(responses[0].1.contains(NOT_SERVED), "{responses:?}");
-        assert!(
-            responses.iter().all(|response| *response == responses[0]),
-            "{responses:?}"
-        );
+        assert!(responses.iter().all(|response| *response == responses[0]), "{responses:?}");
         let operator = Client::connect(&member, "localhost").await.in_tenant("c");
         operator.enable().await;
         let client = Client::connect(&member, "c.etcd.test").await;

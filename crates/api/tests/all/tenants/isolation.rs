@@ -28,9 +28,7 @@ fn root_of_a_tenant_calls_only_the_methods_of_its_store() {
         let (mut permitted, token) = (Vec::new(), client.token("root").await);
         let root = client.with("authorization", &token);
         // It would end the login.
-        let methods = Method::ALL
-            .into_iter()
-            .filter(|method| method.name() != "AuthDisable");
+        let methods = Method::ALL.into_iter().filter(|method| method.name() != "AuthDisable");
         for method in methods {
             let name = format!("{}/{}", method.service(), method.name());
             let request = match method.name() {
@@ -45,25 +43,15 @@ fn root_of_a_tenant_calls_only_the_methods_of_its_store() {
             };
             let status = root.call(&name, request).await.err();
             let text = status.as_ref().map_or("", |status| status.message());
-            assert!(
-                !text.contains("token") && !text.contains("denied"),
-                "{name}: {text}"
-            );
+            assert!(!text.contains("token") && !text.contains("denied"), "{name}: {text}");
             let is_store = Tenancy::of(method) == Tenancy::Store;
             assert_eq!(text.contains(OPERATOR_ONLY), !is_store, "{name}: {text}");
             for path in Policy::of(method).paths.iter().filter(|_| !is_store) {
                 let (status, _, text) = root.http("POST", &format!("/v3/{path}"), "{}").await;
-                assert!(
-                    status == 403 && text.contains(OPERATOR_ONLY),
-                    "{path}: {text}"
-                );
+                assert!(status == 403 && text.contains(OPERATOR_ONLY), "{path}: {text}");
             }
             let services = ["Cluster", "Maintenance", "Inspect", "Mirror"];
-            if is_store
-                && services
-                    .iter()
-                    .any(|service| method.service().ends_with(service))
-            {
+            if is_store && services.iter().any(|service| method.service().ends_with(service)) {
                 permitted.push(method.name());
             }
         }
@@ -84,10 +72,7 @@ fn root_of_a_tenant_calls_only_the_methods_of_its_store() {
             ("DELETE", "/v2/members/1"),
         ] {
             let (status, _, text) = root.http(method, path, "").await;
-            assert!(
-                status == 403 && text.contains(OPERATOR_ONLY),
-                "{path}: {text}"
-            );
+            assert!(status == 403 && text.contains(OPERATOR_ONLY), "{path}: {text}");
         }
         member.stop().await;
     });
@@ -110,13 +95,7 @@ async fn observe(client: &Client) -> Vec<Value> {
     ] {
         seen.push(client.ok(method, json!({})).await);
     }
-    for path in [
-        "/v2/keys",
-        "/v2/stats/store",
-        "/v2/stats/leader",
-        "/health",
-        "/readyz?verbose",
-    ] {
+    for path in ["/v2/keys", "/v2/stats/store", "/v2/stats/leader", "/health", "/readyz?verbose"] {
         let (status, headers, text) = client.http("GET", path, "").await;
         assert_eq!(status, 200, "{path}: {text}");
         let index = headers.get("x-raft-index").map(|value| value.to_str().ok());
@@ -165,10 +144,7 @@ fn a_tenant_sees_nothing_of_what_other_stores_do() {
         let event = watch.next().await.unwrap();
         assert_eq!(event["events"][0]["kv"]["value"], base64("own value"));
         let file = snapshot(&client).await;
-        let has = |text: &str| {
-            file.windows(text.len())
-                .any(|window| window == text.as_bytes())
-        };
+        let has = |text: &str| file.windows(text.len()).any(|window| window == text.as_bytes());
         assert!(has("own value") && !has("secret") && !has("2380"));
         drop((client, watch));
         member.stop().await;
@@ -195,12 +171,8 @@ fn a_tenant_sees_the_alarms_that_stop_it_and_clears_only_its_own() {
             ];
             assert_eq!(seen, [is_stopped; 4], "{host}");
         }
-        let raise = |id| {
-            tenant.call(
-                "Maintenance/Alarm",
-                json!({"action": 1, "memberID": id, "alarm": 1}),
-            )
-        };
+        let raise =
+            |id| tenant.call("Maintenance/Alarm", json!({"action": 1, "memberID": id, "alarm": 1}));
         for id in 0..64 {
             raise(id).await.unwrap();
         }
@@ -238,10 +210,7 @@ fn a_token_is_valid_only_in_its_own_store() {
                 let client = Client::connect(&member, host.trim_start_matches('.')).await;
                 client.enable().await;
                 for token in &tokens {
-                    assert_refused(
-                        client.with("token", token).get().await,
-                        "invalid auth token",
-                    );
+                    assert_refused(client.with("token", token).get().await, "invalid auth token");
                 }
                 tokens.push(client.token("root").await);
                 client.log_in("root").await.get().await.unwrap();
@@ -269,11 +238,7 @@ fn a_tenant_cannot_occupy_the_snapshots_or_the_password_checks_of_a_member() {
             assert_eq!(stream.next().await.is_ok(), is_served);
             streams.push(stream);
         }
-        assert!(
-            !snapshot(&Client::connect(&member, "b.etcd.test").await)
-                .await
-                .is_empty()
-        );
+        assert!(!snapshot(&Client::connect(&member, "b.etcd.test").await).await.is_empty());
         let operator = Client::connect(&member, "localhost").await.in_tenant("a");
         assert!(!snapshot(&operator).await.is_empty());
         client.add_root("root").await;

@@ -141,11 +141,7 @@ fn audit_log_omits_only_successful_renewals() {
     block_on(async {
         let directory = tempfile::TempDir::new().unwrap();
         let path = directory.path().join("audit");
-        let audit = AuditConfig {
-            path: path.clone(),
-            prefixes: Vec::new(),
-            max_bytes: None,
-        };
+        let audit = AuditConfig { path: path.clone(), prefixes: Vec::new(), max_bytes: None };
         let member = start_with(|config| config.member.audit = Some(audit)).await;
         create(&member.node, 0xa, "a", false).await;
         let operator = Client::connect(&member, "localhost").await;

@@ -16,12 +16,8 @@ use super::client::{Client, HANG_TIMEOUT, assert_refused, base64, change, create
 
 /// Sets a limit of the tenant `a`.
 pub(super) async fn set(member: &Member, limit: Limit, value: u64) {
-    let set = Change::Set {
-        id: 0xa,
-        is_open: None,
-        is_suspended: None,
-        limits: vec![(limit, value)],
-    };
+    let set =
+        Change::Set { id: 0xa, is_open: None, is_suspended: None, limits: vec![(limit, value)] };
     change(&member.node, set).await;
 }
 
@@ -45,9 +41,7 @@ async fn run_all<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
 /// One number of the tenant's accounts.
 async fn balance(operator: &Client, name: &str) -> u64 {
     let load = load(operator).await;
-    load[name]
-        .as_str()
-        .map_or(0, |text| text.parse().expect("a number"))
+    load[name].as_str().map_or(0, |text| text.parse().expect("a number"))
 }
 
 #[test]
@@ -62,10 +56,7 @@ fn writes_beyond_the_rate_of_the_log_are_refused_but_reads_and_keep_alives_conti
         let text = "log-bytes-per-second limit of 1 was exceeded";
         assert_refused(a.call("KV/DeleteRange", nothing).await, text);
         assert!(a.http("PUT", "/v2/keys/k", "").await.2.contains(text));
-        assert_eq!(
-            a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await["TTL"],
-            "600"
-        );
+        assert_eq!(a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await["TTL"], "600");
         b.put("1").await.unwrap();
         operator.in_tenant("a").put("1").await.unwrap();
         assert_eq!(a.get().await.unwrap(), "1");
@@ -96,10 +87,7 @@ fn deep_directories_count_as_memory_which_is_free_again_after_their_deletion() {
         assert!((1 << 20..9 << 18).contains(&balance(&operator, "state_memory_bytes").await));
         b.put("1").await.unwrap();
         // One revision then has more tombstones than fit, and cannot be compacted away.
-        assert_eq!(
-            a.http("DELETE", "/v2/keys/d?recursive=true", "").await.0,
-            200
-        );
+        assert_eq!(a.http("DELETE", "/v2/keys/d?recursive=true", "").await.0, 200);
         for number in 0..5 {
             let is_created = async { while create(number).await.0 != 201 {} };
             timeout(HANG_TIMEOUT, is_created).await.unwrap();
@@ -149,10 +137,7 @@ fn connections_beyond_the_limit_are_refused_and_closed() {
         a.get().await.unwrap();
         let refused = (0..100).map(async |_| {
             let (client, ended) = Client::with_end(&member, "a.etcd.test").await;
-            assert_refused(
-                client.get().await,
-                "max-connections limit of 1 was exceeded",
-            );
+            assert_refused(client.get().await, "max-connections limit of 1 was exceeded");
             timeout(HANG_TIMEOUT, ended).await.unwrap().unwrap();
         });
         join_all(refused).await;
@@ -231,10 +216,7 @@ fn few_deletions_of_ranges_are_in_flight_whatever_their_api() {
         let member = start().await;
         let [a, ..] = connect(&member).await;
         a.ok("KV/Put", json!({"key": base64("/f")})).await;
-        let store = member
-            .node
-            .view_cluster(|state| state.find_by_id(0xa))
-            .await;
+        let store = member.node.view_cluster(|state| state.find_by_id(0xa)).await;
         let node = (member.node.for_tenant(store.unwrap(), Access::Client)).unwrap();
         let v2 = |path: &'static str, recursive| {
             let (path, dir) = (tree::Path::parse(path.into()).unwrap(), false);
@@ -245,17 +227,9 @@ fn few_deletions_of_ranges_are_in_flight_whatever_their_api() {
             let (range, prev_kv) = (KeyRange::from_parts("a".into(), end.into()), false);
             Operation::DeleteRange(DeleteRange { range, prev_kv })
         };
-        let cases = [
-            (v3(""), 128),
-            (v3("b"), 4),
-            (v2("/d", false), 4),
-            (v2("/f", true), 4),
-        ];
+        let cases = [(v3(""), 128), (v3("b"), 4), (v2("/d", false), 4), (v2("/f", true), 4)];
         for (operation, in_flight) in cases {
-            let delete = |_| {
-                node.proposer()
-                    .propose(&Requester::Anonymous, operation.clone())
-            };
+            let delete = |_| node.proposer().propose(&Requester::Anonymous, operation.clone());
             let mut writes: Vec<_> = (0..1_000).map(delete).map(Box::pin).collect();
             // The driver runs on this thread, and so takes no turn meanwhile.
             writes.retain_mut(|write| write.as_mut().now_or_never().is_none());
@@ -273,12 +247,7 @@ fn calls_that_collect_their_response_wait_for_each_other() {
         for client in connect(&member).await {
             client.put("1").await.unwrap();
             let calls = (0..400).map(|_| client.ok("Inspect/Names", json!({})));
-            assert!(
-                run_all(calls)
-                    .await
-                    .iter()
-                    .all(|response| response["names"].is_array())
-            );
+            assert!(run_all(calls).await.iter().all(|response| response["names"].is_array()));
         }
         member.stop().await;
     });
@@ -306,15 +275,9 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
             operator.ok("KV/Put", put).await;
         }
         assert_refused(a.call("KV/Txn", puts("prev_kv")).await, "would exceed 16");
-        assert_refused(
-            a.call("KV/Txn", puts("ignore_value")).await,
-            "too many values",
-        );
+        assert_refused(a.call("KV/Txn", puts("ignore_value")).await, "too many values");
         set(&member, Limit::KeysPerWrite, 10).await;
-        assert_refused(
-            a.call("KV/Txn", puts("prev_kv")).await,
-            "max-keys-per-write",
-        );
+        assert_refused(a.call("KV/Txn", puts("prev_kv")).await, "max-keys-per-write");
         let all = json!({"key": "AA==", "range_end": "AA==", "count_only": true});
         let counts = json!({"success": vec![json!({"request_range": all}); 100]});
         assert_refused(a.call("KV/Txn", counts.clone()).await, "max-keys-per-write");
@@ -328,12 +291,8 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         assert_refused(a.call("Auth/RoleAdd", role(99)).await, "users and roles");
         let v2 = json!({"role": "r", "permissions": {"kv": {"read": ["/".repeat(60_000)]}}});
         let refused = a.http("PUT", "/v2/auth/roles/r", &v2.to_string()).await;
-        assert!(
-            refused.0 == 400 && refused.2.contains("users and roles"),
-            "{refused:?}"
-        );
-        a.ok("Auth/RoleDelete", json!({"role": role(0)["name"]}))
-            .await;
+        assert!(refused.0 == 400 && refused.2.contains("users and roles"), "{refused:?}");
+        a.ok("Auth/RoleDelete", json!({"role": role(0)["name"]})).await;
         a.ok("Auth/RoleAdd", role(99)).await;
         member.stop().await;
     });
@@ -407,21 +366,14 @@ fn open_requests_and_watches_count_as_memory_until_they_end() {
         let mut streams = Vec::new();
         loop {
             let mut stream = a.open("Watch/Watch", create.clone()).await;
-            if !stream
-                .next()
-                .await
-                .is_ok_and(|response| response["canceled"].is_null())
-            {
+            if !stream.next().await.is_ok_and(|response| response["canceled"].is_null()) {
                 break;
             }
             streams.push(stream);
         }
         assert!((1_000..2_000).contains(&streams.len()), "{}", streams.len());
         assert_refused(a.put(&"x".repeat(1 << 20)).await, "too many requests");
-        assert_eq!(
-            a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await["TTL"],
-            "600"
-        );
+        assert_eq!(a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await["TTL"], "600");
         b.put(&"x".repeat(1 << 20)).await.unwrap();
         drop((streams, a));
         let is_empty = async { while balance(&operator, "buffer_memory_bytes").await > 0 {} };
@@ -437,10 +389,7 @@ fn an_unfinished_head_counts_as_memory() {
         let [_, _, operator] = connect(&member).await;
         let mut socket = TcpStream::connect(member.client.address).await.unwrap();
         let head = "GET /version HTTP/1.1\r\nHost: a.etcd.test\r\n";
-        socket
-            .write_all(format!("{head}\r\n").as_bytes())
-            .await
-            .unwrap();
+        socket.write_all(format!("{head}\r\n").as_bytes()).await.unwrap();
         socket.read_u8().await.unwrap();
         let unfinished = format!("{head}X: {}", "x".repeat(100_000));
         socket.write_all(unfinished.as_bytes()).await.unwrap();

@@ -48,9 +48,7 @@ fn only_root_of_the_default_store_acts_in_a_tenant() {
         assert!(clients.contains("root (tenant a)"), "{clients}");
         operator.ok("Mirror/Status", json!({})).await;
         let gateway = operator.with("authorization", &default.token("root").await);
-        let (_, _, range) = gateway
-            .http("POST", "/v3/kv/range", r#"{"key":"aw=="}"#)
-            .await;
+        let (_, _, range) = gateway.http("POST", "/v3/kv/range", r#"{"key":"aw=="}"#).await;
         assert!(range.contains(r#""cluster_id":"10""#), "{range}");
         assert_eq!(gateway.http("GET", "/v2/keys", "").await.0, 400);
         set(&member.node, 0xa, None, Some(true)).await;
@@ -73,10 +71,7 @@ fn a_stream_of_the_operator_ends_with_its_rights_or_its_tenant() {
         let mut lasting = root.in_tenant("b").watch().await;
         for (method, request) in [
             ("Auth/UserRevokeRole", json!({"name": "al", "role": "root"})),
-            (
-                "Auth/UserChangePassword",
-                json!({"name": "bo", "password": "other"}),
-            ),
+            ("Auth/UserChangePassword", json!({"name": "bo", "password": "other"})),
         ] {
             let name = request["name"].as_str().unwrap();
             root.add_root(name).await;
@@ -98,11 +93,7 @@ fn the_audit_log_names_the_tenant_and_the_operator() {
     block_on(async {
         let directory = TempDir::new().unwrap();
         let path = directory.path().join("audit");
-        let audit = AuditConfig {
-            path: path.clone(),
-            prefixes: Vec::new(),
-            max_bytes: None,
-        };
+        let audit = AuditConfig { path: path.clone(), prefixes: Vec::new(), max_bytes: None };
         let member = start_with(|config| config.member.audit = Some(audit)).await;
         create(&member.node, 0xa, "a", false).await;
         let default = Client::connect(&member, "localhost").await;

@@ -104,10 +104,7 @@ fn the_metrics_of_etcd_cover_all_stores() {
         assert_eq!(get("quorate_default_store_bytes") / 100_000, 1);
         let quota = "etcd_server_quota_backend_bytes";
         let of_tenants = 302 * Limits::default().get(Limit::QuotaBytes);
-        assert_eq!(
-            get(quota),
-            get("quorate_default_store_quota_bytes") + of_tenants
-        );
+        assert_eq!(get(quota), get("quorate_default_store_quota_bytes") + of_tenants);
         set(&member, Limit::QuotaBytes, 0).await;
         let of_others = get(quota) - Limits::default().get(Limit::QuotaBytes);
         let of_all = member.scrape().await.get(quota, &[]).unwrap() as u64;
@@ -125,12 +122,7 @@ fn a_member_reports_each_limit_that_has_refused_a_client_until_it_is_raised() {
         a.put("1").await.unwrap();
         a.ok("Lease/LeaseGrant", json!({"TTL": 600})).await;
         let watch = a.watch().await;
-        let limits = [
-            Limit::Connections,
-            Limit::Keys,
-            Limit::Leases,
-            Limit::Watches,
-        ];
+        let limits = [Limit::Connections, Limit::Keys, Limit::Leases, Limit::Watches];
         for limit in limits {
             set(&member, limit, 1).await;
         }
@@ -147,9 +139,8 @@ fn a_member_reports_each_limit_that_has_refused_a_client_until_it_is_raised() {
         let reported = async || {
             let status = member.node.inspector().local_status().await;
             let refusals = status.refusals.into_iter();
-            let mut names: Vec<_> = refusals
-                .map(|refusals| (refusals.tenant, refusals.limit))
-                .collect();
+            let mut names: Vec<_> =
+                refusals.map(|refusals| (refusals.tenant, refusals.limit)).collect();
             names.sort();
             names
         };
@@ -175,10 +166,7 @@ fn a_status_has_only_the_most_frequent_refusals_of_a_thousand_tenants() {
         for id in (1..=1_000).chain([777]) {
             let store = member.node.view_cluster(|all| all.find_by_id(id)).await;
             let node = member.node.for_tenant(store.unwrap(), Access::Client);
-            node.unwrap()
-                .scope()
-                .meter
-                .refuse(Unavailable::TooManyRequests);
+            node.unwrap().scope().meter.refuse(Unavailable::TooManyRequests);
         }
         let refusals = member.node.inspector().local_status().await.refusals;
         assert_eq!((refusals.len(), &*refusals[0].tenant), (100, "t777"));

@@ -39,12 +39,7 @@ fn input() -> Vec<u8> {
     for stream in (1..2 * REQUESTS).step_by(2) {
         let headers = if stream == 1 { &first[..] } else { &others };
         input.extend(frame(HEADERS, END_HEADERS, stream, headers));
-        input.extend(frame(
-            DATA,
-            END_STREAM,
-            stream,
-            b"\0\0\0\0\x05\x0a\x01k\x38\x01",
-        ));
+        input.extend(frame(DATA, END_STREAM, stream, b"\0\0\0\0\x05\x0a\x01k\x38\x01"));
     }
     input
 }
@@ -72,10 +67,7 @@ fn a_connection_reads_no_more_requests_while_it_has_a_backlog() {
             tokio::spawn(async move { writer.write_all(&input()).await.map(|()| writer) });
         let (mut output, mut responses) = (Vec::new(), 0);
         while responses < REQUESTS {
-            timeout(HANG_TIMEOUT, reader.readable())
-                .await
-                .unwrap()
-                .unwrap();
+            timeout(HANG_TIMEOUT, reader.readable()).await.unwrap().unwrap();
             let begun = member.node.state().load(StoreId(1)).usage.total.requests;
             while let Ok(bytes) = reader.try_read_buf(&mut output) {
                 assert!(bytes > 0, "the connection was closed");

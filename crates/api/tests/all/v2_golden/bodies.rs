@@ -41,10 +41,7 @@ async fn put_many(session: &Session) {
 
 async fn delete_all(session: &Session) {
     let range = KeyRange::from_parts(Bytes::from("/d/"), Bytes::from("/d0"));
-    let delete = Operation::DeleteRange(DeleteRange {
-        range,
-        prev_kv: false,
-    });
+    let delete = Operation::DeleteRange(DeleteRange { range, prev_kv: false });
     session
         .node
         .proposer()
@@ -56,9 +53,7 @@ async fn delete_all(session: &Session) {
 }
 
 async fn compact(session: &Session, revision: Revision) {
-    let compact = Operation::Compact {
-        revision: revision.to_wire(),
-    };
+    let compact = Operation::Compact { revision: revision.to_wire() };
     session
         .node
         .proposer()
@@ -70,9 +65,7 @@ async fn compact(session: &Session, revision: Revision) {
 }
 
 async fn get(session: &Session, path: &str) -> Body {
-    let request = Request::get(path)
-        .header("host", "localhost")
-        .body(Body::empty());
+    let request = Request::get(path).header("host", "localhost").body(Body::empty());
     let response = quorate_embedded::respond(&session.node, request.expect("a request")).await;
     assert!(response.status().is_success());
     response.into_body()
@@ -82,11 +75,7 @@ async fn get(session: &Session, path: &str) -> Body {
 async fn keys(body: &mut BodyDataStream, count: usize) -> Vec<String> {
     let mut text = String::new();
     while text.matches('\n').count() < count {
-        let piece = body
-            .next()
-            .await
-            .expect("more events")
-            .expect("a whole piece");
+        let piece = body.next().await.expect("more events").expect("a whole piece");
         text += std::str::from_utf8(&piece).expect("text");
     }
     let key = |line: &str| {
@@ -106,9 +95,7 @@ fn stream_receives_a_large_revision_in_order() {
         let expected: Vec<String> = (0..MANY).map(|number| format!("/d/{number:04}")).collect();
         assert_eq!(keys(&mut live, MANY).await, expected);
         // In the history, the puts come first.
-        let mut past = get(&session, &format!("{stream}&waitIndex=2"))
-            .await
-            .into_data_stream();
+        let mut past = get(&session, &format!("{stream}&waitIndex=2")).await.into_data_stream();
         assert_eq!(keys(&mut past, 2 * MANY).await[MANY..], expected);
         session
     });
@@ -167,10 +154,7 @@ fn a_listing_whose_revision_is_purged_breaks() {
         let latest = session.node.reader().revision();
         compact(&session, latest).await;
         session.node.state().purged().await;
-        assert!(
-            to_bytes(listing, usize::MAX).await.is_err(),
-            "it must not end cleanly"
-        );
+        assert!(to_bytes(listing, usize::MAX).await.is_err(), "it must not end cleanly");
         session
     });
 }

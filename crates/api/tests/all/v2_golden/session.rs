@@ -22,11 +22,7 @@ impl Session {
             config.member.advertise_client_urls = Config::default().member.advertise_client_urls;
         })
         .await;
-        Self {
-            node: member.node.clone(),
-            watches: BTreeMap::new(),
-            member,
-        }
+        Self { node: member.node.clone(), watches: BTreeMap::new(), member }
     }
 
     /// Runs a request, and returns its output with a final newline.

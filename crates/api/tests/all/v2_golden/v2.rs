@@ -32,20 +32,9 @@ pub(super) async fn run(session: &mut Session, request: &str) -> String {
             let head = head(&response);
             if response.status().is_success() {
                 let kind = &response.headers()["content-type"];
-                let end = if kind == "text/event-stream" {
-                    "\n\n"
-                } else {
-                    "\n"
-                };
+                let end = if kind == "text/event-stream" { "\n\n" } else { "\n" };
                 let body = response.into_body().into_data_stream();
-                session.watches.insert(
-                    name.to_owned(),
-                    Lines {
-                        body,
-                        buffer: Vec::new(),
-                        end,
-                    },
-                );
+                session.watches.insert(name.to_owned(), Lines { body, buffer: Vec::new(), end });
                 return format!("{name}: {head}");
             }
             format!("{name}: {head} {}", read_body(response).await)
@@ -79,9 +68,7 @@ async fn send(session: &Session, method: &str, request: &str) -> Response<Body> 
     let (accept, last_id) = (take("accept="), take("last-event-id="));
     let pairs: Vec<String> = words.into_iter().map(pair).collect();
     let pairs = pairs.join("&");
-    let mut builder = Request::builder()
-        .method(method)
-        .header("host", "localhost");
+    let mut builder = Request::builder().method(method).header("host", "localhost");
     if let Some(user) = user {
         let encoded = base64::engine::general_purpose::STANDARD.encode(user);
         builder = builder.header("authorization", format!("Basic {encoded}"));
@@ -95,10 +82,7 @@ async fn send(session: &Session, method: &str, request: &str) -> Response<Body> 
         builder.uri(path).body(Body::from(json))
     } else if matches!(method, "PUT" | "POST") {
         let kind = "application/x-www-form-urlencoded";
-        builder
-            .uri(path)
-            .header("content-type", kind)
-            .body(Body::from(pairs))
+        builder.uri(path).header("content-type", kind).body(Body::from(pairs))
     } else {
         builder.uri(format!("{path}?{pairs}")).body(Body::empty())
     };
@@ -108,31 +92,19 @@ async fn send(session: &Session, method: &str, request: &str) -> Response<Body> 
 /// `name=value` with the value escaped.
 fn pair(word: &str) -> String {
     let (name, value) = word.split_once('=').expect("name=value");
-    let escaped: String = bytes(value)
-        .iter()
-        .map(|byte| format!("%{byte:02x}"))
-        .collect();
+    let escaped: String = bytes(value).iter().map(|byte| format!("%{byte:02x}")).collect();
     format!("{name}={escaped}")
 }
 
 fn head(response: &Response<Body>) -> String {
-    let index = response
-        .headers()
-        .get("x-etcd-index")
-        .map(|index| index.to_str().expect("text"));
-    format!(
-        "{} index {}",
-        response.status().as_u16(),
-        index.unwrap_or("-")
-    )
+    let index = response.headers().get("x-etcd-index").map(|index| index.to_str().expect("text"));
+    format!("{} index {}", response.status().as_u16(), index.unwrap_or("-"))
 }
 
 async fn read_body(response: Response<Body>) -> String {
     let read = axum::body::to_bytes(response.into_body(), usize::MAX);
-    let body = tokio::time::timeout(RESPONSE_TIMEOUT, read)
-        .await
-        .expect("an answer")
-        .expect("a body");
+    let body =
+        tokio::time::timeout(RESPONSE_TIMEOUT, read).await.expect("an answer").expect("a body");
     render(&body)
 }
 
@@ -141,11 +113,7 @@ fn render(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body).trim_end().to_owned();
     let text = mask(&text, "\"expiration\":\"", '"', "TIME");
     let is_get = text.contains("\"action\":\"get\"");
-    let left_from = if is_get {
-        Some(0)
-    } else {
-        text.find("\"prevNode\"")
-    };
+    let left_from = if is_get { Some(0) } else { text.find("\"prevNode\"") };
     let (now, left) = text.split_at(left_from.unwrap_or(text.len()));
     now.to_owned() + &mask(left, "\"ttl\":", ',', "LEFT")
 }
@@ -162,9 +130,7 @@ fn mask(text: &str, start: &str, end: char, with: &str) -> String {
 
 impl Lines {
     async fn next(&mut self) -> String {
-        tokio::time::timeout(RESPONSE_TIMEOUT, self.line())
-            .await
-            .expect("a line or the end")
+        tokio::time::timeout(RESPONSE_TIMEOUT, self.line()).await.expect("a line or the end")
     }
 
     async fn line(&mut self) -> String {

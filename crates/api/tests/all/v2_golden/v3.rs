@@ -21,26 +21,15 @@ pub(super) async fn run(node: &Node, request: &str) -> String {
         "put" => Operation::Put(put(rest)),
         "del" => Operation::DeleteRange(delete(rest)),
         "txn" => Operation::Txn(Box::new(txn(rest))),
-        "compact" => Operation::Compact {
-            revision: number(rest),
-        },
+        "compact" => Operation::Compact { revision: number(rest) },
         "grant" => {
             let (id, ttl) = rest.split_once(' ').expect("an id and a ttl");
-            Operation::LeaseGrant {
-                id: number(id),
-                ttl_s: number(ttl),
-            }
+            Operation::LeaseGrant { id: number(id), ttl_s: number(ttl) }
         }
         "revoke" => Operation::LeaseRevoke { id: number(rest) },
         other => panic!("no v3 request {other}"),
     };
-    outcome(
-        &node
-            .proposer()
-            .propose(&Requester::Member, operation)
-            .await
-            .expect("an answer"),
-    )
+    outcome(&node.proposer().propose(&Requester::Member, operation).await.expect("an answer"))
 }
 
 fn put(request: &str) -> Put {
@@ -59,10 +48,7 @@ fn put(request: &str) -> Put {
 }
 
 fn delete(request: &str) -> DeleteRange {
-    DeleteRange {
-        range: range(request),
-        prev_kv: false,
-    }
+    DeleteRange { range: range(request), prev_kv: false }
 }
 
 fn range(request: &str) -> KeyRange {
@@ -76,27 +62,19 @@ fn txn(request: &str) -> Txn {
         ("del", rest) => Op::DeleteRange(delete(rest)),
         (other, _) => panic!("no operation {other}"),
     };
-    Txn {
-        success: request.split(';').map(operation).collect(),
-        ..Txn::default()
-    }
+    Txn { success: request.split(';').map(operation).collect(), ..Txn::default() }
 }
 
 /// The log of a test is in memory, so reading its values does not fail.
 async fn print(node: &Node, text: impl Fn(&Store, &dyn Values) -> String) -> String {
-    let read = node
-        .reader()
-        .read(|store, values| Ok::<_, Infallible>(text(store, values)));
+    let read = node.reader().read(|store, values| Ok::<_, Infallible>(text(store, values)));
     read.await.unwrap()
 }
 
 fn get(store: &Store, values: &dyn Values, request: &str) -> String {
     let (keys, revision) = request.split_once(" rev=").unwrap_or((request, "0"));
     let revision = revision.parse().expect("a revision");
-    let read = Range {
-        revision,
-        ..Range::all(range(keys))
-    };
+    let read = Range { revision, ..Range::all(range(keys)) };
     let found = match store.range_reply(&read, values) {
         Ok(found) => found,
         Err(error) => return format!("Error: {error}"),
@@ -112,11 +90,7 @@ fn get(store: &Store, values: &dyn Values, request: &str) -> String {
 }
 
 fn render(kv: &KeyValue) -> String {
-    let lease = if kv.lease == 0 {
-        String::new()
-    } else {
-        format!("  lease {}", kv.lease)
-    };
+    let lease = if kv.lease == 0 { String::new() } else { format!("  lease {}", kv.lease) };
     format!(
         "{} = {}  create {}  mod {}  version {}{lease}",
         kv.key.escape_ascii(),
@@ -148,13 +122,8 @@ fn outcome(outcome: &Outcome) -> String {
 fn events(store: &Store, values: &dyn Values, from: i64) -> String {
     let from = Revision::from_wire(from).expect("a revision");
     let mut printed = format!("revision {}", store.revision());
-    for change in store
-        .changes(from)
-        .filter(|change| change.kind == KeyKind::Key)
-    {
-        let version = store
-            .version_written_at(&change.key, change.revision)
-            .expect("its version");
+    for change in store.changes(from).filter(|change| change.kind == KeyKind::Key) {
+        let version = store.version_written_at(&change.key, change.revision).expect("its version");
         let kv = Store::key_value(&change.key, version, values).expect("its value");
         let prev = store.version_at(&change.key, change.revision.previous());
         let prev = prev.map(|version| {

@@ -77,9 +77,7 @@ async fn read_body(mut body: RecvStream) -> Vec<u8> {
 async fn buffered(member: &Member) -> usize {
     let (mut sender, _ended) = super::http2::connect(member).await;
     let request = Request::get("http://localhost/metrics").body(());
-    let (response, _) = sender
-        .send_request(request.expect("a request"), true)
-        .expect("open");
+    let (response, _) = sender.send_request(request.expect("a request"), true).expect("open");
     let text = read_body(response.await.expect("an answer").into_body()).await;
     let text = String::from_utf8(text).expect("text");
     let mut lines = text.lines();
@@ -101,17 +99,13 @@ fn unread_responses_delay_calls_but_not_watches() {
                 ..WatchCreateRequest::default()
             })),
         });
-        let (response, mut requests) = sender
-            .send_request(grpc("/etcdserverpb.Watch/Watch"), false)
-            .expect("open");
+        let (response, mut requests) =
+            sender.send_request(grpc("/etcdserverpb.Watch/Watch"), false).expect("open");
         requests.send_data(creation, false).expect("open");
         let mut events = response.await.expect("an answer").into_body();
         events.data().await.expect("created").expect("created");
 
-        let range = framed(&RangeRequest {
-            key: "large".into(),
-            ..RangeRequest::default()
-        });
+        let range = framed(&RangeRequest { key: "large".into(), ..RangeRequest::default() });
         let mut responses = Vec::new();
         for _ in 0..CALLS {
             let request = grpc("/etcdserverpb.KV/Range");
@@ -127,10 +121,7 @@ fn unread_responses_delay_calls_but_not_watches() {
         put(&mut other, "watched", 1).await;
         events.data().await.expect("an event").expect("an event");
         let bytes = buffered(&member).await;
-        assert!(
-            (3 * VALUE_BYTES..7 * VALUE_BYTES).contains(&bytes),
-            "{bytes}"
-        );
+        assert!((3 * VALUE_BYTES..7 * VALUE_BYTES).contains(&bytes), "{bytes}");
 
         widen.send(2 << 20).expect("it is connected");
         for response in responses {
@@ -170,11 +161,8 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
         for number in 0..keys {
             put(&mut other, &format!("k{number}"), value_bytes).await;
         }
-        let range = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..RangeRequest::default()
-        };
+        let range =
+            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
         let txn = TxnRequest {
             success: vec![RequestOp {
                 request: Some(request_op::Request::RequestRange(range.clone())),
@@ -193,10 +181,7 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
 
         // Each takes a turn of the member, in which the long reads could continue.
         for number in 0..100 {
-            let put = PutRequest {
-                key: format!("s{number}").into(),
-                ..PutRequest::default()
-            };
+            let put = PutRequest { key: format!("s{number}").into(), ..PutRequest::default() };
             receive(send(&mut sender, "Put", &put)).await;
         }
         for (range_end, count) in [("", 1), ("t", 100)] {
@@ -246,18 +231,10 @@ fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
         let mut other = KvClient::new(member.channel().await);
         put(&mut other, "large", VALUE_BYTES).await;
         let (mut sender, _widen) = connect_narrow(&member).await;
-        let range = RangeRequest {
-            key: "large".into(),
-            ..RangeRequest::default()
-        };
-        let calls: Vec<_> = (0..5_000)
-            .map(|_| send(&mut sender, "Range", &range))
-            .collect();
+        let range = RangeRequest { key: "large".into(), ..RangeRequest::default() };
+        let calls: Vec<_> = (0..5_000).map(|_| send(&mut sender, "Range", &range)).collect();
         // A call is refused once enough of the earlier ones are known to be long.
-        let short = RangeRequest {
-            key: "missing".into(),
-            ..RangeRequest::default()
-        };
+        let short = RangeRequest { key: "missing".into(), ..RangeRequest::default() };
         let mut answered = 0;
         let refusal = loop {
             match send(&mut sender, "Range", &short).await {
@@ -286,11 +263,8 @@ fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
             put(&mut other, &format!("k0{number}"), 500).await;
             put(&mut other, &format!("k1{number}"), LARGE_BYTES).await;
         }
-        let range = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..RangeRequest::default()
-        };
+        let range =
+            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
         let (mut sender, _widen) = connect_narrow(&member).await;
         let mut bodies = Vec::new();
         for _ in 0..STREAMS {
@@ -309,10 +283,7 @@ fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
             tokio::task::yield_now().await;
         }
 
-        let put = PutRequest {
-            key: "short".into(),
-            ..PutRequest::default()
-        };
+        let put = PutRequest { key: "short".into(), ..PutRequest::default() };
         // Each takes a turn of the member, in which the long reads could continue.
         for _ in 0..100 {
             receive(send(&mut sender, "Put", &put)).await;

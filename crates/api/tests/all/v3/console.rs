@@ -52,22 +52,13 @@ fn the_page_and_its_files_are_served_with_strict_headers() {
                 "X-Content-Type-Options: nosniff",
                 "Referrer-Policy: same-origin",
             ] {
-                assert!(
-                    response.contains(expected),
-                    "{path}: no {expected} in {response}"
-                );
+                assert!(response.contains(expected), "{path}: no {expected} in {response}");
             }
             assert!(!response.contains("unsafe-"), "{path}");
         }
-        for (path, expected) in [
-            ("/ui", "308"),
-            ("/ui/nothing", "404"),
-            ("/ui/../main.js", "404"),
-        ] {
-            assert_eq!(
-                status(&send(&member, &format!("GET {path}"), "").await),
-                expected
-            );
+        for (path, expected) in [("/ui", "308"), ("/ui/nothing", "404"), ("/ui/../main.js", "404")]
+        {
+            assert_eq!(status(&send(&member, &format!("GET {path}"), "").await), expected);
         }
         member.stop().await;
     });
@@ -94,16 +85,9 @@ fn console_2_reads_unless_writes_are_allowed() {
                 assert_eq!(status(&response), write, "{console:?} {path}: {response}");
             }
             let mut client = KvClient::new(member.channel().await);
-            let request = RangeRequest {
-                key: "a".into(),
-                ..RangeRequest::default()
-            };
+            let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
             let found = client.range(request).await.expect("it serves").into_inner();
-            assert_eq!(
-                found.count,
-                i64::from(console == Console::Write),
-                "{console:?}"
-            );
+            assert_eq!(found.count, i64::from(console == Console::Write), "{console:?}");
             member.stop().await;
         }
     });

@@ -26,10 +26,7 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
         }
         assert_eq!(node.watches().tree.watchers(), 1_100);
         let slept = streams.split_off(90);
-        let readers: Vec<_> = streams
-            .into_iter()
-            .map(|body| tokio::spawn(stream(body)))
-            .collect();
+        let readers: Vec<_> = streams.into_iter().map(|body| tokio::spawn(stream(body))).collect();
         let first = node.reader().revision().get() + 1;
         let mut expected = Vec::new();
         for put in 0..KEYS * ROUNDS {
@@ -74,9 +71,7 @@ async fn lines(body: &mut Body, count: usize) -> Vec<(String, u64)> {
         ends += data.iter().filter(|byte| **byte == b'\n').count();
         text.extend_from_slice(&data);
     }
-    let lines = text
-        .split(|byte| *byte == b'\n')
-        .filter(|line| !line.is_empty());
+    let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let events = lines.map(|line| {
         let event: serde_json::Value = serde_json::from_slice(line).expect("JSON");
         let node = &event["node"];

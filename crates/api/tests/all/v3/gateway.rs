@@ -99,12 +99,7 @@ fn watch_continues_after_its_request_body_ends() {
         assert_eq!(created["result"]["created"], true);
         assert_eq!(created["result"]["watch_id"], "7");
         assert_eq!(watch.json().await["result"]["watch_id"], "-1");
-        call(
-            &member,
-            "/v3/kv/put",
-            &json!({"key": "aw==", "value": "MQ=="}),
-        )
-        .await;
+        call(&member, "/v3/kv/put", &json!({"key": "aw==", "value": "MQ=="})).await;
         let events = &watch.json().await["result"]["events"];
         assert_eq!(events[0]["kv"]["value"], "MQ==");
         drop(watch);
@@ -130,10 +125,9 @@ fn each_message_of_a_watch_is_exactly_one_chunk() {
         for _ in 0..=WATCHERS {
             assert_eq!(next().await["created"], true);
         }
-        for (key, value, messages) in [
-            ("aw==", "AAAA".to_owned(), WATCHERS),
-            ("bA==", "AAAA".repeat(400_000), 1),
-        ] {
+        for (key, value, messages) in
+            [("aw==", "AAAA".to_owned(), WATCHERS), ("bA==", "AAAA".repeat(400_000), 1)]
+        {
             call(&member, "/v3/kv/put", &json!({"key": key, "value": value})).await;
             for _ in 0..messages {
                 assert!(next().await["events"][0]["kv"]["value"] == value);

@@ -23,15 +23,9 @@ const ZERO: &str = "\\000";
 
 #[test]
 fn golden_scripts() {
-    let folder = Path::new(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../testdata/golden/v3"
-    ));
-    let mut scripts: Vec<PathBuf> = folder
-        .read_dir()
-        .expect("scripts")
-        .map(|entry| entry.expect("a file").path())
-        .collect();
+    let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../testdata/golden/v3"));
+    let mut scripts: Vec<PathBuf> =
+        folder.read_dir().expect("scripts").map(|entry| entry.expect("a file").path()).collect();
     scripts.sort();
     assert!(!scripts.is_empty());
     let mut wrong = Vec::new();
@@ -44,11 +38,7 @@ fn golden_scripts() {
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             std::fs::write(script, &printed).expect("a script that can be written");
         } else {
-            wrong.push(format!(
-                "{}:\n{}",
-                script.display(),
-                difference(&expected, &printed)
-            ));
+            wrong.push(format!("{}:\n{}", script.display(), difference(&expected, &printed)));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -56,15 +46,9 @@ fn golden_scripts() {
 
 fn difference(expected: &str, printed: &str) -> String {
     let pairs = expected.lines().map(Some).chain(std::iter::repeat(None));
-    let different = printed
-        .lines()
-        .zip(pairs)
-        .find(|(new, old)| Some(*new) != *old);
+    let different = printed.lines().zip(pairs).find(|(new, old)| Some(*new) != *old);
     match different {
-        Some((new, old)) => format!(
-            "  expected: {}\n  printed:  {new}",
-            old.unwrap_or("nothing")
-        ),
+        Some((new, old)) => format!("  expected: {}\n  printed:  {new}", old.unwrap_or("nothing")),
         None => "  printed less than expected".to_owned(),
     }
 }
@@ -78,11 +62,7 @@ struct Session {
 async fn replay(script: &str) -> String {
     let member = Member::start().await;
     let wire = Wire(member.channel().await);
-    let mut session = Session {
-        member,
-        wire,
-        streams: BTreeMap::new(),
-    };
+    let mut session = Session { member, wire, streams: BTreeMap::new() };
     let mut printed = String::new();
     let mut lines = script.lines();
     while let Some(line) = lines.next() {
@@ -98,10 +78,7 @@ async fn replay(script: &str) -> String {
             match line {
                 "---" => break,
                 _ if line.starts_with(' ') => {
-                    requests
-                        .last_mut()
-                        .expect("a request to go on with")
-                        .push_str(line);
+                    requests.last_mut().expect("a request to go on with").push_str(line);
                 }
                 _ => requests.push(line.to_owned()),
             }
@@ -117,11 +94,7 @@ async fn replay(script: &str) -> String {
             printed.push('\n');
         }
     }
-    let Session {
-        member,
-        wire,
-        streams,
-    } = session;
+    let Session { member, wire, streams } = session;
     drop((wire, streams));
     member.stop().await;
     printed
@@ -134,10 +107,7 @@ impl Session {
             let (name, value) = metadata.split_once('=').expect("name=value");
             let name: &'static str = name.to_owned().leak();
             let value = value.replace("\\xff", "\u{0}").into_bytes();
-            let value = value
-                .into_iter()
-                .map(|b| if b == 0 { 0xff } else { b })
-                .collect();
+            let value = value.into_iter().map(|b| if b == 0 { 0xff } else { b }).collect();
             return vec![self.unary(request, &[(name, value)]).await];
         }
         let name = line.split([' ', ':']).next().expect("a word");
@@ -181,12 +151,7 @@ impl Session {
         }
         let mut printed = Vec::new();
         loop {
-            let response = self
-                .streams
-                .get_mut(name)
-                .expect("an open stream")
-                .next()
-                .await;
+            let response = self.streams.get_mut(name).expect("an open stream").next().await;
             match &response {
                 Ok(Some(message)) if field(message, "watch_id") == Value::I64(BARRIER) => {
                     if field(message, "canceled") == Value::Bool(true) {
@@ -213,21 +178,13 @@ impl Session {
     /// A response as text, with placeholders for what differs between runs.
     fn print(&self, response: DynamicMessage) -> String {
         let ids = [
-            (
-                format!("cluster_id:{}", self.member.node.cluster_id()),
-                "cluster_id:CLUSTER",
-            ),
-            (
-                format!("member_id:{}", self.member.node.member_id()),
-                "member_id:MEMBER",
-            ),
+            (format!("cluster_id:{}", self.member.node.cluster_id()), "cluster_id:CLUSTER"),
+            (format!("member_id:{}", self.member.node.member_id()), "member_id:MEMBER"),
             (format!("ID:{}", self.member.node.member_id()), "ID:MEMBER"),
             (self.member.url.clone(), "URL"),
         ];
         let text = response.to_text_format();
-        let text = ids
-            .iter()
-            .fold(text, |text, (from, to)| text.replace(from, to));
+        let text = ids.iter().fold(text, |text, (from, to)| text.replace(from, to));
         abbreviate(&text.replace("cluster_id:CLUSTER,member_id:MEMBER,", "IDS,"))
     }
 }
@@ -246,10 +203,7 @@ fn abbreviate(text: &str) -> String {
 }
 
 fn field(message: &DynamicMessage, name: &str) -> Value {
-    message
-        .get_field_by_name(name)
-        .expect("a field")
-        .into_owned()
+    message.get_field_by_name(name).expect("a field").into_owned()
 }
 
 fn failed(status: &Status) -> String {
@@ -264,9 +218,7 @@ fn parse(line: &str) -> (MethodDescriptor, DynamicMessage) {
 }
 
 fn text(method: &MethodDescriptor, text: &str) -> DynamicMessage {
-    let text = expand(text, "ZEROS(", |count| {
-        format!("'{}'", ZERO.repeat(number(count)))
-    });
+    let text = expand(text, "ZEROS(", |count| format!("'{}'", ZERO.repeat(number(count))));
     let text = expand(&text, "TIMES(", |repeated| {
         let (count, field) = repeated.split_once(' ').expect("TIMES(count field)");
         format!("{field} ").repeat(number(count))

@@ -13,10 +13,7 @@ fn keys_that_exceed_the_memory_are_refused_until_some_are_deleted() {
     block_on(async {
         let member =
             Member::start_with(|config| config.member.memory_limit_bytes = Some(1 << 20)).await;
-        let (mut kv, inspector) = (
-            KvClient::new(member.channel().await),
-            member.node.inspector(),
-        );
+        let (mut kv, inspector) = (KvClient::new(member.channel().await), member.node.inspector());
         let put = |number: u32| PutRequest {
             key: format!("{number:04000}").into(),
             ..PutRequest::default()
@@ -68,13 +65,8 @@ fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {
         while reader.view(|store| store.history_bytes()).await > bound {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let (oldest, latest) = reader
-            .view(|store| (store.oldest(), store.revision()))
-            .await;
-        assert!(
-            oldest.get() > 250 && oldest < latest,
-            "{oldest} of {latest}"
-        );
+        let (oldest, latest) = reader.view(|store| (store.oldest(), store.revision())).await;
+        assert!(oldest.get() > 250 && oldest < latest, "{oldest} of {latest}");
         let mut kv = KvClient::new(member.channel().await);
         for revision in [oldest, latest] {
             let range = RangeRequest {

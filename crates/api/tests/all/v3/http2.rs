@@ -31,9 +31,7 @@ pub(crate) fn grpc(path: &str) -> Request<()> {
 
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let len = u32::try_from(message.encoded_len()).expect("short");
-    [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()]
-        .concat()
-        .into()
+    [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()].concat().into()
 }
 
 async fn body(response: Response<RecvStream>) -> Vec<u8> {
@@ -92,21 +90,15 @@ fn v2_is_served_over_http2() {
             }
             response
         };
-        let put = fetch(Method::PUT, "/v2/keys/a", "value=1")
-            .await
-            .expect("an answer");
+        let put = fetch(Method::PUT, "/v2/keys/a", "value=1").await.expect("an answer");
         assert_eq!(put.status(), StatusCode::CREATED);
         assert_eq!(put.headers()["x-etcd-index"], "2");
-        let get = fetch(Method::GET, "/v2/keys/a", "")
-            .await
-            .expect("an answer");
+        let get = fetch(Method::GET, "/v2/keys/a", "").await.expect("an answer");
         let headers = get.headers().clone();
         assert!(headers.contains_key("date"));
         let len = body(get).await.len();
         assert_eq!(headers["content-length"], len.to_string());
-        let head = fetch(Method::HEAD, "/v2/keys/a", "")
-            .await
-            .expect("an answer");
+        let head = fetch(Method::HEAD, "/v2/keys/a", "").await.expect("an answer");
         assert_eq!(head.headers()["content-length"], len.to_string());
         assert!(body(head).await.is_empty());
         member.stop().await;
@@ -123,22 +115,15 @@ fn event_source_receives_keepalives_with_its_position() {
         let (mut sender, _ended) = connect(&member).await;
         let request = Request::get("http://localhost/v2/keys/k?wait=true&stream=true");
         let request = request.header("accept", "text/event-stream").body(());
-        let (response, _) = sender
-            .send_request(request.expect("a request"), true)
-            .expect("open");
+        let (response, _) = sender.send_request(request.expect("a request"), true).expect("open");
         let response = response.await.expect("an answer");
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         let mut body = response.into_body();
         let first = body.data().await.expect("a sign").expect("a piece");
         assert_eq!(first, ":\nid: 1\n\n");
         let other = Request::put("http://localhost/v2/keys/other").body(());
-        let (written, _) = sender
-            .send_request(other.expect("a request"), true)
-            .expect("open");
-        assert_eq!(
-            written.await.expect("an answer").status(),
-            StatusCode::CREATED
-        );
+        let (written, _) = sender.send_request(other.expect("a request"), true).expect("open");
+        assert_eq!(written.await.expect("an answer").status(), StatusCode::CREATED);
         let mut piece = first;
         while piece == ":\nid: 1\n\n" {
             piece = body.data().await.expect("a sign").expect("a piece");
@@ -160,9 +145,7 @@ fn event_source_receives_keepalives_during_a_quarantine() {
         hubs.pause(member.node.reader().revision());
         let request = Request::get("http://localhost/v2/keys/k?wait=true&stream=true");
         let request = request.header("accept", "text/event-stream").body(());
-        let (response, _) = sender
-            .send_request(request.expect("a request"), true)
-            .expect("open");
+        let (response, _) = sender.send_request(request.expect("a request"), true).expect("open");
         let mut body = response.await.expect("a response").into_body();
         let (mut text, expected) = (Vec::new(), b":\nid: 1\n\n".repeat(3));
         while text.len() < expected.len() {

@@ -30,10 +30,7 @@ fn key(number: usize) -> Bytes {
 }
 
 fn put(number: usize) -> PutRequest {
-    PutRequest {
-        key: key(number),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key(number), ..PutRequest::default() }
 }
 
 /// Watches all keys from a revision on.
@@ -58,9 +55,7 @@ async fn watch(member: &Member, start_revision: i64) -> Streaming<WatchResponse>
 /// Counts the lines or other separators in the body of a v2 request, up to `max`.
 async fn count_in_v2(member: &Member, query: &str, separator: u8, max: usize) -> usize {
     let request = Request::get(query).body(Body::empty()).expect("a request");
-    let mut body = quorate_embedded::respond(&member.node, request)
-        .await
-        .into_body();
+    let mut body = quorate_embedded::respond(&member.node, request).await.into_body();
     let mut count = 0;
     while count < max
         && let Some(frame) = body.frame().await
@@ -74,29 +69,19 @@ async fn count_in_v2(member: &Member, query: &str, separator: u8, max: usize) ->
 /// Checks the lists and sums of `keys` keys that were written 10,000 at a time.
 async fn check_inspect(inspect: &mut InspectClient<Channel>, keys: usize) {
     let (prefix, limit) = (Bytes::from("/k/"), i64::MAX);
-    let request = NamesRequest {
-        prefix: prefix.clone(),
-        limit,
-        ..NamesRequest::default()
-    };
+    let request = NamesRequest { prefix: prefix.clone(), limit, ..NamesRequest::default() };
     let page = inspect.names(request).await.expect("names").into_inner();
     assert!(page.names.into_iter().eq((0..10_000).map(key)));
     assert!(key(9_999) < page.next && page.next <= key(10_000));
 
-    let request = UsageRequest {
-        prefix: prefix.clone(),
-        ..UsageRequest::default()
-    };
+    let request = UsageRequest { prefix: prefix.clone(), ..UsageRequest::default() };
     let usage = inspect.usage(request).await.expect("usage").into_inner();
     assert_eq!((usage.groups.len(), usage.more), (100, true));
     assert_eq!(usage.total.map(|total| total.keys), Some(keys as i64));
 
     for (since_revision, count) in [(0, 10_000), (1, keys.min(100_000) as i64)] {
-        let request = WritesRequest {
-            prefix: prefix.clone(),
-            since_revision,
-            ..WritesRequest::default()
-        };
+        let request =
+            WritesRequest { prefix: prefix.clone(), since_revision, ..WritesRequest::default() };
         let writes = inspect.writes(request).await.expect("writes").into_inner();
         assert_eq!(writes.total.map(|total| total.count), Some(count));
     }
@@ -109,9 +94,8 @@ fn every_read_returns_all_of_410_000_keys() {
         let member = Member::start_with(|config| config.member.max_txn_ops = 10_000).await;
         let channel = member.channel().await;
         let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-        let operation = |number| RequestOp {
-            request: Some(request_op::Request::RequestPut(put(number))),
-        };
+        let operation =
+            |number| RequestOp { request: Some(request_op::Request::RequestPut(put(number))) };
         for first in (0..KEYS).step_by(10_000) {
             let txn = TxnRequest {
                 success: (first..first + 10_000).map(operation).collect(),
@@ -120,17 +104,11 @@ fn every_read_returns_all_of_410_000_keys() {
             kv.txn(txn).await.unwrap();
         }
 
-        let all = RangeRequest {
-            key: "/k/".into(),
-            range_end: "/k0".into(),
-            ..RangeRequest::default()
-        };
+        let all =
+            RangeRequest { key: "/k/".into(), range_end: "/k0".into(), ..RangeRequest::default() };
         let rows = kv.range(all.clone()).await.unwrap().into_inner().kvs;
         assert!(rows.into_iter().map(|row| row.key).eq((0..KEYS).map(key)));
-        let descending = RangeRequest {
-            sort_order: 2,
-            ..all.clone()
-        };
+        let descending = RangeRequest { sort_order: 2, ..all.clone() };
         let rows = kv.range(descending).await.unwrap().into_inner().kvs;
         let keys = rows.into_iter().map(|row| row.key);
         assert!(keys.eq((0..KEYS).rev().map(key)));
@@ -148,11 +126,7 @@ fn every_read_returns_all_of_410_000_keys() {
             response.unwrap().into_inner().hash
         };
         let last = 1 + KEYS as i64 / 10_000;
-        assert_ne!(
-            hash(last - 1).await,
-            hash(last).await,
-            "the last keys count"
-        );
+        assert_ne!(hash(last - 1).await, hash(last).await, "the last keys count");
         let blobs = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
         let blobs = blobs.into_inner().map(|blob| blob.unwrap().blob);
         assert!(blobs.count().await > KEYS / 4_100);
@@ -183,16 +157,9 @@ fn a_replay_of_100_000_revisions_can_be_resumed_from_every_header() {
         let member = Member::start().await;
         let write = async |number: usize| {
             let put = quorate_store::Operation::Put(convert::put(put(number % 7)).unwrap());
-            member
-                .node
-                .proposer()
-                .propose(&Requester::Member, put)
-                .await
-                .unwrap();
+            member.node.proposer().propose(&Requester::Member, put).await.unwrap();
         };
-        stream::iter(0..REVISIONS)
-            .for_each_concurrent(500, write)
-            .await;
+        stream::iter(0..REVISIONS).for_each_concurrent(500, write).await;
 
         let (mut responses, mut revision) = (watch(&member, 2).await, 1);
         while revision <= REVISIONS as i64 {

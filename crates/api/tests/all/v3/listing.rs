@@ -57,19 +57,13 @@ async fn fill(client: &mut KvClient<Channel>, numbers: impl Iterator<Item = usiz
         .map(|put| RequestOp { request: Some(put) })
         .collect();
     for success in puts.chunks(100) {
-        let txn = TxnRequest {
-            success: success.to_vec(),
-            ..TxnRequest::default()
-        };
+        let txn = TxnRequest { success: success.to_vec(), ..TxnRequest::default() };
         client.txn(txn).await.expect("puts");
     }
 }
 
 async fn compact(client: &mut KvClient<Channel>, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let request = CompactionRequest { revision, physical: true };
     client.compact(request).await.expect("a compaction");
 }
 
@@ -99,18 +93,13 @@ fn call(request: &RangeRequest) -> Request<Body> {
     frame.put_u8(0);
     frame.put_u32(request.encoded_len() as u32);
     request.encode(&mut frame).expect("room");
-    Request::post("/etcdserverpb.KV/Range")
-        .body(Body::from(frame.freeze()))
-        .expect("a request")
+    Request::post("/etcdserverpb.KV/Range").body(Body::from(frame.freeze())).expect("a request")
 }
 
 /// The body of a response, its trailers, and its number of pieces.
 async fn read_range(services: &Api, request: &RangeRequest) -> (Bytes, HeaderMap, usize) {
     let response = services.respond(call(request)).await;
-    assert!(
-        !response.headers().contains_key("grpc-status"),
-        "{response:?}"
-    );
+    assert!(!response.headers().contains_key("grpc-status"), "{response:?}");
     let mut body = response.into_body();
     let (mut bytes, mut pieces) = (BytesMut::new(), 0);
     while let Some(frame) = body.frame().await {
@@ -130,80 +119,27 @@ async fn read_range(services: &Api, request: &RangeRequest) -> (Bytes, HeaderMap
 }
 
 fn all() -> RangeRequest {
-    RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
 }
 
 fn variants(revision: i64) -> Vec<RangeRequest> {
     let all = all();
     let mut requests = vec![
         all.clone(),
-        RangeRequest {
-            limit: 7_777,
-            ..all.clone()
-        },
-        RangeRequest {
-            limit: 1,
-            ..all.clone()
-        },
-        RangeRequest {
-            limit: 16_000,
-            ..all.clone()
-        },
-        RangeRequest {
-            limit: 1_000_000,
-            ..all.clone()
-        },
-        RangeRequest {
-            keys_only: true,
-            ..all.clone()
-        },
-        RangeRequest {
-            count_only: true,
-            limit: 3,
-            ..all.clone()
-        },
-        RangeRequest {
-            revision: 150,
-            serializable: true,
-            ..all.clone()
-        },
-        RangeRequest {
-            revision: revision - 3,
-            ..all.clone()
-        },
-        RangeRequest {
-            min_mod_revision: 100,
-            limit: 500,
-            ..all.clone()
-        },
-        RangeRequest {
-            max_create_revision: 90,
-            ..all.clone()
-        },
-        RangeRequest {
-            min_mod_revision: i64::MAX,
-            ..all.clone()
-        },
-        RangeRequest {
-            key: key(100),
-            range_end: "\0".into(),
-            ..all.clone()
-        },
-        RangeRequest {
-            key: "\0".into(),
-            range_end: key(5_500),
-            ..all.clone()
-        },
-        RangeRequest {
-            key: key(5_001),
-            range_end: key(8_998),
-            keys_only: true,
-            ..all.clone()
-        },
+        RangeRequest { limit: 7_777, ..all.clone() },
+        RangeRequest { limit: 1, ..all.clone() },
+        RangeRequest { limit: 16_000, ..all.clone() },
+        RangeRequest { limit: 1_000_000, ..all.clone() },
+        RangeRequest { keys_only: true, ..all.clone() },
+        RangeRequest { count_only: true, limit: 3, ..all.clone() },
+        RangeRequest { revision: 150, serializable: true, ..all.clone() },
+        RangeRequest { revision: revision - 3, ..all.clone() },
+        RangeRequest { min_mod_revision: 100, limit: 500, ..all.clone() },
+        RangeRequest { max_create_revision: 90, ..all.clone() },
+        RangeRequest { min_mod_revision: i64::MAX, ..all.clone() },
+        RangeRequest { key: key(100), range_end: "\0".into(), ..all.clone() },
+        RangeRequest { key: "\0".into(), range_end: key(5_500), ..all.clone() },
+        RangeRequest { key: key(5_001), range_end: key(8_998), keys_only: true, ..all.clone() },
     ];
     for (target, order) in (0..5).flat_map(|target| [(target, 1), (target, 2)]) {
         for (limit, revision, keys_only) in [(0, 0, false), (3_000, 0, true), (50, 250, false)] {
@@ -248,15 +184,8 @@ fn range_within_the_limits_is_not_split() {
         fill(&mut client, 0..1_200).await;
         let (unsplit, ..) = read_range(&services(&member, usize::MAX, usize::MAX), &all()).await;
         let message = unsplit.len() - PREFIX_BYTES;
-        let one = RangeRequest {
-            key: key(4),
-            range_end: Bytes::new(),
-            ..all()
-        };
-        let dead = DeleteRangeRequest {
-            key: "j".into(),
-            ..DeleteRangeRequest::default()
-        };
+        let one = RangeRequest { key: key(4), range_end: Bytes::new(), ..all() };
+        let dead = DeleteRangeRequest { key: "j".into(), ..DeleteRangeRequest::default() };
         for (request, keys, bytes, pieces) in [
             (all(), 1_200, message, 1),
             (all(), 1_199, message, 3),
@@ -268,16 +197,10 @@ fn range_within_the_limits_is_not_split() {
             assert_eq!(found, pieces, "{keys} keys, {bytes} bytes");
         }
         // Deleted keys count, because they take time.
-        let put = PutRequest {
-            key: "j".into(),
-            ..PutRequest::default()
-        };
+        let put = PutRequest { key: "j".into(), ..PutRequest::default() };
         client.put(put).await.expect("a put");
         client.delete_range(dead).await.expect("a delete");
-        let from = RangeRequest {
-            key: "j".into(),
-            ..all()
-        };
+        let from = RangeRequest { key: "j".into(), ..all() };
         let (_, _, found) = read_range(&services(&member, 1_200, usize::MAX), &from).await;
         assert_eq!(found, 3);
         member.stop().await;
@@ -297,15 +220,8 @@ fn writes_between_pieces_are_applied_but_not_listed() {
                 bytes.extend_from_slice(&piece);
             }
             // Changes before and after the current position: new keys, new values, deletes.
-            fill(
-                &mut client,
-                [number, KEYS + number, KEYS - 1 - number].into_iter(),
-            )
-            .await;
-            let delete = DeleteRangeRequest {
-                key: key(number * 97),
-                ..Default::default()
-            };
+            fill(&mut client, [number, KEYS + number, KEYS - 1 - number].into_iter()).await;
+            let delete = DeleteRangeRequest { key: key(number * 97), ..Default::default() };
             client.delete_range(delete).await.expect("a delete");
             number += 1;
         }
@@ -340,11 +256,7 @@ fn a_physical_compaction_does_not_take_the_grace_period_of_the_next_one() {
         let (member, ..) = filled().await;
         // This task continues after the purge has run, but before the member reports that.
         let compaction = quorate_store::Operation::Compact { revision: 2 };
-        let outcome = member
-            .node
-            .proposer()
-            .propose(&Requester::Member, compaction)
-            .await;
+        let outcome = member.node.proposer().propose(&Requester::Member, compaction).await;
         outcome.unwrap().result.unwrap();
         member.node.state().purged().await;
         let (_, trailers) = overtaken(&member, &all(), false).await;
@@ -359,20 +271,14 @@ fn a_range_that_is_overtaken_by_a_compaction_is_complete_or_fails_as_compacted()
     block_on(async {
         let (member, _, revision) = filled().await;
         for sort_order in [0, 2] {
-            let request = RangeRequest {
-                sort_order,
-                ..all()
-            };
+            let request = RangeRequest { sort_order, ..all() };
             let (expected, success, _) = read_range(&services(&member, 10, 10), &request).await;
             assert!(overtaken(&member, &request, false).await == (expected, success));
 
             let (message, trailers) = overtaken(&member, &request, true).await;
             let status = tonic::Status::from_header_map(&trailers).expect("a status");
             let compacted = "etcdserver: mvcc: required revision has been compacted";
-            assert_eq!(
-                (status.code(), status.message()),
-                (Code::OutOfRange, compacted)
-            );
+            assert_eq!((status.code(), status.message()), (Code::OutOfRange, compacted));
             // gRPC libraries look at the status only after a complete and valid message.
             let (prefix, message) = message.split_at(PREFIX_BYTES);
             assert_eq!(prefix[1..], (message.len() as u32).to_be_bytes());
@@ -394,10 +300,7 @@ fn compaction_before_the_first_piece_retries_the_range() {
         for is_again in [true, false] {
             let now = member.node.reader().revision().to_wire();
             let requested = if is_again { 0 } else { now };
-            let request = RangeRequest {
-                revision: requested,
-                ..all()
-            };
+            let request = RangeRequest { revision: requested, ..all() };
             let mut calling = pin!(in_pieces.respond(call(&request)));
             // It pauses after the first measured keys.
             let poll = std::future::poll_fn(|context| Poll::Ready(calling.as_mut().poll(context)));
@@ -409,12 +312,7 @@ fn compaction_before_the_first_piece_retries_the_range() {
             let status = tonic::Status::from_header_map(response.headers());
             if is_again {
                 assert!(status.is_none(), "{status:?}");
-                let body = response
-                    .into_body()
-                    .collect()
-                    .await
-                    .expect("whole")
-                    .to_bytes();
+                let body = response.into_body().collect().await.expect("whole").to_bytes();
                 let decoded = RangeResponse::decode(&body[PREFIX_BYTES..]).expect("an answer");
                 assert_eq!(decoded.header.expect("a header").revision, latest);
                 assert_eq!(decoded.kvs.last().map(|kv| &kv.key), Some(&key(KEYS)));
@@ -432,19 +330,13 @@ fn stalled_client_does_not_block_others() {
         let (member, mut client, revision) = filled().await;
         let wire = Wire(member.channel().await);
         let range = method("KV/Range");
-        let reading = wire
-            .unary_in_pieces(&range, all().encode_to_vec().into())
-            .await;
+        let reading = wire.unary_in_pieces(&range, all().encode_to_vec().into()).await;
         let mut reading = reading.expect("an answer has begun");
         // Its initial HTTP/2 window is used up. Other connections must not be blocked.
         fill(&mut client, 0..KEYS).await;
         let mut other = KvClient::new(member.channel().await).max_decoding_message_size(usize::MAX);
         let now = other.range(all()).await.expect("a range").into_inner();
-        let old = reading
-            .message()
-            .await
-            .expect("no reset")
-            .expect("a message");
+        let old = reading.message().await.expect("no reset").expect("a message");
         let old = RangeResponse::decode(old).expect("an answer");
         assert_eq!(old.header.expect("a header").revision, revision);
         assert_eq!(old.count + 2_667, now.count, "those that were dead");
@@ -479,10 +371,7 @@ async fn as_json(member: &Member, request: serde_json::Value) -> serde_json::Val
     let address = member.url.strip_prefix("http://").expect("a URL");
     let mut socket = TcpStream::connect(address).await.expect("it listens");
     let body = request.to_string();
-    let head = format!(
-        "POST /v3/kv/range HTTP/1.0\r\nContent-Length: {}",
-        body.len()
-    );
+    let head = format!("POST /v3/kv/range HTTP/1.0\r\nContent-Length: {}", body.len());
     let text = format!("{head}\r\n\r\n{body}");
     socket.write_all(text.as_bytes()).await.expect("it is read");
     let mut response = String::new();
@@ -513,14 +402,8 @@ fn gateway_merges_a_long_range_into_one_object() {
         }
         let some = json!({ "key": "aw==", "range_end": "bA==", "limit": 10 });
         let small = as_json(&member, some).await;
-        assert_eq!(
-            (&small["kvs"], &small["count"]),
-            (&kvs[..10].into(), &long["count"])
-        );
-        assert_eq!(
-            (&small["more"], &long["more"]),
-            (&true.into(), &serde_json::Value::Null)
-        );
+        assert_eq!((&small["kvs"], &small["count"]), (&kvs[..10].into(), &long["count"]));
+        assert_eq!((&small["more"], &long["more"]), (&true.into(), &serde_json::Value::Null));
         member.stop().await;
     });
 }

@@ -31,10 +31,7 @@ struct Client {
 impl Client {
     async fn new(member: &Member, lease: i64) -> Self {
         let channel = member.channel().await;
-        let grant = LeaseGrantRequest {
-            id: lease,
-            ttl: 600,
-        };
+        let grant = LeaseGrantRequest { id: lease, ttl: 600 };
         let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
         granted.expect("a lease");
         Self { channel, lease }
@@ -48,8 +45,7 @@ impl Client {
             let response = client.lock(LockRequest { name, lease }).await;
             response.map(tonic::Response::into_inner)
         });
-        self.until(|keys| keys.contains(&format!("l/{lease:x}")))
-            .await;
+        self.until(|keys| keys.contains(&format!("l/{lease:x}"))).await;
         call
     }
 
@@ -63,18 +59,14 @@ impl Client {
 
     /// Waits until the keys below `l/` satisfy `are_so`.
     async fn until(&self, are_so: impl Fn(&[String]) -> bool) {
-        let below = RangeRequest {
-            key: "l/".into(),
-            range_end: "l0".into(),
-            ..RangeRequest::default()
-        };
+        let below =
+            RangeRequest { key: "l/".into(), range_end: "l0".into(), ..RangeRequest::default() };
         let mut client = KvClient::new(self.channel.clone());
         loop {
             let found = client.range(below.clone()).await.expect("a range");
             let keys = found.into_inner().kvs.into_iter();
-            let keys: Vec<_> = keys
-                .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
-                .collect();
+            let keys: Vec<_> =
+                keys.map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
             if are_so(&keys) {
                 return;
             }
@@ -91,15 +83,10 @@ impl Client {
             target_union: Some(TargetUnion::CreateRevision(granted.create_revision)),
             ..Compare::default()
         };
-        let put = PutRequest {
-            key: "data".into(),
-            ..PutRequest::default()
-        };
+        let put = PutRequest { key: "data".into(), ..PutRequest::default() };
         let txn = TxnRequest {
             compare: vec![guard],
-            success: vec![RequestOp {
-                request: Some(Op::RequestPut(put)),
-            }],
+            success: vec![RequestOp { request: Some(Op::RequestPut(put)) }],
             failure: Vec::new(),
         };
         let response = KvClient::new(self.channel.clone()).txn(txn).await;
@@ -157,9 +144,7 @@ fn cancelled_lock_call_leaves_the_queue() {
         first.until(|keys| keys == ["l/1"]).await;
         // The same over JSON, with a separate lease.
         let address = member.url.strip_prefix("http://").expect("a URL");
-        let mut socket = tokio::net::TcpStream::connect(address)
-            .await
-            .expect("a socket");
+        let mut socket = tokio::net::TcpStream::connect(address).await.expect("a socket");
         let request = "POST /v3/lock/lock HTTP/1.1\r\nHost: localhost\r\nContent-Length: 15\r\n\r\n{\"name\":\"bA==\"}";
         let sent = socket.write_all(request.as_bytes()).await;
         sent.expect("it is read");
@@ -235,11 +220,8 @@ fn observer_receives_each_proclamation_and_each_leader() {
         let mut client = ElectionClient::new(one.channel.clone());
         let campaign = |client: &Client, value: &'static str| {
             let mut election = ElectionClient::new(client.channel.clone());
-            let request = CampaignRequest {
-                name: "e".into(),
-                lease: client.lease,
-                value: value.into(),
-            };
+            let request =
+                CampaignRequest { name: "e".into(), lease: client.lease, value: value.into() };
             async move {
                 let response = election.campaign(request).await.expect("elected");
                 response.into_inner().leader.expect("a leader")
@@ -264,9 +246,7 @@ fn observer_receives_each_proclamation_and_each_leader() {
         for number in 1..=20 {
             assert_eq!(next_value().await, number.to_string());
         }
-        let resign = ResignRequest {
-            leader: Some(leader.clone()),
-        };
+        let resign = ResignRequest { leader: Some(leader.clone()) };
         client.resign(resign).await.expect("resigned");
         assert!(next.await.expect("no panic").rev > leader.rev);
         assert_eq!(next_value().await, "next");
@@ -282,9 +262,6 @@ async fn proclaim(
     leader: &LeaderKey,
     value: &str,
 ) -> Result<(), Status> {
-    let request = ProclaimRequest {
-        leader: Some(leader.clone()),
-        value: value.to_owned().into(),
-    };
+    let request = ProclaimRequest { leader: Some(leader.clone()), value: value.to_owned().into() };
     client.proclaim(request).await.map(|_| ())
 }

@@ -42,10 +42,7 @@ struct Client {
 impl Client {
     async fn of(member: &Member) -> Self {
         let channel = member.channel().await;
-        Self {
-            kv: KvClient::new(channel.clone()),
-            maintenance: MaintenanceClient::new(channel),
-        }
+        Self { kv: KvClient::new(channel.clone()), maintenance: MaintenanceClient::new(channel) }
     }
 
     async fn put(&mut self, key: &str, value: &str) {
@@ -53,10 +50,7 @@ impl Client {
     }
 
     async fn compact(&mut self, revision: i64) {
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let request = CompactionRequest { revision, physical: true };
         self.kv.compact(request).await.expect("a compaction");
     }
 
@@ -104,10 +98,7 @@ fn hash_kv_matches_etcd() {
         let mut leases = LeaseClient::new(member.channel().await);
         let grant = LeaseGrantRequest { id: 77, ttl: 1_000 };
         leases.lease_grant(grant).await.expect("a lease");
-        let leased = PutRequest {
-            lease: 77,
-            ..put("leased", "x")
-        };
+        let leased = PutRequest { lease: 77, ..put("leased", "x") };
         client.kv.put(leased).await.expect("a put");
         client.kv.txn(txn()).await.expect("a txn");
         assert_eq!(client.hash(0).await, 390_325_807);
@@ -135,9 +126,7 @@ fn hash_kv_matches_etcd() {
 }
 
 fn txn() -> TxnRequest {
-    let op = |request| RequestOp {
-        request: Some(request),
-    };
+    let op = |request| RequestOp { request: Some(request) };
     TxnRequest {
         compare: vec![Compare {
             key: "k1".into(),
@@ -209,59 +198,21 @@ fn range_stream_equals_range() {
             let value = (number * 7 % 200).to_string();
             client.put(&format!("k{number:03}"), &value).await;
         }
-        client
-            .kv
-            .delete_range(delete("k150", "k160"))
-            .await
-            .expect("some");
-        let all = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..RangeRequest::default()
-        };
+        client.kv.delete_range(delete("k150", "k160")).await.expect("some");
+        let all =
+            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
         let requests = [
             all.clone(),
-            RangeRequest {
-                limit: 10,
-                ..all.clone()
-            },
-            RangeRequest {
-                limit: 190,
-                keys_only: true,
-                ..all.clone()
-            },
-            RangeRequest {
-                count_only: true,
-                ..all.clone()
-            },
-            RangeRequest {
-                revision: 100,
-                serializable: true,
-                ..all.clone()
-            },
-            RangeRequest {
-                sort_order: 1,
-                ..all.clone()
-            },
+            RangeRequest { limit: 10, ..all.clone() },
+            RangeRequest { limit: 190, keys_only: true, ..all.clone() },
+            RangeRequest { count_only: true, ..all.clone() },
+            RangeRequest { revision: 100, serializable: true, ..all.clone() },
+            RangeRequest { sort_order: 1, ..all.clone() },
             // A target without an order sorts in ascending order.
-            RangeRequest {
-                sort_target: 4,
-                ..all.clone()
-            },
-            RangeRequest {
-                sort_target: 4,
-                limit: 100,
-                keys_only: true,
-                ..all.clone()
-            },
-            RangeRequest {
-                key: "k007".into(),
-                ..RangeRequest::default()
-            },
-            RangeRequest {
-                key: "nothing".into(),
-                ..RangeRequest::default()
-            },
+            RangeRequest { sort_target: 4, ..all.clone() },
+            RangeRequest { sort_target: 4, limit: 100, keys_only: true, ..all.clone() },
+            RangeRequest { key: "k007".into(), ..RangeRequest::default() },
+            RangeRequest { key: "nothing".into(), ..RangeRequest::default() },
             RangeRequest {
                 key: "\0".into(),
                 range_end: "\0".into(),
@@ -285,32 +236,20 @@ fn a_range_that_needs_all_keys_first_is_not_streamed() {
     block_on(async {
         let member = Member::start().await;
         let mut client = Client::of(&member).await;
-        let one = RangeRequest {
-            key: "k".into(),
-            ..RangeRequest::default()
-        };
+        let one = RangeRequest { key: "k".into(), ..RangeRequest::default() };
         let refused = [
             (
-                RangeRequest {
-                    sort_order: 2,
-                    ..one.clone()
-                },
+                RangeRequest { sort_order: 2, ..one.clone() },
                 "RangeStream does not support custom sort orders",
             ),
             (
-                RangeRequest {
-                    min_mod_revision: 1,
-                    ..one.clone()
-                },
+                RangeRequest { min_mod_revision: 1, ..one.clone() },
                 "RangeStream does not support revision filters",
             ),
         ];
         for (request, text) in refused {
             let status = client.streamed(request).await.expect_err("refused");
-            assert_eq!(
-                (status.code(), status.message()),
-                (Code::Unimplemented, text)
-            );
+            assert_eq!((status.code(), status.message()), (Code::Unimplemented, text));
         }
         let future = RangeRequest { revision: 9, ..one };
         let status = client.streamed(future).await.expect_err("refused");
@@ -327,11 +266,8 @@ fn a_compaction_ends_a_stream_that_it_overtakes() {
         for number in 0..50 {
             client.put(&format!("k{number:02}"), "value").await;
         }
-        let request = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..RangeRequest::default()
-        };
+        let request =
+            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
         // Without a socket, a piece is only created when the test requests it.
         let services = quorate_api::grpc::Api::new(member.node.clone(), std::time::Duration::MAX);
         let mut stream = KvClient::new(Direct(services))

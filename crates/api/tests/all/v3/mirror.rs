@@ -27,11 +27,7 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         let member = Member::start().await;
         let channel = member.channel().await;
         let mut mirror = MirrorClient::new(channel.clone());
-        let begin = BeginRequest {
-            source: 1,
-            complete_at: 9,
-            attempt: 0,
-        };
+        let begin = BeginRequest { source: 1, complete_at: 9, attempt: 0 };
         mirror.begin(begin).await.expect("an empty cluster");
         mirror.write(writes(1, 8)).await.expect("the first part");
         let refused = read(&channel).await.expect_err("keys are missing");
@@ -43,10 +39,7 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         assert!(v2.contains("does not have all keys yet"), "{v2}");
 
         let mut health = HealthClient::new(channel.clone());
-        let status = health
-            .check(HealthCheckRequest::default())
-            .await
-            .expect("a status");
+        let status = health.check(HealthCheckRequest::default()).await.expect("a status");
         assert_eq!(status.get_ref().status(), ServingStatus::NotServing);
         let changes = health.watch(HealthCheckRequest::default()).await;
         let mut changes = changes.expect("a stream").into_inner();
@@ -67,16 +60,11 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         assert_eq!(again.code(), Code::Aborted);
 
         mirror
-            .end(EndRequest {
-                revision: 9,
-                ..EndRequest::default()
-            })
+            .end(EndRequest { revision: 9, ..EndRequest::default() })
             .await
             .expect("the latest revision");
         put(&channel).await.expect("an ordinary cluster");
-        let left = time_to_live(&channel)
-            .await
-            .expect("a lease with its full time");
+        let left = time_to_live(&channel).await.expect("a lease with its full time");
         assert!((50..=60).contains(&left), "{left}");
         member.stop().await;
     });
@@ -88,11 +76,7 @@ fn a_batch_waits_for_the_one_before_it() {
         let member = Member::start().await;
         let mut first = MirrorClient::new(member.channel().await);
         let mut second = first.clone();
-        let begin = BeginRequest {
-            source: 1,
-            complete_at: 9,
-            attempt: 0,
-        };
+        let begin = BeginRequest { source: 1, complete_at: 9, attempt: 0 };
         first.begin(begin).await.expect("an empty cluster");
         let (later, earlier) = tokio::join!(second.write(writes(8, 9)), async {
             // Its round trip lets the other request arrive.
@@ -120,35 +104,23 @@ fn writes(after: i64, revision: i64) -> WriteRequest {
         revision,
         compacted: -1,
         leases: vec![Lease { id: ID, ttl: 60 }],
-        writes: vec![Write {
-            kv: Some(kv),
-            sub: 0,
-        }],
+        writes: vec![Write { kv: Some(kv), sub: 0 }],
     }
 }
 
 async fn read(channel: &Channel) -> Result<RangeResponse, Status> {
-    let range = RangeRequest {
-        key: "a".into(),
-        ..RangeRequest::default()
-    };
+    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
     let found = KvClient::new(channel.clone()).range(range).await?;
     Ok(found.into_inner())
 }
 
 async fn put(channel: &Channel) -> Result<(), Status> {
-    let put = PutRequest {
-        key: "b".into(),
-        ..PutRequest::default()
-    };
+    let put = PutRequest { key: "b".into(), ..PutRequest::default() };
     KvClient::new(channel.clone()).put(put).await.map(drop)
 }
 
 async fn time_to_live(channel: &Channel) -> Result<i64, Status> {
-    let request = LeaseTimeToLiveRequest {
-        id: ID,
-        keys: false,
-    };
+    let request = LeaseTimeToLiveRequest { id: ID, keys: false };
     let mut client = LeaseClient::new(channel.clone());
     Ok(client.lease_time_to_live(request).await?.into_inner().ttl)
 }

@@ -13,10 +13,7 @@ async fn status(port: &ReservedUrl, line: &str, headers: &str) -> u16 {
     let request = format!(
         "{line} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: 7\r\n\r\nvalue=x"
     );
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .expect("it reads");
+    stream.write_all(request.as_bytes()).await.expect("it reads");
     let mut response = String::new();
     stream.read_to_string(&mut response).await.expect("text");
     let status = response.split(' ').nth(1).expect("an answer");
@@ -47,22 +44,12 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
             (peer, "GET /members"),
             (peer, "POST /quorate/late"),
         ] {
-            for host in [
-                "page.example",
-                "page.example:2379",
-                "10.0.0.1",
-                "localhost.page.example",
-            ] {
+            for host in ["page.example", "page.example:2379", "10.0.0.1", "localhost.page.example"]
+            {
                 let host = format!("Host: {host}\r\nOrigin: http://{host}");
                 assert_eq!(status(port, line, &host).await, 421, "{line} {host}");
             }
-            for origin in [
-                "http://page.example",
-                "http://localhost:1",
-                "null",
-                "",
-                "\u{e9}",
-            ] {
+            for origin in ["http://page.example", "http://localhost:1", "null", "", "\u{e9}"] {
                 let origin = format!("Host: localhost\r\nOrigin: {origin}");
                 assert_eq!(status(port, line, &origin).await, 403, "{line} {origin}");
             }
@@ -75,10 +62,7 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
 
         // Over HTTP/1.1 no request is gRPC, regardless of its type.
         let put = "POST /etcdserverpb.KV/Put";
-        assert_eq!(
-            status(client, put, &format!("{grpc}page.example")).await,
-            421
-        );
+        assert_eq!(status(client, put, &format!("{grpc}page.example")).await, 421);
         assert_eq!(status(client, put, &format!("{grpc}localhost")).await, 404);
 
         let local_host = format!("localhost:{}", client.address.port());
@@ -93,16 +77,8 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
             let form = format!("{headers}\r\nContent-Type: application/x-www-form-urlencoded");
             let put = status(client, "PUT /v2/keys/a", &form).await;
             assert!(matches!(put, 200 | 201), "{headers}: {put}");
-            assert_eq!(
-                status(metrics, "GET /metrics", headers).await,
-                200,
-                "{headers}"
-            );
-            assert_eq!(
-                status(peer, "GET /version", headers).await,
-                200,
-                "{headers}"
-            );
+            assert_eq!(status(metrics, "GET /metrics", headers).await, 200, "{headers}");
+            assert_eq!(status(peer, "GET /version", headers).await, 200, "{headers}");
         }
         member.stop().await;
     });

@@ -68,16 +68,10 @@ async fn call_grpc(connection: &mut SendRequest<Bytes>, method: Method, token: &
     let (head, mut body) = response.await.expect("a response").into_parts();
     let status = match body.data().await.map(|data| data.expect("not reset")) {
         Some(data) if method == Method::Stream(StreamMethod::Watch) => {
-            return WatchResponse::decode(&data[5..])
-                .expect("a watch response")
-                .cancel_reason;
+            return WatchResponse::decode(&data[5..]).expect("a watch response").cancel_reason;
         }
         Some(data) if !data.is_empty() => return String::new(),
-        _ => body
-            .trailers()
-            .await
-            .expect("not reset")
-            .unwrap_or(head.headers),
+        _ => body.trailers().await.expect("not reset").unwrap_or(head.headers),
     };
     let status = Status::from_header_map(&status).expect("a status");
     status.message().to_owned()
@@ -103,21 +97,11 @@ async fn call_gateway(member: &Member, path: &str, method: Method, token: &str) 
 async fn start() -> (Member, String) {
     let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
     let channel = member.channel().await;
-    let grant = LeaseGrantRequest {
-        ttl: 600,
-        id: LEASE,
-    };
+    let grant = LeaseGrantRequest { ttl: 600, id: LEASE };
     let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
     granted.expect("a lease");
-    let put = PutRequest {
-        key: "x".into(),
-        lease: LEASE,
-        ..PutRequest::default()
-    };
-    KvClient::new(channel.clone())
-        .put(put)
-        .await
-        .expect("a key");
+    let put = PutRequest { key: "x".into(), lease: LEASE, ..PutRequest::default() };
+    KvClient::new(channel.clone()).put(put).await.expect("a key");
     let mut auth = AuthClient::new(channel);
     enable(&mut auth).await;
     let token = log_in(&mut auth, "al").await;

@@ -26,12 +26,7 @@ const METHODS: &[(&str, &str)] = &[
     ("/v3/lease/leases", "Lease/LeaseLeases"),
     ("/v3/kv/lease/leases", "Lease/LeaseLeases"),
 ];
-const REVISIONS: &[&str] = &[
-    "revision",
-    "create_revision",
-    "mod_revision",
-    "compact_revision",
-];
+const REVISIONS: &[&str] = &["revision", "create_revision", "mod_revision", "compact_revision"];
 
 /// One step uses an order that only JSON can express.
 #[test]
@@ -60,16 +55,10 @@ async fn replay(name: &str) -> usize {
     let file = include_str!("../../../../../testdata/conformance/v3.json");
     let file: Value = serde_json::from_str(file).expect("recorded scenarios");
     let scenarios = file["scenarios"].as_array().expect("scenarios");
-    let scenario = scenarios
-        .iter()
-        .find(|each| each["name"] == name)
-        .expect("the scenario");
+    let scenario = scenarios.iter().find(|each| each["name"] == name).expect("the scenario");
     let member = Member::start().await;
-    let mut replay = Replay {
-        wire: Wire(member.channel().await),
-        captured: BTreeMap::new(),
-        wrong: Vec::new(),
-    };
+    let mut replay =
+        Replay { wire: Wire(member.channel().await), captured: BTreeMap::new(), wrong: Vec::new() };
     let mut played = 0;
     for step in scenario["steps"].as_array().expect("steps") {
         let path = step["path"].as_str().expect("a path");
@@ -104,18 +93,14 @@ impl Replay {
         };
         let (expected, mut printed) = if method.is_server_streaming() {
             let recorded = step["messages"].as_array().expect("messages");
-            (
-                Value::from(recorded.clone()),
-                self.stream(method, &message, recorded.len()).await,
-            )
+            (Value::from(recorded.clone()), self.stream(method, &message, recorded.len()).await)
         } else {
             let response = self.wire.unary(method, &message, &[]).await;
             (step["json"].clone(), unary(response))
         };
         for (name, path) in step["capture"].as_object().into_iter().flatten() {
             let value = path.as_str().map_or(&Value::Null, |path| &printed[path]);
-            self.captured
-                .insert(name.clone(), value.as_str().unwrap_or("missing").to_owned());
+            self.captured.insert(name.clone(), value.as_str().unwrap_or("missing").to_owned());
         }
         self.normalize(&mut printed, "");
         for path in step["ignore"].as_array().into_iter().flatten() {
@@ -138,19 +123,15 @@ impl Replay {
         match value {
             Value::String(text) => Value::String(self.fill(&text)),
             Value::Array(items) => items.into_iter().map(|item| self.request(item)).collect(),
-            Value::Object(fields) => fields
-                .into_iter()
-                .map(|(name, value)| (name, self.request(value)))
-                .collect(),
+            Value::Object(fields) => {
+                fields.into_iter().map(|(name, value)| (name, self.request(value))).collect()
+            }
             other => other,
         }
     }
 
     fn fill(&self, text: &str) -> String {
-        let Some(name) = text
-            .strip_prefix("{{")
-            .and_then(|rest| rest.strip_suffix("}}"))
-        else {
+        let Some(name) = text.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}")) else {
             return text.to_owned();
         };
         if let Some(offset) = name.strip_prefix('R') {
@@ -187,16 +168,11 @@ impl Replay {
     fn normalize(&self, value: &mut Value, name: &str) {
         match value {
             Value::Object(fields) => {
-                fields
-                    .iter_mut()
-                    .for_each(|(name, value)| self.normalize(value, name));
+                fields.iter_mut().for_each(|(name, value)| self.normalize(value, name));
             }
             Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(item, name)),
             Value::String(text) => {
-                let captured = self
-                    .captured
-                    .iter()
-                    .find(|(_, id)| *id == text && text.len() > 3);
+                let captured = self.captured.iter().find(|(_, id)| *id == text && text.len() > 3);
                 if let Some((name, _)) = captured {
                     *text = format!("{{{{{name}}}}}");
                 } else if ["cluster_id", "member_id", "raft_term"].contains(&name) {

@@ -28,20 +28,11 @@ async fn http(member: &Member, method: &str, path: &str, form: &str) -> String {
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
         form.len()
     );
-    socket
-        .write_all(request.as_bytes())
-        .await
-        .expect("it is read");
+    socket.write_all(request.as_bytes()).await.expect("it is read");
     let mut response = String::new();
-    socket
-        .read_to_string(&mut response)
-        .await
-        .expect("an answer");
+    socket.read_to_string(&mut response).await.expect("an answer");
     let (head, body) = response.split_once("\r\n\r\n").expect("a head");
-    assert!(
-        head.starts_with("HTTP/1.1 20"),
-        "{method} {path} {form}: {response}"
-    );
+    assert!(head.starts_with("HTTP/1.1 20"), "{method} {path} {form}: {response}");
     body.to_owned()
 }
 
@@ -56,10 +47,7 @@ async fn save(channel: &Channel, path: &Path) {
         bytes.extend_from_slice(&response.blob);
         if let Some(before) = left {
             let is_hash = before == 0 && length == 32;
-            assert!(
-                is_hash || before == response.remaining_bytes + length,
-                "it falls"
-            );
+            assert!(is_hash || before == response.remaining_bytes + length, "it falls");
         }
         left = Some(response.remaining_bytes);
     }
@@ -89,19 +77,11 @@ fn restore(file: &Path, data_dir: &Path) {
         restore,
         skip_hash_check: false,
     });
-    assert_eq!(
-        quorate::util::run(&command),
-        std::process::ExitCode::SUCCESS
-    );
+    assert_eq!(quorate::util::run(&command), std::process::ExitCode::SUCCESS);
 }
 
 fn put(key: &str, value: String, lease: i64) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        lease,
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..PutRequest::default() }
 }
 
 /// Writes through both APIs: directories, TTLs, sets, swaps, refreshes, deletes, a lease.
@@ -112,19 +92,13 @@ async fn fill(member: &Member, channel: &Channel) {
     granted.expect("a lease");
     for n in 0..300 {
         let value = "v".repeat(n * 7);
-        kv.put(put(&format!("k{}", n % 90), value, 0))
-            .await
-            .expect("a put");
+        kv.put(put(&format!("k{}", n % 90), value, 0)).await.expect("a put");
     }
     for (method, path, body) in [
         ("PUT", "/v2/keys/a/b/file", "value=1&ttl=4000"),
         ("PUT", "/v2/keys/a/b/file", "value=2"),
         ("PUT", "/v2/keys/a/b/file?prevValue=2", "value=3&ttl=9000"),
-        (
-            "PUT",
-            "/v2/keys/a/b/file?prevExist=true",
-            "refresh=true&ttl=5000",
-        ),
+        ("PUT", "/v2/keys/a/b/file?prevExist=true", "refresh=true&ttl=5000"),
         ("PUT", "/v2/keys/a/dir", "dir=true&ttl=6000"),
         ("PUT", "/v2/keys/a/dir/in", "value=in"),
         ("POST", "/v2/keys/queue", "value=first"),
@@ -134,18 +108,10 @@ async fn fill(member: &Member, channel: &Channel) {
     ] {
         http(member, method, path, body).await;
     }
-    kv.put(put("/a/b/file", "by v3".into(), 77))
-        .await
-        .expect("a put");
-    let delete = DeleteRangeRequest {
-        key: "k7".into(),
-        ..DeleteRangeRequest::default()
-    };
+    kv.put(put("/a/b/file", "by v3".into(), 77)).await.expect("a put");
+    let delete = DeleteRangeRequest { key: "k7".into(), ..DeleteRangeRequest::default() };
     kv.delete_range(delete).await.expect("a delete");
-    let compaction = CompactionRequest {
-        revision: 250,
-        physical: true,
-    };
+    let compaction = CompactionRequest { revision: 250, physical: true };
     kv.compact(compaction).await.expect("a compaction");
     // The last change is not visible in v3.
     http(member, "PUT", "/v2/keys/last", "dir=true").await;
@@ -173,10 +139,7 @@ async fn seen(member: &Member, channel: &Channel) -> Vec<String> {
 /// Removes the TTLs from a listing, which depend on the current time.
 fn timeless(listing: &str) -> String {
     let parts = listing.split("\"ttl\":");
-    let rest = |part: &str| {
-        part.trim_start_matches(|c: char| c.is_ascii_digit())
-            .to_owned()
-    };
+    let rest = |part: &str| part.trim_start_matches(|c: char| c.is_ascii_digit()).to_owned();
     parts.map(rest).collect()
 }
 
@@ -205,17 +168,10 @@ fn a_snapshot_restored_here_loses_nothing() {
         restored.stop().await;
     });
     // An offline export must write the same bytes.
-    let export = UtilCommand::Export {
-        data_dir,
-        tenant: None,
-        file: before.clone(),
-    };
+    let export = UtilCommand::Export { data_dir, tenant: None, file: before.clone() };
     assert_eq!(quorate::util::run(&export), std::process::ExitCode::SUCCESS);
     let read = |path: &PathBuf| std::fs::read(path).unwrap();
-    assert!(
-        read(&before) == read(&again),
-        "export and Snapshot write alike"
-    );
+    assert!(read(&before) == read(&again), "export and Snapshot write alike");
 }
 
 #[test]
@@ -244,10 +200,7 @@ fn a_snapshot_is_of_one_revision_while_writes_and_compactions_go_on() {
                 write(&mut kv, n).await;
                 n += 1;
             }
-            let compaction = CompactionRequest {
-                revision: n as i64 - 10,
-                physical: false,
-            };
+            let compaction = CompactionRequest { revision: n as i64 - 10, physical: false };
             kv.compact(compaction).await.expect("a compaction");
         }
         std::fs::write(&file, bytes).unwrap();
@@ -288,10 +241,7 @@ fn disconnected_snapshot_client_releases_its_state() {
         let stream = maintenance.snapshot(SnapshotRequest {}).await;
         let mut stream = stream.expect("a stream").into_inner();
         stream.message().await.expect("a first blob");
-        let compaction = CompactionRequest {
-            revision: 300,
-            physical: false,
-        };
+        let compaction = CompactionRequest { revision: 300, physical: false };
         kv.compact(compaction).await.expect("a compaction");
         drop(stream);
         // Must not hang.

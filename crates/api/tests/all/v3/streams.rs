@@ -59,15 +59,9 @@ fn compacted_watcher_receives_the_compact_revision() {
         for _ in 0..5 {
             put(&member, "k/").await;
         }
-        let compaction = CompactionRequest {
-            revision: 5,
-            physical: true,
-        };
+        let compaction = CompactionRequest { revision: 5, physical: true };
         let routes = grpc::Api::new(member.node.clone(), LONG);
-        KvClient::new(Direct(routes))
-            .compact(compaction)
-            .await
-            .expect("a compaction");
+        KvClient::new(Direct(routes)).compact(compaction).await.expect("a compaction");
         let cancelled = next(&mut responses).await;
         assert!(cancelled.canceled && cancelled.events.is_empty());
         assert_eq!(cancelled.compact_revision, 5);
@@ -80,10 +74,7 @@ fn compacted_watcher_receives_the_compact_revision() {
 fn idle_watcher_receives_progress_notifications() {
     block_on(async {
         let member = Member::start().await;
-        let request = WatchCreateRequest {
-            progress_notify: true,
-            ..creation()
-        };
+        let request = WatchCreateRequest { progress_notify: true, ..creation() };
         let (_requests, mut responses) = watch(&member, request, Duration::from_millis(20)).await;
         assert!(next(&mut responses).await.created);
         put(&member, "elsewhere").await;
@@ -110,11 +101,7 @@ fn keep_alive_stream_ends_with_ok_after_its_last_request() {
         let opened = client.lease_keep_alive(tokio_stream::iter(requests)).await;
         let mut responses = opened.expect("a stream").into_inner();
         for ttl in [100, 0] {
-            let response = responses
-                .message()
-                .await
-                .expect("no error")
-                .expect("an answer");
+            let response = responses.message().await.expect("no error").expect("an answer");
             assert_eq!(response.ttl, ttl);
         }
         assert_eq!(responses.message().await.expect("no error"), None);
@@ -134,9 +121,7 @@ fn unread_responses_stop_the_reading_of_requests() {
                 0 => RequestUnion::CreateRequest(creation()),
                 _ => RequestUnion::ProgressRequest(Default::default()),
             };
-            WatchRequest {
-                request_union: Some(request_union),
-            }
+            WatchRequest { request_union: Some(request_union) }
         });
         let mut client = WatchClient::new(Direct(grpc::Api::new(member.node.clone(), LONG)));
         let opened = client.watch(tokio_stream::iter(progress)).await;
@@ -162,10 +147,7 @@ fn a_progress_request_is_answered_after_the_history() {
         for number in 0..2_500 {
             put(&member, &format!("k/{number}")).await;
         }
-        let request = WatchCreateRequest {
-            start_revision: 1,
-            ..creation()
-        };
+        let request = WatchCreateRequest { start_revision: 1, ..creation() };
         let (requests, mut responses) = watch(&member, request, LONG).await;
         let request_union = Some(RequestUnion::ProgressRequest(Default::default()));
         let sent = requests.send(WatchRequest { request_union }).await;
@@ -227,14 +209,8 @@ fn unknown_method_is_unimplemented() {
         let member = Member::start().await;
         let services = grpc::Api::new(member.node.clone(), LONG);
         for (path, text) in [
-            (
-                "/etcdserverpb.Nothing/AuthEnable",
-                "unknown service etcdserverpb.Nothing",
-            ),
-            (
-                "/etcdserverpb.KV/Nothing",
-                "unknown method Nothing for service etcdserverpb.KV",
-            ),
+            ("/etcdserverpb.Nothing/AuthEnable", "unknown service etcdserverpb.Nothing"),
+            ("/etcdserverpb.KV/Nothing", "unknown method Nothing for service etcdserverpb.KV"),
             (
                 "/etcdserverpb.Lease/Nothing",
                 "unknown method Nothing for service etcdserverpb.Lease",
@@ -243,10 +219,7 @@ fn unknown_method_is_unimplemented() {
             let request = axum::http::Request::post(path).body(axum::body::Body::empty());
             let response = services.respond(request.expect("a request")).await;
             let status = tonic::Status::from_header_map(response.headers()).expect("a status");
-            assert_eq!(
-                (status.code(), status.message()),
-                (tonic::Code::Unimplemented, text)
-            );
+            assert_eq!((status.code(), status.message()), (tonic::Code::Unimplemented, text));
         }
         member.stop().await;
     });
@@ -255,11 +228,7 @@ fn unknown_method_is_unimplemented() {
 const LONG: Duration = Duration::from_secs(600);
 
 fn creation() -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: "k/".into(),
-        range_end: "k0".into(),
-        ..Default::default()
-    }
+    WatchCreateRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() }
 }
 
 /// Opens a stream with one watcher.
@@ -270,33 +239,18 @@ async fn watch(
 ) -> (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>) {
     let (requests, receiver) = mpsc::channel(4);
     let request_union = Some(RequestUnion::CreateRequest(creation));
-    requests
-        .send(WatchRequest { request_union })
-        .await
-        .expect("room for a request");
+    requests.send(WatchRequest { request_union }).await.expect("room for a request");
     let routes = grpc::Api::new(member.node.clone(), progress_interval);
-    let opened = WatchClient::new(Direct(routes))
-        .watch(ReceiverStream::new(receiver))
-        .await;
+    let opened = WatchClient::new(Direct(routes)).watch(ReceiverStream::new(receiver)).await;
     (requests, opened.expect("a stream").into_inner())
 }
 
 async fn next(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
-    responses
-        .message()
-        .await
-        .expect("no error")
-        .expect("the stream goes on")
+    responses.message().await.expect("no error").expect("the stream goes on")
 }
 
 async fn put(member: &Member, key: &str) {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
+    let request = PutRequest { key: key.to_owned().into(), ..Default::default() };
     let routes = grpc::Api::new(member.node.clone(), LONG);
-    KvClient::new(Direct(routes))
-        .put(request)
-        .await
-        .expect("a put");
+    KvClient::new(Direct(routes)).put(request).await.expect("a put");
 }

@@ -35,11 +35,7 @@ const COSTLY: &str =
     "JDJiJDA4JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVXZGRZNWdWbXhBSzFFRHROWlF5ai4ucTRtbURUTDJX";
 
 fn cheap(tokens: TokenKind) -> LoginConfig {
-    LoginConfig {
-        tokens,
-        bcrypt_cost: 4,
-        ..Config::default().member.logins
-    }
+    LoginConfig { tokens, bcrypt_cost: 4, ..Config::default().member.logins }
 }
 
 /// Adds a token to a request.
@@ -53,31 +49,17 @@ pub(super) fn by<T>(token: &str, message: T) -> Request<T> {
 }
 
 fn put(key: &str, lease: i64) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        lease,
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.to_owned().into(), lease, ..PutRequest::default() }
 }
 
 pub(super) fn get(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
 /// Grants the role r access to `a` up to `b`.
 async fn grant(auth: &mut AuthClient<Channel>, token: &str) {
-    let perm = Permission {
-        perm_type: 2,
-        key: "a".into(),
-        range_end: "b".into(),
-    };
-    let grant = AuthRoleGrantPermissionRequest {
-        name: "r".to_owned(),
-        perm: Some(perm),
-    };
+    let perm = Permission { perm_type: 2, key: "a".into(), range_end: "b".into() };
+    let grant = AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(perm) };
     let granted = auth.role_grant_permission(by(token, grant)).await;
     granted.expect("granted");
 }
@@ -105,16 +87,11 @@ pub(super) async fn enable(auth: &mut AuthClient<Channel>) {
     grant(auth, "").await;
     grant_role(auth, "", "root", "root").await;
     grant_role(auth, "", "al", "r").await;
-    auth.auth_enable(AuthEnableRequest {})
-        .await
-        .expect("root is there");
+    auth.auth_enable(AuthEnableRequest {}).await.expect("root is there");
 }
 
 pub(super) async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
-    let request = AuthenticateRequest {
-        name: name.to_owned(),
-        password: "pw".to_owned(),
-    };
+    let request = AuthenticateRequest { name: name.to_owned(), password: "pw".to_owned() };
     let response = auth.authenticate(request).await.expect("a login");
     response.into_inner().token
 }
@@ -133,13 +110,8 @@ pub(super) fn signed(directory: &TempDir) -> LoginConfig {
 
 /// A request to watch a key.
 fn watch(key: &str) -> WatchRequest {
-    let create = WatchCreateRequest {
-        key: key.to_owned().into(),
-        ..WatchCreateRequest::default()
-    };
-    WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    }
+    let create = WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 fn refused<T: std::fmt::Debug>(response: Result<T, Status>) -> (Code, String) {
@@ -163,10 +135,7 @@ fn every_kind_of_call_checks_permissions() {
         let member =
             Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
         let channel = member.channel().await;
-        let (mut auth, mut kv) = (
-            AuthClient::new(channel.clone()),
-            KvClient::new(channel.clone()),
-        );
+        let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel.clone()));
         let mut leases = LeaseClient::new(channel.clone());
         let mut maintenance = MaintenanceClient::new(channel.clone());
         // Opened before users exist; checked when a watch is created.
@@ -176,10 +145,7 @@ fn every_kind_of_call_checks_permissions() {
         let mut watching = watching.expect("a stream").into_inner();
 
         enable(&mut auth).await;
-        let (root, al) = (
-            log_in(&mut auth, "root").await,
-            log_in(&mut auth, "al").await,
-        );
+        let (root, al) = (log_in(&mut auth, "root").await, log_in(&mut auth, "al").await);
         assert_eq!(refused(kv.put(by("", put("a", 0))).await), unnamed());
         assert_eq!(refused(kv.range(by("", get("a"))).await), unnamed());
         assert_eq!(refused(kv.put(by(&al, put("x", 0))).await), denied());
@@ -190,16 +156,10 @@ fn every_kind_of_call_checks_permissions() {
         let snapshot = maintenance.snapshot(by(&al, SnapshotRequest {})).await;
         assert_eq!(refused(snapshot), denied());
         let (code, text) = refused(kv.range(by("nobody's", get("a"))).await);
-        assert_eq!(
-            (code, &*text),
-            (Code::Unauthenticated, "etcdserver: invalid auth token")
-        );
+        assert_eq!((code, &*text), (Code::Unauthenticated, "etcdserver: invalid auth token"));
 
         let grant = |id| LeaseGrantRequest { id, ttl: 600 };
-        leases
-            .lease_grant(by(&al, grant(7)))
-            .await
-            .expect("any user may");
+        leases.lease_grant(by(&al, grant(7))).await.expect("any user may");
         let list = |token: &str| by(token, LeaseLeasesRequest {});
         leases.lease_leases(list(&al)).await.expect("it has no key");
         kv.put(by(&root, put("x", 7))).await.expect("root may");
@@ -218,16 +178,9 @@ fn every_kind_of_call_checks_permissions() {
         assert_eq!(keep(&root).await.expect("root may").ttl, 600);
 
         early.send(watch("a")).await.expect("it is read");
-        let response = watching
-            .next()
-            .await
-            .expect("an answer")
-            .expect("a response");
+        let response = watching.next().await.expect("an answer").expect("a response");
         let reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
-        assert_eq!(
-            (response.canceled, &*response.cancel_reason),
-            (true, reason)
-        );
+        assert_eq!((response.canceled, &*response.cancel_reason), (true, reason));
         member.stop().await;
     });
 }
@@ -258,10 +211,7 @@ fn a_login_does_not_wait_for_a_flood_of_wrong_passwords() {
         let (_, _, flood) = select_all(flood).await;
         log_in(&mut auth, "al").await;
         let finished = flood.iter().filter(|login| login.is_finished()).count();
-        assert!(
-            finished < 100,
-            "{finished} of the flood were answered first"
-        );
+        assert!(finished < 100, "{finished} of the flood were answered first");
         flood.iter().for_each(JoinHandle::abort);
         member.stop().await;
     });
@@ -274,19 +224,12 @@ fn watch_ends_when_its_permission_is_revoked() {
         let member =
             Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
         let channel = member.channel().await;
-        let (mut auth, mut kv) = (
-            AuthClient::new(channel.clone()),
-            KvClient::new(channel.clone()),
-        );
+        let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel.clone()));
         let mut watches = WatchClient::new(channel);
         let mut begin = async |token: &str, keys: &[&str]| {
             let requests: Vec<_> = keys.iter().map(|key| watch(key)).collect();
             let requests = by(token, tokio_stream::iter(requests));
-            let mut stream = watches
-                .watch(requests)
-                .await
-                .expect("a stream")
-                .into_inner();
+            let mut stream = watches.watch(requests).await.expect("a stream").into_inner();
             for _ in keys {
                 let created = stream.next().await.expect("open").expect("a response");
                 assert!(created.created && !created.canceled, "{created:?}");
@@ -367,10 +310,7 @@ fn a_lock_is_taken_with_the_rights_of_its_caller() {
         let mut locks = LockClient::new(channel);
         enable(&mut auth).await;
         let al = log_in(&mut auth, "al").await;
-        let lock = |name: &'static str| LockRequest {
-            name: name.into(),
-            lease: 0,
-        };
+        let lock = |name: &'static str| LockRequest { name: name.into(), lease: 0 };
         // etcd's services return refusals without their codes.
         let without_code = |(_, text)| (Code::Unknown, text);
         let unknown = refused(locks.lock(lock("a")).await);
@@ -395,10 +335,7 @@ fn a_signed_token_ends_with_the_password_and_not_before() {
         let channel = member.channel().await;
         let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel));
         enable(&mut auth).await;
-        let (root, al) = (
-            log_in(&mut auth, "root").await,
-            log_in(&mut auth, "al").await,
-        );
+        let (root, al) = (log_in(&mut auth, "root").await, log_in(&mut auth, "al").await);
         kv.put(by(&al, put("a", 0))).await.expect("his own");
         let other = AuthUserAddRequest {
             name: "cert".to_owned(),
@@ -406,21 +343,14 @@ fn a_signed_token_ends_with_the_password_and_not_before() {
             ..AuthUserAddRequest::default()
         };
         auth.user_add(by(&root, other)).await.expect("a user");
-        kv.put(by(&al, put("a", 0)))
-            .await
-            .expect("another user is no matter of his");
+        kv.put(by(&al, put("a", 0))).await.expect("another user is no matter of his");
         let change = AuthUserChangePasswordRequest {
             name: "al".to_owned(),
             password: "new".to_owned(),
             ..AuthUserChangePasswordRequest::default()
         };
-        auth.user_change_password(by(&root, change))
-            .await
-            .expect("changed");
-        let old = (
-            Code::InvalidArgument,
-            "etcdserver: revision of auth store is old".to_owned(),
-        );
+        auth.user_change_password(by(&root, change)).await.expect("changed");
+        let old = (Code::InvalidArgument, "etcdserver: revision of auth store is old".to_owned());
         assert_eq!(refused(kv.put(by(&al, put("a", 0))).await), old);
         assert_eq!(refused(kv.range(by(&al, get("a"))).await), old);
         member.stop().await;
@@ -473,11 +403,7 @@ fn token_is_checked_however_the_request_is_framed() {
                     send_cut(body, message.clone(), 5).await;
                 }
                 let status = grpc_status(response.await.expect("an answer")).await;
-                assert_eq!(
-                    status,
-                    (code as i32).to_string(),
-                    "{token:?} {is_one_frame}"
-                );
+                assert_eq!(status, (code as i32).to_string(), "{token:?} {is_one_frame}");
             }
         }
         member.stop().await;
@@ -508,10 +434,8 @@ fn a_refused_stream_has_its_status_in_the_first_header_block() {
             ("/etcdserverpb.Maintenance/Snapshot", framed(&())),
             ("/v3electionpb.Election/Observe", election),
         ] {
-            for (token, code) in [
-                ("expired", Code::Unauthenticated),
-                (&al, Code::PermissionDenied),
-            ] {
+            for (token, code) in [("expired", Code::Unauthenticated), (&al, Code::PermissionDenied)]
+            {
                 let mut request = grpc(path);
                 let header = token.parse().expect("visible text");
                 request.headers_mut().insert("token", header);

@@ -51,10 +51,7 @@ fn lease_table_is_updated_before_the_response() {
         let member = Member::start().await;
         let (node, id) = (&member.node, 7);
         let grant = Operation::LeaseGrant { id, ttl_s: 600 };
-        assert_eq!(
-            at_response(node, grant, |node| node.leases().leases_by_end()).await,
-            [id]
-        );
+        assert_eq!(at_response(node, grant, |node| node.leases().leases_by_end()).await, [id]);
         let revoke = Operation::LeaseRevoke { id };
         let leases = at_response(node, revoke, |node| node.leases().leases_by_end()).await;
         assert!(leases.is_empty());
@@ -66,10 +63,8 @@ fn lease_table_is_updated_before_the_response() {
 fn applied_index_is_updated_before_the_response() {
     block_on(async {
         let member = Member::start().await;
-        let status = at_response(&member.node, Operation::Tick, |node| {
-            node.cluster().status()
-        })
-        .await;
+        let status =
+            at_response(&member.node, Operation::Tick, |node| node.cluster().status()).await;
         assert_eq!(status.applied, status.committed);
         member.stop().await;
     });
@@ -92,26 +87,15 @@ fn physical_compaction_does_not_mistake_the_previous_purge_for_its_own() {
 fn nospace_alarm_is_raised_before_the_write_is_refused() {
     block_on(async {
         let member = Member::start_with(|config| config.member.quota_bytes = Some(10_000)).await;
-        let put = PutRequest {
-            key: "key".into(),
-            value: vec![0; 6_000].into(),
-            ..PutRequest::default()
-        };
+        let put =
+            PutRequest { key: "key".into(), value: vec![0; 6_000].into(), ..PutRequest::default() };
         let mut client = KvClient::new(member.channel().await);
         client.put(put.clone()).await.unwrap();
         let operation = Operation::Put(quorate_proto::convert::put(put).unwrap());
-        let outcome = member
-            .node
-            .proposer()
-            .propose(&Requester::Member, operation)
-            .await;
+        let outcome = member.node.proposer().propose(&Requester::Member, operation).await;
         assert!(outcome.unwrap().result.is_err());
         let reader = member.node.reader();
-        assert!(
-            reader
-                .view(|store| store.is_raised(AlarmKind::NoSpace))
-                .await
-        );
+        assert!(reader.view(|store| store.is_raised(AlarmKind::NoSpace)).await);
         member.stop().await;
     });
 }

@@ -46,11 +46,7 @@ impl Queue {
         let mut auth = AuthClient::new(channel.clone());
         enable(&mut auth).await;
         let root = log_in(&mut auth, "root").await;
-        let queue = Self {
-            member,
-            channel,
-            root,
-        };
+        let queue = Self { member, channel, root };
         queue.lock(&queue.root, 1).await.unwrap().unwrap();
         queue
     }
@@ -69,10 +65,7 @@ impl Queue {
     }
 
     async fn len(&self) -> i64 {
-        let range = RangeRequest {
-            range_end: "a0".into(),
-            ..get("a/")
-        };
+        let range = RangeRequest { range_end: "a0".into(), ..get("a/") };
         let mut kv = KvClient::new(self.channel.clone());
         let response = kv.range(by(&self.root, range)).await;
         response.expect("a range").into_inner().count
@@ -149,11 +142,7 @@ fn calls_whose_user_loses_the_rights_fail_and_leave_the_queue() {
         let queue = Queue::start().await;
         let mut auth = AuthClient::new(queue.channel.clone());
         let al = log_in(&mut auth, "al").await;
-        let calls = [
-            queue.lock(&al, 2),
-            queue.lock(&al, 0),
-            queue.campaign(&al, 3),
-        ];
+        let calls = [queue.lock(&al, 2), queue.lock(&al, 0), queue.campaign(&al, 3)];
         queue.wait_for_len(4).await;
         let (root, name) = (&queue.root, "al".to_owned());
         let changed = match cause {

@@ -29,22 +29,14 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 /// The method named `Service/Method`.
 pub(crate) fn method(name: &str) -> MethodDescriptor {
     let (service, method) = name.split_once('/').expect("Service/Method");
-    let found = POOL
-        .services()
-        .find(|each| each.name() == service)
-        .expect("a known service");
-    found
-        .methods()
-        .find(|each| each.name() == method)
-        .expect("a known method")
+    let found = POOL.services().find(|each| each.name() == service).expect("a known service");
+    found.methods().find(|each| each.name() == method).expect("a known method")
 }
 
 /// The methods of all services that the server has.
 pub(crate) fn service_methods() -> Vec<MethodDescriptor> {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
-    let methods = pool
-        .services()
-        .map(|service| service.methods().collect::<Vec<_>>());
+    let methods = pool.services().map(|service| service.methods().collect::<Vec<_>>());
     methods.flatten().collect()
 }
 
@@ -81,15 +73,9 @@ impl Wire {
         sent.expect("the receiver exists");
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let mut client = self.ready().await;
-        let response = client
-            .streaming(Request::new(outgoing), path(method), Raw)
-            .await;
+        let response = client.streaming(Request::new(outgoing), path(method), Raw).await;
         let responses = response.map(tonic::Response::into_inner);
-        Stream {
-            method: method.clone(),
-            requests,
-            responses,
-        }
+        Stream { method: method.clone(), requests, responses }
     }
 
     /// Calls a unary method, and lets the caller read the response later.
@@ -121,19 +107,13 @@ pub(crate) struct Stream {
 impl Stream {
     /// Sends a message, unless the stream is closed.
     pub(crate) async fn send(&self, message: &DynamicMessage) {
-        let _ = self
-            .requests
-            .send(Bytes::from(message.encode_to_vec()))
-            .await;
+        let _ = self.requests.send(Bytes::from(message.encode_to_vec())).await;
     }
 
     /// The next response; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
         let responses = self.responses.as_mut().map_err(|status| status.clone())?;
-        Ok(responses
-            .message()
-            .await?
-            .map(|bytes| decode(&self.method, bytes)))
+        Ok(responses.message().await?.map(|bytes| decode(&self.method, bytes)))
     }
 }
 

@@ -39,10 +39,7 @@ impl KubeApi {
 
     /// Returns the revision that new pods of a `StatefulSet` get, once its controller knows it.
     pub(super) async fn update_revision(&self, set: &str) -> Result<String, Failure> {
-        let path = format!(
-            "apis/apps/v1/namespaces/{}/statefulsets/{set}",
-            self.namespace
-        );
+        let path = format!("apis/apps/v1/namespaces/{}/statefulsets/{set}", self.namespace);
         let object = self.send(Method::GET, &path, String::new()).await?;
         let status = &object["status"];
         let is_current = status["observedGeneration"] == object["metadata"]["generation"];
@@ -55,9 +52,7 @@ impl KubeApi {
     pub(super) async fn pods(&self, set: &str, count: u32) -> Result<Vec<Pod>, Failure> {
         let mut pods = Vec::new();
         for name in (0..count).map(|ordinal| format!("{set}-{ordinal}")) {
-            let object = self
-                .send(Method::GET, &self.pod_path(&name), String::new())
-                .await?;
+            let object = self.send(Method::GET, &self.pod_path(&name), String::new()).await?;
             pods.push(parse_pod(name, &object));
         }
         Ok(pods)
@@ -67,9 +62,7 @@ impl KubeApi {
     pub(super) async fn delete(&self, pod: &Pod) -> Result<(), Failure> {
         let preconditions = json!({"uid": pod.uid, "resourceVersion": pod.resource_version});
         let body = json!({"preconditions": preconditions}).to_string();
-        self.send(Method::DELETE, &self.pod_path(&pod.name), body)
-            .await
-            .map(drop)
+        self.send(Method::DELETE, &self.pod_path(&pod.name), body).await.map(drop)
     }
 
     fn pod_path(&self, name: &str) -> String {
@@ -97,13 +90,7 @@ impl KubeApi {
 
 fn parse_pod(name: String, object: &Value) -> Pod {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let list = |path| {
-        object
-            .pointer(path)
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-    };
+    let list = |path| object.pointer(path).and_then(Value::as_array).into_iter().flatten();
     let metadata = &object["metadata"];
     let is_ready = list("/status/conditions")
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");

@@ -44,17 +44,11 @@ impl Rollout {
         let api = KubeApi::in_cluster()?;
         match self {
             Self::Guard { target, checksum } => {
-                retry(target.timeout, async || {
-                    guard(&api, &target, &checksum).await
-                })
-                .await
+                retry(target.timeout, async || guard(&api, &target, &checksum).await).await
             }
             Self::Repair(target) => {
                 let mut state = Repair::default();
-                retry(target.timeout, async || {
-                    repair(&api, &target, &mut state).await
-                })
-                .await
+                retry(target.timeout, async || repair(&api, &target, &mut state).await).await
             }
         }
     }

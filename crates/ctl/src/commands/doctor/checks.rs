@@ -50,10 +50,7 @@ impl Cluster {
             let checks = [
                 self.never_started(member),
                 self.does_not_respond(member),
-                member
-                    .url_error
-                    .as_ref()
-                    .and_then(|error| unreachable_url(member, error)),
+                member.url_error.as_ref().and_then(|error| unreachable_url(member, error)),
                 slow_disk(member),
                 full_quota(member),
                 full_memory(member),
@@ -66,9 +63,7 @@ impl Cluster {
             let name = self.name(member.id);
             let status = member.status.iter();
             let status = status.flat_map(|status| of_status(&name, status));
-            clock(&name, member.clock_ahead_ms)
-                .into_iter()
-                .chain(status.collect::<Vec<_>>())
+            clock(&name, member.clock_ahead_ms).into_iter().chain(status.collect::<Vec<_>>())
         });
         let all = [
             self.different_clusters(),
@@ -87,24 +82,15 @@ impl Cluster {
     /// The problems with which the restart of a member could cause an outage.
     pub(crate) fn check_before_restart(&self) -> Vec<Finding> {
         let each = self.members.iter().flat_map(|member| {
-            [
-                self.never_started(member),
-                self.does_not_respond(member),
-                self.catching_up(member),
-            ]
+            [self.never_started(member), self.does_not_respond(member), self.catching_up(member)]
         });
-        let all = [self.different_clusters(), self.no_leader()]
-            .into_iter()
-            .chain(each);
+        let all = [self.different_clusters(), self.no_leader()].into_iter().chain(each);
         all.flatten().chain(self.alarms()).collect()
     }
 
     fn work_problems(&self) -> impl Iterator<Item = Finding> {
         self.inspected.members.iter().flat_map(move |member| {
-            let problems = member
-                .status
-                .iter()
-                .flat_map(|status| &status.work_problems);
+            let problems = member.status.iter().flat_map(|status| &status.work_problems);
             problems.map(move |problem| {
                 work::explain(&self.name(member.id), &self.name(problem.peer_id), problem)
             })
@@ -159,11 +145,7 @@ impl Cluster {
             if self.is_local_only(member) {
                 // Its URL leads to this machine, so the error is about another server.
                 let problem = format!("{} is not responding to its peers", member.name());
-                return finding(
-                    "members",
-                    problem,
-                    "check that it is running, and read its log",
-                );
+                return finding("members", problem, "check that it is running, and read its log");
             }
             let problem = format!("{} is not responding: {error}", member.name());
             let action = "check that it is running and that its --advertise-client-urls are \
@@ -202,9 +184,8 @@ impl Cluster {
         let action = "start the members that are down: writes need a majority of the voters. If \
                       the majority is permanently lost, see `quorate util force-new-cluster \
                       --help`";
-        let action = Some(&self.inspected.advice[..])
-            .filter(|advice| !advice.is_empty())
-            .unwrap_or(action);
+        let action =
+            Some(&self.inspected.advice[..]).filter(|advice| !advice.is_empty()).unwrap_or(action);
         // If no member has reported anything, there may well be one.
         let is_known = !self.inspected.members.is_empty()
             || self.members.iter().any(|member| member.status.is_ok());
@@ -288,15 +269,9 @@ impl Cluster {
         let inspected: BTreeMap<_, _> = inspected.collect();
         let ms = |ms: u64| format!("{ms} ms");
         let differences = [
-            difference("versions", "API version", &status, |status| {
-                status.version.clone()
-            }),
-            difference("versions", "version", &inspected, |status| {
-                status.version.clone()
-            }),
-            difference("quota", "--quota-backend-bytes", &inspected, |s| {
-                s.quota.to_string()
-            }),
+            difference("versions", "API version", &status, |status| status.version.clone()),
+            difference("versions", "version", &inspected, |status| status.version.clone()),
+            difference("quota", "--quota-backend-bytes", &inspected, |s| s.quota.to_string()),
             difference("timeouts", "--heartbeat-interval", &inspected, |status| {
                 ms(status.heartbeat_interval_ms)
             }),
@@ -339,9 +314,7 @@ fn difference<S>(
     let values: Vec<_> = values.collect();
     let different: BTreeSet<_> = values.iter().map(|(_, value)| value).collect();
     (different.len() > 1).then(|| {
-        let values = values
-            .iter()
-            .map(|(name, value)| format!("{name}: {value}"));
+        let values = values.iter().map(|(name, value)| format!("{name}: {value}"));
         let values = values.collect::<Vec<_>>().join(", ");
         let problem = format!("{what} differs between members ({values})");
         let action = match check {
@@ -364,9 +337,7 @@ fn unreachable_url(member: &Member, error: &str) -> Option<Finding> {
 }
 
 fn slow_disk(member: &Member) -> Option<Finding> {
-    let syncs = member
-        .metrics
-        .buckets("etcd_disk_wal_fsync_duration_seconds", &[]);
+    let syncs = member.metrics.buckets("etcd_disk_wal_fsync_duration_seconds", &[]);
     let (_, count) = syncs.last().filter(|(_, count)| *count >= MIN_SYNCS)?;
     let p99_s = quantile(&syncs, 0.99).filter(|p99_s| *p99_s > MAX_SYNC_S)?;
     let fast = syncs.iter().rfind(|(bound, _)| *bound <= MAX_SYNC_S);
@@ -394,10 +365,7 @@ fn full_quota(member: &Member) -> Option<Finding> {
     let used = status.db_size as f64;
     (used > (1.0 - MIN_FREE_QUOTA) * quota).then(|| {
         let (name, percent) = (member.name(), 100.0 * used / quota);
-        let problem = format!(
-            "{name} is using {percent:.0}% of its {} quota",
-            size(quota as u64)
-        );
+        let problem = format!("{name} is using {percent:.0}% of its {} quota", size(quota as u64));
         let action = "delete keys and compact (on etcd, also defragment), or restart the members \
                       with a larger --quota-backend-bytes. `quoratectl du` shows what is using the \
                       space";

@@ -14,10 +14,7 @@ use crate::commands::job::{next_step, summary};
 /// Returns no findings if the jobs are unavailable: the check of the tenants reports that.
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
     let response = client.read(JobsRequest::default()).await;
-    let (jobs, now_ms) = (
-        response.unwrap_or_default().jobs,
-        unix_ms(SystemTime::now()),
-    );
+    let (jobs, now_ms) = (response.unwrap_or_default().jobs, unix_ms(SystemTime::now()));
     jobs.iter().filter_map(|job| problem(job, now_ms)).collect()
 }
 

@@ -32,10 +32,7 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
         let problem = format!("this migration target is incomplete: revision {copied} of {needed}");
         let action =
             "run `quorate migrate` until it is complete; clients must keep using etcd until then";
-        return (copied < needed)
-            .then(|| finding(problem, action))
-            .into_iter()
-            .collect::<Vec<_>>();
+        return (copied < needed).then(|| finding(problem, action)).into_iter().collect::<Vec<_>>();
     }
     let to_tenant = tenant.map_or(String::new(), |name| format!(" --to-tenant {name}"));
     let action = &format!(
@@ -43,11 +40,7 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
          `quorate migrate --to URLS{to_tenant} --confirm-switch`"
     );
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
-    let ids = status
-        .paused_leases
-        .iter()
-        .take(MAX_IDS)
-        .map(|id| format!("{id:016x}"));
+    let ids = status.paused_leases.iter().take(MAX_IDS).map(|id| format!("{id:016x}"));
     let more = (leases > MAX_IDS).then(|| format!("and {} more", leases - MAX_IDS));
     let ids = ids.chain(more).collect::<Vec<_>>().join(", ");
     let problems = [
@@ -55,11 +48,7 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
             .then(|| format!("{leases} leases from etcd are paused and will not expire: {ids}")),
         (ttls > 0).then(|| format!("{ttls} v2 TTLs from etcd are paused and will not expire")),
     ];
-    problems
-        .into_iter()
-        .flatten()
-        .map(|problem| finding(problem, action))
-        .collect()
+    problems.into_iter().flatten().map(|problem| finding(problem, action)).collect()
 }
 
 #[cfg(test)]
@@ -68,10 +57,8 @@ mod tests {
 
     #[test]
     fn two_thousand_paused_leases_are_counted_but_not_all_listed() {
-        let status = StatusResponse {
-            paused_leases: (1..=2_000).collect(),
-            ..StatusResponse::default()
-        };
+        let status =
+            StatusResponse { paused_leases: (1..=2_000).collect(), ..StatusResponse::default() };
         let problem = &findings(&status, None)[0].problem;
         assert!(problem.starts_with("2000 leases "), "{problem}");
         assert!(problem.ends_with("0014, and 1980 more"), "{problem}");

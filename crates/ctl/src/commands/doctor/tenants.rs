@@ -55,10 +55,9 @@ fn problem(tenant: &Tenant, jobs: &[Job]) -> Option<(String, String)> {
             "is an unfinished migration target, or was migrated back to etcd",
             format!("finish `quorate migrate`, or run `quoratectl tenant delete {name}`"),
         ),
-        _ if tenant.is_suspended => (
-            "is suspended, so its clients are rejected",
-            resume(tenant, jobs),
-        ),
+        _ if tenant.is_suspended => {
+            ("is suspended, so its clients are rejected", resume(tenant, jobs))
+        }
         _ if tenant.is_corrupt => (
             "has a CORRUPT alarm raised by one of its clients, so writes are rejected",
             format!(
@@ -97,16 +96,10 @@ fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {
         (Limit::QuotaBytes, tenant.bytes),
         (Limit::Keys, tenant.keys),
         (Limit::Leases, tenant.leases),
-        (
-            Limit::MemoryBytes,
-            tenant.load.unwrap_or_default().state_memory_bytes,
-        ),
+        (Limit::MemoryBytes, tenant.load.unwrap_or_default().state_memory_bytes),
     ];
     usage.into_iter().find_map(|(limit, used)| {
-        let max = tenant
-            .limits
-            .iter()
-            .find(|setting| setting.name == limit.name())?;
+        let max = tenant.limits.iter().find(|setting| setting.name == limit.name())?;
         let part = used as f64 / max.value as f64;
         let problem = format!("is using {:.0}% of its --{}", 100.0 * part, limit.name());
         (max.value > 0 && part > 1.0 - MIN_FREE_QUOTA)

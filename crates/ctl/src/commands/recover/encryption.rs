@@ -20,11 +20,8 @@ use saphyr::{LoadableYamlNode as _, Yaml};
 /// Takes the secret, the storage key, and the value after its prefix.
 type Decrypt = fn(&[u8], &[u8], &[u8]) -> Option<Vec<u8>>;
 
-const PROVIDERS: [(&str, Decrypt); 3] = [
-    ("aescbc", aes_cbc),
-    ("aesgcm", aes_gcm),
-    ("secretbox", secretbox),
-];
+const PROVIDERS: [(&str, Decrypt); 3] =
+    [("aescbc", aes_cbc), ("aesgcm", aes_gcm), ("secretbox", secretbox)];
 
 /// The keys of an `EncryptionConfiguration`.
 #[derive(Default)]
@@ -42,17 +39,14 @@ impl Keyring {
         let text = std::fs::read_to_string(path);
         let text = text.map_err(|error| Failure::arguments(error.to_string()));
         let what = format!("cannot use --encryption-provider-config {}", path.display());
-        text.and_then(|text| Self::parse(&text))
-            .map_err(|failure| failure.context(&what))
+        text.and_then(|text| Self::parse(&text)).map_err(|failure| failure.context(&what))
     }
 
     fn parse(text: &str) -> Result<Self, Failure> {
         let documents = Yaml::load_from_str(text);
         let documents = documents.map_err(|error| Failure::arguments(error.to_string()))?;
         // All keys count for all resources, because the file may have changed since the write.
-        let resources = documents
-            .iter()
-            .flat_map(|document| list(document, "resources"));
+        let resources = documents.iter().flat_map(|document| list(document, "resources"));
         let mut keys = Vec::new();
         for entry in resources.flat_map(|resource| list(resource, "providers")) {
             for (provider, decrypt) in PROVIDERS {
@@ -87,22 +81,14 @@ impl Keyring {
 impl EncryptionKey {
     fn new(provider: &str, decrypt: Decrypt, key: &Yaml<'_>) -> Option<Self> {
         let name = key.as_mapping_get("name")?.as_str()?;
-        let secret = STANDARD
-            .decode(key.as_mapping_get("secret")?.as_str()?.trim())
-            .ok()?;
+        let secret = STANDARD.decode(key.as_mapping_get("secret")?.as_str()?.trim()).ok()?;
         let prefix = format!("k8s:enc:{provider}:v1:{name}:");
-        [16, 24, 32].contains(&secret.len()).then_some(Self {
-            prefix,
-            secret,
-            decrypt,
-        })
+        [16, 24, 32].contains(&secret.len()).then_some(Self { prefix, secret, decrypt })
     }
 }
 
 fn list<'a, 'text>(node: &'a Yaml<'text>, name: &str) -> &'a [Yaml<'text>] {
-    node.as_mapping_get(name)
-        .and_then(Yaml::as_vec)
-        .map_or(&[], Vec::as_slice)
+    node.as_mapping_get(name).and_then(Yaml::as_vec).map_or(&[], Vec::as_slice)
 }
 
 fn aes_cbc(secret: &[u8], _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
@@ -127,11 +113,7 @@ fn aes_gcm(secret: &[u8], storage_key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> 
     let key = LessSafeKey::new(UnboundKey::new(algorithm, secret).ok()?);
     let (nonce, ciphertext) = sealed.split_first_chunk::<12>()?;
     let (mut buffer, nonce) = (ciphertext.to_vec(), Nonce::assume_unique_for_key(*nonce));
-    Some(
-        key.open_in_place(nonce, Aad::from(storage_key), &mut buffer)
-            .ok()?
-            .to_vec(),
-    )
+    Some(key.open_in_place(nonce, Aad::from(storage_key), &mut buffer).ok()?.to_vec())
 }
 
 fn secretbox(secret: &[u8], _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
@@ -139,14 +121,8 @@ fn secretbox(secret: &[u8], _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let (tag, ciphertext) = rest.split_at_checked(16)?;
     // The first 32 bytes of the key stream are the key of the MAC.
     let mut buffer = [&[0; 32], ciphertext].concat();
-    XSalsa20::new_from_slices(secret, nonce)
-        .ok()?
-        .apply_keystream(&mut buffer);
+    XSalsa20::new_from_slices(secret, nonce).ok()?.apply_keystream(&mut buffer);
     let plaintext = buffer.split_off(32);
-    let expected = Poly1305::new_from_slice(&buffer)
-        .ok()?
-        .compute_unpadded(ciphertext);
-    verify_slices_are_equal(&expected, tag)
-        .ok()
-        .map(|()| plaintext)
+    let expected = Poly1305::new_from_slice(&buffer).ok()?.compute_unpadded(ciphertext);
+    verify_slices_are_equal(&expected, tag).ok().map(|()| plaintext)
 }

@@ -45,18 +45,13 @@ impl Kubectl {
         }
         match self.send("/api", ApiRequest::Get) {
             Ok(_) => Ok(self.context.clone().unwrap_or("(none)".into())),
-            Err(error) => Err(Failure::connection(format!(
-                "cannot reach Kubernetes: {error}"
-            ))),
+            Err(error) => Err(Failure::connection(format!("cannot reach Kubernetes: {error}"))),
         }
     }
 
     fn run(&self, arguments: &[&str], body: Option<&Value>) -> io::Result<Output> {
         let mut command = Command::new("kubectl");
-        command
-            .args(arguments)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
         if let Some(path) = &self.kubeconfig {
             command.arg("--kubeconfig").arg(path);
         }
@@ -79,10 +74,7 @@ impl Kubectl {
 
 impl ApiServer for Kubectl {
     fn send(&mut self, path: &str, request: ApiRequest<'_>) -> Result<Value, ApiError> {
-        let unreachable = |message| ApiError {
-            kind: ApiErrorKind::Unreachable,
-            message,
-        };
+        let unreachable = |message| ApiError { kind: ApiErrorKind::Unreachable, message };
         // Without `--raw`, kubectl rewrites the last-applied annotation.
         let output = match request {
             ApiRequest::Get => self.run(&["get", "--raw", path], None),
@@ -92,23 +84,17 @@ impl ApiServer for Kubectl {
             }
         };
         let output = output.map_err(|error| {
-            unreachable(format!(
-                "cannot run kubectl, which must be in PATH: {error}"
-            ))
+            unreachable(format!("cannot run kubectl, which must be in PATH: {error}"))
         })?;
         if output.status.success() {
             let object = serde_json::from_slice(&output.stdout).map(Value::Object);
             return object.map_err(|error| unreachable(format!("invalid response: {error}")));
         }
-        let message = String::from_utf8_lossy(&output.stderr)
-            .trim()
-            .replace(char::is_control, " ");
-        Err(
-            match REASONS.into_iter().find(|(text, _)| message.contains(text)) {
-                Some((_, kind)) => ApiError { kind, message },
-                None => unreachable(format!("kubectl failed ({}): {message}", output.status)),
-            },
-        )
+        let message = String::from_utf8_lossy(&output.stderr).trim().replace(char::is_control, " ");
+        Err(match REASONS.into_iter().find(|(text, _)| message.contains(text)) {
+            Some((_, kind)) => ApiError { kind, message },
+            None => unreachable(format!("kubectl failed ({}): {message}", output.status)),
+        })
     }
 
     fn sleep(&mut self, duration: Duration) {
@@ -120,7 +106,5 @@ impl ApiServer for Kubectl {
 fn go_json(value: &Value) -> String {
     let escape =
         |json: String, letter: char| json.replace(letter, &format!("\\u{:04x}", letter as u32));
-    ['<', '>', '&', '\u{2028}', '\u{2029}']
-        .into_iter()
-        .fold(value.to_string(), escape)
+    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(value.to_string(), escape)
 }

@@ -67,10 +67,7 @@ impl Search {
             ..RangeRequest::default()
         };
         let response = context.client.read(request).await?;
-        Ok(response
-            .kvs
-            .first()
-            .and_then(|entry| self.decode_origin(&entry.value)))
+        Ok(response.kvs.first().and_then(|entry| self.decode_origin(&entry.value)))
     }
 
     fn finish(self, recovery: Recovery) -> Result<Findings, Failure> {
@@ -99,13 +96,10 @@ impl Search {
         let time = backup.end().time.0.saturating_sub(BACKUP_PERIOD_MS).max(1);
         let since = Moment::from_wire(self.request.since).unwrap_or(Moment::Time(UnixMs(time)));
         let is_default = self.request.since.is_none();
-        self.request
-            .since
-            .get_or_insert(inspect::Moment { revision: 0, time });
+        self.request.since.get_or_insert(inspect::Moment { revision: 0, time });
         let mut recovery = self.begin()?;
         let end = backup.replay(since, &mut |source| {
-            self.read_source(&mut recovery, source)
-                .map(ControlFlow::Continue)
+            self.read_source(&mut recovery, source).map(ControlFlow::Continue)
         })?;
         let (mut response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
         backup.blame_damage(&mut response.gaps);
@@ -121,23 +115,16 @@ impl Search {
             self.origin = self.read_origin(context).await?;
         }
         let mut recovery = self.begin()?;
-        let mut request = ChangesRequest {
-            limit: PAGE_KEYS,
-            ..recovery.changes_request()
-        };
+        let mut request = ChangesRequest { limit: PAGE_KEYS, ..recovery.changes_request() };
         if let Some(at) = self.request.at {
             let revision = revision_at(context, &request.prefix, at).await?;
-            self.read_keys(context, &mut recovery, request.prefix, revision)
-                .await?;
+            self.read_keys(context, &mut recovery, request.prefix, revision).await?;
             return self.finish(recovery);
         }
         let mut page = context.inspect(request.clone()).await?;
         let (header, mut is_stale) = (page.header, false);
         // New writes must not prolong the search.
-        request.until = header.map(|header| inspect::Moment {
-            revision: header.revision,
-            time: 0,
-        });
+        request.until = header.map(|header| inspect::Moment { revision: header.revision, time: 0 });
         loop {
             is_stale |= page.is_stale;
             for gap in page.gaps {
@@ -159,15 +146,7 @@ impl Search {
             page = context.inspect(request.clone()).await?;
         }
         let (response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
-        Ok((
-            RecoverResponse {
-                header,
-                is_stale,
-                ..response
-            },
-            blueprints,
-            self.origin,
-        ))
+        Ok((RecoverResponse { header, is_stale, ..response }, blueprints, self.origin))
     }
 
     /// Adds the keys as they were at a revision.
@@ -215,14 +194,8 @@ async fn revision_at(
     at: inspect::Moment,
 ) -> Result<i64, Failure> {
     let since = match at.revision {
-        0 => inspect::Moment {
-            time: at.time + 1,
-            ..at
-        },
-        revision => inspect::Moment {
-            revision: revision.saturating_add(1),
-            ..at
-        },
+        0 => inspect::Moment { time: at.time + 1, ..at },
+        revision => inspect::Moment { revision: revision.saturating_add(1), ..at },
     };
     let mut request = ChangesRequest {
         prefix: prefix.clone(),
@@ -259,11 +232,7 @@ async fn versions(
         })
     };
     let mut page = read(revision + 1).await?;
-    if page
-        .versions
-        .first()
-        .is_none_or(|newest| newest.revision != revision)
-    {
+    if page.versions.first().is_none_or(|newest| newest.revision != revision) {
         return Err(failed(COMPACTED));
     }
     // One large value can fill a response.

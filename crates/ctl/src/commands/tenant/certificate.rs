@@ -44,10 +44,7 @@ impl Certificate {
         let members = context.client.read(MemberListRequest::default()).await?;
         let voters = members.members.iter().filter(|member| !member.is_learner);
         let urls = voters.flat_map(|member| &member.client_ur_ls);
-        let urls: Vec<_> = urls
-            .filter(|url| url.starts_with("https://"))
-            .cloned()
-            .collect();
+        let urls: Vec<_> = urls.filter(|url| url.starts_with("https://")).cloned().collect();
         if urls.is_empty() {
             let text = "no member advertises an https URL, so client certificates cannot be used: \
                         see the TLS guide";
@@ -60,9 +57,7 @@ impl Certificate {
         let [cert, key] =
             ["crt", "key"].map(|end| self.directory.join(format!("{}.{end}", tenant.name)));
         let holder = Holder::TenantClient(tenant.id);
-        authority
-            .issue((&cert, &key), &self.common_name, holder)
-            .map_err(failed)?;
+        authority.issue((&cert, &key), &self.common_name, holder).map_err(failed)?;
         let settings = Settings {
             user: String::new(),
             token: String::new(),
@@ -77,11 +72,7 @@ impl Certificate {
             fs::remove_file(cert).and(fs::remove_file(key))?;
             return Err(failure);
         }
-        note!(
-            "Wrote {} and {}. Flags for kube-apiserver:",
-            cert.display(),
-            key.display()
-        );
+        note!("Wrote {} and {}. Flags for kube-apiserver:", cert.display(), key.display());
         let absolute = |file: &Path| path::absolute(file).map(|path| path.display().to_string());
         context.print.line(format!(
             "--etcd-servers={}\n--etcd-cafile={}\n--etcd-certfile={}\n--etcd-keyfile={}",
@@ -102,20 +93,16 @@ async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Fa
         ..settings.clone()
     })?;
     match client.read(MemberListRequest::default()).await {
-        Ok(response)
-            if response
-                .header
-                .is_some_and(|header| header.cluster_id == tenant.id) => {}
+        Ok(response) if response.header.is_some_and(|header| header.cluster_id == tenant.id) => {}
         Ok(_) => {
             return Err(Failure::error(format!(
                 "{url} ignores the certificate and would serve the default store: start the \
                  members with --trusted-ca-file and --client-cert-auth. No files were written"
             )));
         }
-        Err(error) => note!(
-            "could not test the certificate against {url}: {}",
-            Failure::from(error).text
-        ),
+        Err(error) => {
+            note!("could not test the certificate against {url}: {}", Failure::from(error).text)
+        }
     }
     Ok(())
 }

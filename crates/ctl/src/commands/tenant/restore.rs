@@ -80,10 +80,7 @@ impl Restore {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let name = &self.name;
         let current = find(context, name).await?;
-        if current
-            .iter()
-            .any(|tenant| tenant.status() == Status::Moved)
-        {
+        if current.iter().any(|tenant| tenant.status() == Status::Moved) {
             return Err(has_moved(name));
         }
         let problem = self.origin.catch_up(context, current.as_ref()).await?;
@@ -214,10 +211,7 @@ impl CloneTenant {
             note(format_args!("the latest writes may be missing: {reason}"));
         }
         let (data, recorded) = match (&current, origin.is_live()) {
-            (None, true) => (
-                unfinished_copy(context, &name).await?,
-                Some(Tenant::default()),
-            ),
+            (None, true) => (unfinished_copy(context, &name).await?, Some(Tenant::default())),
             _ => origin.open(&name, current.as_ref()).await?,
         };
         absence(recorded.as_ref()).into_iter().for_each(note);
@@ -225,9 +219,7 @@ impl CloneTenant {
             // The current one may be open, although the earlier one was not.
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 let id = recorded.id;
-                note(format_args!(
-                    "copying an earlier tenant named {name} (ID {id:x})"
-                ));
+                note(format_args!("copying an earlier tenant named {name} (ID {id:x})"));
                 close(recorded)
             }
             (Some(current), _) if current.is_mirror => {
@@ -255,9 +247,9 @@ impl CloneTenant {
         if let Ok(Some(clone)) = find(context, &new).await {
             note_missing_auth(current.as_ref(), &clone);
         }
-        context.print.line(format_args!(
-            "Tenant {new} created with ID {id:x} from revision {revision}"
-        ))
+        context
+            .print
+            .line(format_args!("Tenant {new} created with ID {id:x} from revision {revision}"))
     }
 }
 
@@ -337,10 +329,7 @@ impl Origin {
             return Ok(None);
         }
         let cluster = context.inspect(MembersRequest {}).await?;
-        let statuses = cluster
-            .members
-            .iter()
-            .filter_map(|member| member.status.as_ref());
+        let statuses = cluster.members.iter().filter_map(|member| member.status.as_ref());
         let committed = statuses.map(|status| status.raft_index).max();
         let cluster_id = cluster.header.unwrap_or_default().cluster_id;
         let deadline = Instant::now() + BACKUP_TIMEOUT;
@@ -392,10 +381,7 @@ fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<T
         let file = SnapshotWriter::new((store, values), header).write(file);
         let file = file.map_err(failed)?.into_inner().map_err(failed)?;
         let revision = restored.head.revision;
-        Ok((
-            file,
-            store.tenant().map(|tenant| describe(tenant, revision)),
-        ))
+        Ok((file, store.tenant().map(|tenant| describe(tenant, revision))))
     })
 }
 
@@ -428,9 +414,7 @@ async fn find(context: &Context, name: &str) -> Result<Option<Tenant>, Failure> 
 }
 
 fn not_found(name: &str) -> Failure {
-    failed(format!(
-        "tenant {name} not found: create it, or use --from-backup if it was deleted"
-    ))
+    failed(format!("tenant {name} not found: create it, or use --from-backup if it was deleted"))
 }
 
 async fn copy(context: &Context, data: Data, destination: &Destination) -> Result<i64, Failure> {

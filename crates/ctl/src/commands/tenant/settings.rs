@@ -67,9 +67,7 @@ struct Line {
 pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String> {
     let (mut requests, mut names) = (Vec::new(), BTreeSet::new());
     for (line, number) in text.lines().zip(1..) {
-        let words = line
-            .split_whitespace()
-            .take_while(|word| !word.starts_with('#'));
+        let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         let words: Vec<_> = words.collect();
         if words.is_empty() {
             continue;
@@ -84,17 +82,11 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
         }
         let mut limits = Limits::default();
         limits.set(Limit::ALL.into_iter().filter_map(|limit| {
-            let flag = settings
-                .limits
-                .0
-                .iter()
-                .find(|flag| flag.name == limit.name())?;
+            let flag = settings.limits.0.iter().find(|flag| flag.name == limit.name())?;
             Some((limit, flag.value))
         }));
-        let complete = Limit::ALL.map(|limit| TenantLimit {
-            name: limit.name().to_owned(),
-            value: limits.get(limit),
-        });
+        let complete = Limit::ALL
+            .map(|limit| TenantLimit { name: limit.name().to_owned(), value: limits.get(limit) });
         settings.limits.0 = complete.into();
         settings.open.get_or_insert(false);
         requests.push(settings.request(Action::Create, &name));
@@ -118,13 +110,9 @@ fn help(limit: Limit) -> &'static str {
 
 /// A whole number, with an optional unit such as `MB` or `GiB`.
 fn parse_size(text: &str) -> Result<u64, &'static str> {
-    let (number, unit) = text.split_at(
-        text.find(|character: char| !character.is_ascii_digit())
-            .unwrap_or(text.len()),
-    );
-    let factor = UNITS
-        .iter()
-        .find(|(name, _)| unit.trim_start().eq_ignore_ascii_case(name));
+    let (number, unit) = text
+        .split_at(text.find(|character: char| !character.is_ascii_digit()).unwrap_or(text.len()));
+    let factor = UNITS.iter().find(|(name, _)| unit.trim_start().eq_ignore_ascii_case(name));
     let bytes = number.parse::<u64>().ok().zip(factor);
     let bytes = bytes.and_then(|(number, (_, factor))| number.checked_mul(*factor));
     bytes.ok_or("expected a whole number, with an optional unit such as MB or GiB")
@@ -147,14 +135,10 @@ impl clap::Args for LimitFlags {
                 "Limits (0 = unlimited; memory and log defaults scale with the quota)",
             );
             let (flag, default) = if name.contains("bytes") {
-                (
-                    flag.value_name("SIZE").value_parser(parse_size),
-                    format_size(default),
-                )
+                (flag.value_name("SIZE").value_parser(parse_size), format_size(default))
             } else {
                 (
-                    flag.value_name("NUMBER")
-                        .value_parser(clap::value_parser!(u64)),
+                    flag.value_name("NUMBER").value_parser(clap::value_parser!(u64)),
                     default.to_string(),
                 )
             };

@@ -147,10 +147,8 @@ impl Member {
             join_secret_file: (!secrets.is_empty()).then_some(file),
             ..Settings::default()
         };
-        let urls = [ListenUrl {
-            url: Url::parse(url).unwrap(),
-            address: ([127, 0, 0, 1], 0).into(),
-        }];
+        let urls =
+            [ListenUrl { url: Url::parse(url).unwrap(), address: ([127, 0, 0, 1], 0).into() }];
         let tls = Tls::load(&settings, directory.path(), [&[], &urls]).unwrap();
         assert_eq!(tls.has_secret(), !secrets.is_empty());
         let listener = Listener::bind(&urls, false).unwrap().remove(0);
@@ -159,13 +157,7 @@ impl Member {
         let port = Port::new(Role::Peer, Peer, tls.clone(), counters.clone(), 10);
         let (stop, stopping) = watch::channel(false);
         tokio::spawn(crate::accept(listener, port, Arc::default(), stopping));
-        Self {
-            tls,
-            url,
-            counters,
-            directory,
-            _stop: stop,
-        }
+        Self { tls, url, counters, directory, _stop: stop }
     }
 
     fn file(&self) -> PathBuf {
@@ -265,10 +257,7 @@ async fn echoes(link: &mut Stream) -> bool {
 }
 
 fn self_signed() -> Transport {
-    Transport {
-        auto: true,
-        ..Transport::default()
-    }
+    Transport { auto: true, ..Transport::default() }
 }
 
 fn hours_ahead<const HOURS: u64>() -> UnixTime {
@@ -306,18 +295,9 @@ async fn requests_over_http2_have_the_extension() {
 async fn connect_uses_the_secret_only_for_https_without_a_certificate() {
     let http = Member::start(&[OLD], HTTP, Transport::default());
     let https = Member::start(&[OLD], HTTPS, self_signed());
-    assert_eq!(
-        is_proved(http.tls.connect(&https.url).await).await,
-        Ok(true)
-    );
-    assert_eq!(
-        is_proved(http.tls.connect(&http.url).await).await,
-        Ok(false)
-    );
-    assert_eq!(
-        is_proved(https.tls.connect(&https.url).await).await,
-        Ok(false)
-    );
+    assert_eq!(is_proved(http.tls.connect(&https.url).await).await, Ok(true));
+    assert_eq!(is_proved(http.tls.connect(&http.url).await).await, Ok(false));
+    assert_eq!(is_proved(https.tls.connect(&https.url).await).await, Ok(false));
     // Without a secret, `connect_with_secret` is `connect`.
     let without = Member::start(&[], HTTPS, self_signed());
     assert_eq!(without.ask(&http).await, Ok(false));
@@ -463,9 +443,7 @@ async fn each_handshake_has_a_new_anonymous_certificate_that_is_not_monitored() 
     for _ in 0..2 {
         let stream = member.tls.connect(&member.url).await.unwrap();
         assert!(!format!("{stream:?}").contains(OLD));
-        let Stream::Right(stream) = stream else {
-            panic!("no TLS")
-        };
+        let Stream::Right(stream) = stream else { panic!("no TLS") };
         let certificates = stream.get_ref().1.peer_certificates().unwrap();
         let (_, certificate) = X509Certificate::from_der(&certificates[0]).unwrap();
         assert_eq!(certificate.subject().to_string(), "CN=member");
@@ -521,11 +499,7 @@ async fn members_still_connect_long_after_their_start() {
 /// JOINSECRET-3
 #[tokio::test]
 async fn rotation_ends_only_the_links_that_proved_nothing_but_the_old_secret() {
-    let (a, b, left) = (
-        Member::new(&[OLD]),
-        Member::new(&[OLD]),
-        Member::new(&[OLD]),
-    );
+    let (a, b, left) = (Member::new(&[OLD]), Member::new(&[OLD]), Member::new(&[OLD]));
     let (mut outgoing, mut incoming) = (a.link(&left).await, left.link(&a).await);
 
     a.set_secrets(&[OLD, NEW]);
@@ -557,9 +531,7 @@ async fn a_secret_that_is_removed_during_the_handshake_proves_nothing() {
     let handshake = member.secrets().handshake();
     let (key, now) = (KeyPair::generate().unwrap(), UnixTime::now());
     let certificate = Authority::derive(OLD).issue(&key, now).unwrap();
-    handshake
-        .verify_client_cert(&certificate, &[], now)
-        .unwrap();
+    handshake.verify_client_cert(&certificate, &[], now).unwrap();
     let socket = dial(&member.url).await.unwrap().into_std().unwrap();
     member.secrets().register(&handshake, &socket).unwrap();
     member.set_secrets(&[NEW]);
@@ -650,10 +622,7 @@ async fn certfile_3_hung_files_stay_in_use_and_are_logged_once() {
 fn an_invalid_file_is_refused_at_the_start() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("secret");
-    let settings = Settings {
-        join_secret_file: Some(file.clone()),
-        ..Settings::default()
-    };
+    let settings = Settings { join_secret_file: Some(file.clone()), ..Settings::default() };
     let check = |content: &[u8]| {
         fs::write(&file, content).unwrap();
         let loaded = Tls::load(&settings, directory.path(), [&[], &[]]);
@@ -663,16 +632,10 @@ fn an_invalid_file_is_refused_at_the_start() {
     let lines = |count| format!("{OLD}\n").repeat(count).into_bytes();
     let cases: [(&[u8], _); 6] = [
         (b" \n\n", "no secret found; create a secret with `head"),
-        (
-            &OLD.as_bytes()[..31],
-            "line 1 has fewer than 32 characters; create",
-        ),
+        (&OLD.as_bytes()[..31], "line 1 has fewer than 32 characters; create"),
         (&"ä".repeat(31).into_bytes(), "line 1 has fewer"),
         (&[0xff; 40], "not a text file; create"),
-        (
-            b"\n# the secret of the cluster in the basement",
-            "line 2 looks like a comment",
-        ),
+        (b"\n# the secret of the cluster in the basement", "line 2 looks like a comment"),
         (&lines(9), "more than 8 secrets"),
     ];
     for (content, reason) in cases {

@@ -50,8 +50,7 @@ impl FsDisk {
                     .map_err(|error| refused("remove", name, &error.into()))?;
                 take(&mut files, name);
             }
-            self.sync_if_ours(name)
-                .map_err(|error| refused("sync", name, &error))?;
+            self.sync_if_ours(name).map_err(|error| refused("sync", name, &error))?;
         }
         drop(files);
         self.sync_dir()?;
@@ -83,9 +82,7 @@ impl FsDisk {
         let open = || -> io::Result<_> {
             let stat = statat(&self.shared.directory, name, AtFlags::empty())?;
             let is_file = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
-            is_file
-                .then(|| self.open_file(name, OFlags::RDONLY))
-                .transpose()
+            is_file.then(|| self.open_file(name, OFlags::RDONLY)).transpose()
         };
         match open() {
             Ok(file) => file.map_or(Ok(()), |file| file.sync_all()),

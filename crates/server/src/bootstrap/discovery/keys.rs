@@ -69,10 +69,7 @@ impl<'a> Keys<'a> {
             request = request.header(AUTHORIZATION, token);
         }
         let (path, body) = (format!("/v3/{path}"), body.to_string());
-        let response = self
-            .client
-            .send(url, &path, request, body, REQUEST_TIMEOUT)
-            .await?;
+        let response = self.client.send(url, &path, request, body, REQUEST_TIMEOUT).await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let message = body["message"].as_str();
         let message = message.unwrap_or("not an etcd v3 API response");

@@ -24,10 +24,7 @@ pub(crate) struct Tree<'a> {
 
 impl<'a> Tree<'a> {
     pub(crate) fn new(url: &'a str) -> Self {
-        Self {
-            client: Client(Tls::anonymous()),
-            url: url.trim_end_matches('/'),
-        }
+        Self { client: Client(Tls::anonymous()), url: url.trim_end_matches('/') }
     }
 
     /// Decodes the response to a GET of a key below the token. The key must exist.
@@ -81,10 +78,8 @@ impl Registry for Tree<'_> {
         let request = Request::builder()
             .method(Method::PUT)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let response = self
-            .client
-            .send(self.url, &path, request, form(pairs), REQUEST_TIMEOUT)
-            .await;
+        let response =
+            self.client.send(self.url, &path, request, form(pairs), REQUEST_TIMEOUT).await;
         let (response, event) = decode(response?)?;
         match (response.status, event["errorCode"].as_u64()) {
             (200 | 201, None) => Ok(true),
@@ -130,10 +125,7 @@ fn unavailable(response: &Response) -> Failure {
 fn bad_endpoint(response: &Response) -> Failure {
     let body = String::from_utf8_lossy(&response.body);
     let start: String = body.trim().chars().take(120).collect();
-    Failure::Final(DiscoveryError::BadEndpoint(format!(
-        "status {}, {start:?}",
-        response.status
-    )))
+    Failure::Final(DiscoveryError::BadEndpoint(format!("status {}, {start:?}", response.status)))
 }
 
 /// Decodes the node of a member. `None` for `_config`.
@@ -159,9 +151,6 @@ mod tests {
 
     #[test]
     fn form_values_are_percent_encoded() {
-        assert_eq!(
-            form("a=http://b:1,\u{e9}"),
-            "value=a%3Dhttp%3A%2F%2Fb%3A1%2C%C3%A9"
-        );
+        assert_eq!(form("a=http://b:1,\u{e9}"), "value=a%3Dhttp%3A%2F%2Fb%3A1%2C%C3%A9");
     }
 }

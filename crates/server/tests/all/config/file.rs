@@ -9,9 +9,7 @@ use quorate::config::{self, AutoCompaction, Config, Invocation, LogOutput, Usage
 use quorate_net::tls::Transport;
 
 fn parse(args: &[&str], env: &[(&str, &str)], file: &str) -> Result<Invocation, UsageError> {
-    let env = env
-        .iter()
-        .map(|(name, value)| (OsString::from(name), OsString::from(value)));
+    let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     config::parse(args.iter().map(OsString::from), env, |path| {
         assert_eq!(path, Path::new("q.yaml"));
         Ok(file.to_owned())
@@ -66,24 +64,15 @@ fn check_settings(config: &Config, warnings: &[String]) {
     assert_eq!(config.member.data_dir, Path::new("/var/lib/quorate"));
     assert_eq!(config.member.heartbeat_interval, Duration::from_millis(50));
     assert_eq!(config.listen_client_urls.len(), 2);
-    assert_eq!(
-        config.log_outputs,
-        [LogOutput::Stderr, LogOutput::File("/tmp/q.log".into())]
-    );
+    assert_eq!(config.log_outputs, [LogOutput::Stderr, LogOutput::File("/tmp/q.log".into())]);
     assert!(config.enable_v2);
     assert_eq!(
         config.member.auto_compaction,
-        AutoCompaction::Periodic {
-            retention: Duration::from_secs(3_600),
-            keep_at_least: 0
-        }
+        AutoCompaction::Periodic { retention: Duration::from_secs(3_600), keep_at_least: 0 }
     );
     assert!(config.tls.clients.cert_file.is_none() && !config.tls.clients.client_cert_auth);
     assert_eq!(config.tls.peers.allowed_cns, ["a", "b"]);
-    let named: Vec<_> = warnings
-        .iter()
-        .filter_map(|text| text.split(' ').next())
-        .collect();
+    let named: Vec<_> = warnings.iter().filter_map(|text| text.split(' ').next()).collect();
     assert_eq!(named, ["--grpc-keepalive-min-time"]);
 }
 
@@ -100,15 +89,9 @@ fn keys_are_matched_in_any_case() {
          Cert-File: c\n  KEY-FILE: k\n  Client-Cert-Auth: true\n  Trusted-CA-File: ca\n",
     );
     assert_eq!(config.member.data_dir, Path::new("d"));
-    assert_eq!(
-        config.listen_client_urls[0].url.to_string(),
-        "https://127.0.0.1:1"
-    );
+    assert_eq!(config.listen_client_urls[0].url.to_string(), "https://127.0.0.1:1");
     assert!(config.tls.clients.client_cert_auth);
-    assert_eq!(
-        config.tls.clients.trusted_ca_file.as_deref(),
-        Some(Path::new("ca"))
-    );
+    assert_eq!(config.tls.clients.trusted_ca_file.as_deref(), Some(Path::new("ca")));
     assert_eq!(warnings, [""; 0]);
     assert_refused("name: a\nName: b", "the file has a duplicate key: name");
 }
@@ -117,10 +100,7 @@ fn keys_are_matched_in_any_case() {
 fn listening_for_clients_needs_no_advertised_url_in_a_file() {
     let (config, _) = served("listen-client-urls: http://127.0.0.1:7001");
     let defaults = Config::default();
-    assert_eq!(
-        config.member.advertise_client_urls,
-        defaults.member.advertise_client_urls
-    );
+    assert_eq!(config.member.advertise_client_urls, defaults.member.advertise_client_urls);
 }
 
 #[test]
@@ -217,11 +197,7 @@ fn an_empty_file_sets_nothing() {
 
 #[test]
 fn scalars_are_read_as_text() {
-    for (file, name) in [
-        ("name: y", "y"),
-        ("name: 0123", "0123"),
-        ("name: 'null'", "null"),
-    ] {
+    for (file, name) in [("name: y", "y"), ("name: 0123", "0123"), ("name: 'null'", "null")] {
         assert_eq!(served(file).0.member.name, name);
     }
 }
@@ -280,10 +256,7 @@ fn the_sample_file_of_etcd_3_3_is_accepted() {
         .replace("cert-file: , key-file: ", "cert-file: c, key-file: k")
         .replace("ca-file: ,", "ca-file: ca,")
         .replace("trusted-ca-file: ca", "trusted-ca-file: ''")
-        .replace(
-            "peer-client-cert-auth: false",
-            "peer-client-cert-auth: true",
-        );
+        .replace("peer-client-cert-auth: false", "peer-client-cert-auth: true");
     let (config, _) = served(&secured);
     for tls in [&config.tls.clients, &config.tls.peers] {
         assert_eq!(tls.trusted_ca_file.as_deref(), Some(Path::new("ca")));
@@ -322,10 +295,7 @@ fn known_keys_in_the_wrong_section_are_refused_by_name() {
             "\"allowed-cn\" is in the wrong place: write it as \
              client-transport-security.allowed-cn or peer-transport-security.allowed-cn",
         ),
-        (
-            "token: x",
-            "\"token\" is in the wrong place: write it as discovery-config.token",
-        ),
+        ("token: x", "\"token\" is in the wrong place: write it as discovery-config.token"),
     ] {
         assert_refused(file, part);
     }
@@ -334,39 +304,21 @@ fn known_keys_in_the_wrong_section_are_refused_by_name() {
 #[test]
 fn errors_name_the_key() {
     for (file, part) in [
-        (
-            "peer-transport-security: 3",
-            "peer-transport-security must be a mapping",
-        ),
+        ("peer-transport-security: 3", "peer-transport-security must be a mapping"),
         (
             "discovery-config: {token: t}",
             "both --discovery-token and --discovery-endpoints must be set",
         ),
-        (
-            "heartbeat-interval: abc",
-            "invalid value \"abc\" for heartbeat-interval: parse error",
-        ),
-        (
-            "heartbeat-interval: 5s",
-            "invalid value \"5s\" for heartbeat-interval: parse error",
-        ),
-        (
-            "enable-v2: maybe",
-            "invalid value \"maybe\" for enable-v2: parse error",
-        ),
-        (
-            "name: {a: b}",
-            "name must be a string, a number, a boolean or a list of these",
-        ),
+        ("heartbeat-interval: abc", "invalid value \"abc\" for heartbeat-interval: parse error"),
+        ("heartbeat-interval: 5s", "invalid value \"5s\" for heartbeat-interval: parse error"),
+        ("enable-v2: maybe", "invalid value \"maybe\" for enable-v2: parse error"),
+        ("name: {a: b}", "name must be a string, a number, a boolean or a list of these"),
         ("- name", "the file must be a mapping"),
         ("[a]: b", "the file has a key that is not a string"),
         ("name: a\nname: b", "duplicated key"),
         ("name: a\n---\nname: b", "more than one YAML document"),
         ("name: [", "q.yaml: "),
-        (
-            "election-timeout: 60000",
-            "--election-timeout[60000ms] is too long",
-        ),
+        ("election-timeout: 60000", "--election-timeout[60000ms] is too long"),
     ] {
         assert_refused(file, part);
     }
@@ -415,17 +367,11 @@ fn both_tls_sections_have_etcds_keys() {
         skip_verify: false,
     };
     assert_eq!(config.tls.peers, complete);
-    let client = Transport {
-        skip_client_san: false,
-        ..complete
-    };
+    let client = Transport { skip_client_san: false, ..complete };
     assert_eq!(config.tls.clients, client);
     assert_eq!(
         config.tls.cipher_suites,
-        [
-            "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"
-        ]
+        ["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]
     );
     assert_eq!(config.tls.self_signed_years, 3);
     let warnings = warnings.join("\n");

@@ -6,9 +6,7 @@ use std::ffi::OsString;
 use quorate::config::{self, Config, Flag, Invocation, Kind, UsageError};
 
 fn parse(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, UsageError> {
-    let env = env
-        .iter()
-        .map(|(name, value)| (OsString::from(name), OsString::from(value)));
+    let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     config::parse(args.iter().map(OsString::from), env, |path| {
         panic!("nothing asked for {}", path.display())
     })
@@ -103,12 +101,9 @@ fn companions(flag: &Flag) -> Vec<&'static str> {
         "restore-if-empty" => vec!["--join=x", "--join-secret-file=s", "--backup-to=b"],
         "restore-from" => vec!["--join=x", "--join-secret-file=s", "--restore-at=1"],
         "restore-at" => vec!["--join=x", "--join-secret-file=s", "--restore-from=b"],
-        "restore-generation" => vec![
-            "--join=x",
-            "--join-secret-file=s",
-            "--restore-from=b",
-            "--restore-at=1",
-        ],
+        "restore-generation" => {
+            vec!["--join=x", "--join-secret-file=s", "--restore-from=b", "--restore-at=1"]
+        }
         "discovery-srv-name" => vec!["--discovery-srv=d.example"],
         "discovery-token" => vec!["--discovery-endpoints=d:1"],
         "discovery-endpoints" => vec!["--discovery-token=t"],
@@ -173,10 +168,8 @@ fn a_flag_has_an_effect_or_causes_one_warning() {
     let unchanged = ["name", "logger", "proxy"];
     for flag in config::flags().filter(|flag| flag.name != "config-file") {
         let given = format!("--{}={}", flag.name, sample(flag));
-        let args: Vec<_> = [given.as_str(), given.as_str()]
-            .into_iter()
-            .chain(companions(flag))
-            .collect();
+        let args: Vec<_> =
+            [given.as_str(), given.as_str()].into_iter().chain(companions(flag)).collect();
         let (config, warnings) = served(&args, &[]);
         if flag.has_effect {
             assert_eq!(warnings, [""; 0], "{given}");
@@ -184,11 +177,8 @@ fn a_flag_has_an_effect_or_causes_one_warning() {
                 assert_eq!(config == without, unchanged.contains(&flag.name), "{given}");
             }
         } else {
-            let effect = if flag.name == "wal-dir" {
-                "does not move the log"
-            } else {
-                "has no effect"
-            };
+            let effect =
+                if flag.name == "wal-dir" { "does not move the log" } else { "has no effect" };
             let warning = format!("--{} {effect}: {}", flag.name, flag.doc);
             // Each value is the default of some etcd version.
             let expected = (flag.name != "pre-vote").then_some(warning);
@@ -210,10 +200,7 @@ fn names_are_unique_and_defaults_are_valid() {
         assert!(!flag.doc.is_empty(), "{}", flag.name);
         if !flag.default.is_empty() {
             let given = format!("--{}={}", flag.name, flag.default);
-            let args: Vec<_> = [given.as_str()]
-                .into_iter()
-                .chain(companions(flag))
-                .collect();
+            let args: Vec<_> = [given.as_str()].into_iter().chain(companions(flag)).collect();
             // Refused only if the companions alone are refused, too.
             match parse(&args, &[]) {
                 Ok(Invocation::Serve(config, warnings)) => {
@@ -244,29 +231,17 @@ fn invalid_flags_have_gos_errors() {
     for (args, first_line) in [
         (&["--nope"][..], "flag provided but not defined: -nope"),
         (&["-nope=1"], "flag provided but not defined: -nope"),
-        (
-            &["--version=false", "-x"],
-            "flag provided but not defined: -x",
-        ),
+        (&["--version=false", "-x"], "flag provided but not defined: -x"),
         (&["---name", "x"], "bad flag syntax: ---name"),
         (&["--=x"], "bad flag syntax: --=x"),
         (&["--name"], "flag needs an argument: -name"),
-        (
-            &["--enable-v2=maybe"],
-            "invalid boolean value \"maybe\" for -enable-v2: parse error",
-        ),
-        (
-            &["--version=junk"],
-            "invalid boolean value \"junk\" for -version: parse error",
-        ),
+        (&["--enable-v2=maybe"], "invalid boolean value \"maybe\" for -enable-v2: parse error"),
+        (&["--version=junk"], "invalid boolean value \"junk\" for -version: parse error"),
         (
             &["--heartbeat-interval", "abc"],
             "invalid value \"abc\" for flag -heartbeat-interval: parse error",
         ),
-        (
-            &["--max-txn-ops", "-1"],
-            "invalid value \"-1\" for flag -max-txn-ops: parse error",
-        ),
+        (&["--max-txn-ops", "-1"], "invalid value \"-1\" for flag -max-txn-ops: parse error"),
         (
             &["--max-concurrent-streams=4294967296"],
             "invalid value \"4294967296\" for flag -max-concurrent-streams: value out of range",
@@ -360,24 +335,12 @@ fn restore_explains_why_it_rejects_a_relative_time() {
 
 #[test]
 fn other_arguments_have_etcds_errors() {
-    for args in [
-        &["--", "foo"][..],
-        &["--enable-v2", "foo"],
-        &["--name", "a", "foo"],
-    ] {
+    for args in [&["--", "foo"][..], &["--enable-v2", "foo"], &["--name", "a", "foo"]] {
         let expected = "error verifying flags, 'foo' is not a valid flag. See 'quorate --help'.\n";
         assert_eq!(refusal(args, &[]), (expected.to_owned(), 1));
     }
-    assert!(
-        refusal(&["-", "foo"], &[])
-            .0
-            .contains("'-' is not a valid flag")
-    );
-    assert!(
-        refusal(&["gateway", "start"], &[])
-            .0
-            .contains("Quorate has no command 'gateway'")
-    );
+    assert!(refusal(&["-", "foo"], &[]).0.contains("'-' is not a valid flag"));
+    assert!(refusal(&["gateway", "start"], &[]).0.contains("Quorate has no command 'gateway'"));
     assert_eq!(served(&["--name", "a", "--"], &[]).0.member.name, "a");
     assert_eq!(
         served(&["--name", "a", "--name", "b"], &[]).0.member.name,
@@ -412,83 +375,41 @@ fn a_setting_cannot_be_both_a_flag_and_a_variable() {
          See 'quorate --help'.\n"
     );
     assert_eq!(code, 1);
-    assert_eq!(
-        served(&["--name", "b"], &[("ETCD_NAME", "")]).0.member.name,
-        "b",
-        "empty is unset"
-    );
+    assert_eq!(served(&["--name", "b"], &[("ETCD_NAME", "")]).0.member.name, "b", "empty is unset");
     let (text, code) = refusal(&[], &[("ETCD_HEARTBEAT_INTERVAL", "abc")]);
     assert!(text.contains("invalid value \"abc\" for ETCD_HEARTBEAT_INTERVAL: parse error"));
     assert_eq!(code, 1);
-    let (_, warnings) = served(
-        &[],
-        &[
-            ("ETCD_FOO", "1"),
-            ("PATH", "/bin"),
-            ("ETCDCTL_API", "3"),
-            ("XETCD_A", "1"),
-        ],
-    );
+    let (_, warnings) =
+        served(&[], &[("ETCD_FOO", "1"), ("PATH", "/bin"), ("ETCDCTL_API", "3"), ("XETCD_A", "1")]);
     assert_eq!(warnings, ["unrecognized environment variable ETCD_FOO"]);
 }
 
 #[test]
 fn help_and_version_take_precedence() {
-    assert_eq!(
-        parse(&["--version", "--name", "x"], &[]),
-        Ok(Invocation::Version)
-    );
-    assert_eq!(
-        parse(&["-version=true", "foo"], &[("ETCD_NAME", "a")]),
-        Ok(Invocation::Version)
-    );
+    assert_eq!(parse(&["--version", "--name", "x"], &[]), Ok(Invocation::Version));
+    assert_eq!(parse(&["-version=true", "foo"], &[("ETCD_NAME", "a")]), Ok(Invocation::Version));
     for args in [&["--help", "--nope"][..], &["--name", "x", "-help"]] {
-        let Ok(Invocation::Help(text)) = parse(args, &[]) else {
-            panic!("{args:?} is no help")
-        };
+        let Ok(Invocation::Help(text)) = parse(args, &[]) else { panic!("{args:?} is no help") };
         for flag in config::flags() {
-            assert!(
-                text.contains(&format!("  --{} ", flag.name)),
-                "{} is not in it",
-                flag.name
-            );
+            assert!(text.contains(&format!("  --{} ", flag.name)), "{} is not in it", flag.name);
         }
     }
     let lines: Vec<_> = config::version::text().lines().map(str::to_owned).collect();
     assert_eq!(lines[0], "etcd Version: 3.7.1");
-    let names: Vec<_> = lines
-        .iter()
-        .filter_map(|line| Some(line.split_once(": ")?.0))
-        .collect();
-    assert_eq!(
-        names[1..],
-        ["Git SHA", "Go Version", "Go OS/Arch", "Quorate Version"]
-    );
+    let names: Vec<_> = lines.iter().filter_map(|line| Some(line.split_once(": ")?.0)).collect();
+    assert_eq!(names[1..], ["Git SHA", "Go Version", "Go OS/Arch", "Quorate Version"]);
 }
 
 #[test]
 fn util_has_its_own_arguments() {
-    let verify = config::UtilCommand::Verify {
-        data_dir: "some/dir".into(),
-    };
-    assert_eq!(
-        parse(&["util", "verify", "some/dir"], &[]),
-        Ok(Invocation::Util(verify.into()))
-    );
-    let Ok(Invocation::Help(text)) = parse(&["util", "--help"], &[]) else {
-        panic!("no help")
-    };
-    assert!(
-        text.contains("Usage: quorate util <COMMAND>") && text.contains("verify"),
-        "{text}"
-    );
+    let verify = config::UtilCommand::Verify { data_dir: "some/dir".into() };
+    assert_eq!(parse(&["util", "verify", "some/dir"], &[]), Ok(Invocation::Util(verify.into())));
+    let Ok(Invocation::Help(text)) = parse(&["util", "--help"], &[]) else { panic!("no help") };
+    assert!(text.contains("Usage: quorate util <COMMAND>") && text.contains("verify"), "{text}");
     let Ok(Invocation::Help(text)) = parse(&["util", "import", "--help"], &[]) else {
         panic!("no help")
     };
-    assert!(
-        text.contains("etcd's data directory, or a snapshot"),
-        "{text}"
-    );
+    assert!(text.contains("etcd's data directory, or a snapshot"), "{text}");
     for args in [&["util"][..], &["util", "verify"], &["util", "nope"]] {
         assert_eq!(refusal(args, &[]).1, 2, "{args:?}");
     }
@@ -504,9 +425,5 @@ fn invalid_utf8_is_refused() {
     assert!(error.to_string().contains("is not UTF-8"));
     let env = [(OsString::from("ETCD_NAME"), junk())];
     let error = config::parse([], env, no_file).expect_err("refused");
-    assert!(
-        error
-            .to_string()
-            .contains("the value of ETCD_NAME is not UTF-8")
-    );
+    assert!(error.to_string().contains("the value of ETCD_NAME is not UTF-8"));
 }

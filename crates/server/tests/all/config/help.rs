@@ -20,17 +20,10 @@ fn help(line: &str) -> String {
 /// All visible commands below `parent`, such as `util snapshot status`.
 fn commands(parent: &Command) -> Vec<String> {
     let mut paths = Vec::new();
-    for command in parent
-        .get_subcommands()
-        .filter(|command| !command.is_hide_set())
-    {
+    for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();
         paths.push(name.to_owned());
-        paths.extend(
-            commands(command)
-                .iter()
-                .map(|path| format!("{name} {path}")),
-        );
+        paths.extend(commands(command).iter().map(|path| format!("{name} {path}")));
     }
     paths
 }
@@ -52,15 +45,9 @@ fn the_overview_lists_every_command_and_only_real_flags() {
     for path in commands(&config::command_line()) {
         assert!(overview.contains(&format!("  quorate {path} ")), "{path}");
     }
-    for word in overview
-        .split_whitespace()
-        .filter(|word| word.starts_with("--"))
-    {
+    for word in overview.split_whitespace().filter(|word| word.starts_with("--")) {
         let flag = word.trim_end_matches('\'');
-        assert!(
-            flag == "--help" || full.contains(&format!(" {flag} ")),
-            "{flag}"
-        );
+        assert!(flag == "--help" || full.contains(&format!(" {flag} ")), "{flag}");
     }
 }
 

@@ -13,9 +13,7 @@ use tracing::Level;
 
 fn parse(line: &str) -> Result<Config, String> {
     let args = line.split_whitespace().map(OsString::from);
-    match config::parse(args, [], |path| {
-        panic!("nothing asked for {}", path.display())
-    }) {
+    match config::parse(args, [], |path| panic!("nothing asked for {}", path.display())) {
         Ok(Invocation::Serve(config, _)) => Ok(*config),
         Ok(other) => panic!("{line}: {other:?}"),
         Err(error) => Err(error.to_string()),
@@ -42,14 +40,8 @@ fn the_default_is_one_member_on_localhost() {
     let config = served("");
     assert_eq!(config, Config::default());
     assert_eq!(config.member.data_dir.to_str(), Some("default.etcd"));
-    assert_eq!(
-        texts(&config.listen_client_urls, |l| l.address.to_string()),
-        ["127.0.0.1:2379"]
-    );
-    assert_eq!(
-        texts(&config.listen_peer_urls, |l| l.address.to_string()),
-        ["127.0.0.1:2380"]
-    );
+    assert_eq!(texts(&config.listen_client_urls, |l| l.address.to_string()), ["127.0.0.1:2379"]);
+    assert_eq!(texts(&config.listen_peer_urls, |l| l.address.to_string()), ["127.0.0.1:2380"]);
     let plan = bootstrap::plan_offline(&config).unwrap();
     assert_eq!(plan.member_id, 0x8e9e_05c5_2164_694d);
     assert_eq!(plan.cluster_id, 0xcdf8_1819_4e3a_8c32);
@@ -105,10 +97,7 @@ fn the_initial_cluster_has_one_source() {
         "x=http://b:2,y=http://a:1,y=http://c:3",
         "who this member is, is judged when a cluster begins"
     );
-    assert_refused(
-        "--initial-cluster default",
-        "\"default\" does not have the form name=URL",
-    );
+    assert_refused("--initial-cluster default", "\"default\" does not have the form name=URL");
     assert_refused("--initial-cluster =http://a:1", "needs a name");
     assert_refused("--name=", "--name must not be empty");
     assert_eq!(
@@ -117,10 +106,7 @@ fn the_initial_cluster_has_one_source() {
     );
     assert_eq!(
         served("--discovery-srv example.com --discovery-srv-name x").initial_cluster,
-        InitialCluster::Srv {
-            domain: "example.com".to_owned(),
-            service_suffix: "x".to_owned(),
-        }
+        InitialCluster::Srv { domain: "example.com".to_owned(), service_suffix: "x".to_owned() }
     );
     for (one, other) in [
         ("--initial-cluster a=http://b:1", "--discovery http://d/t"),
@@ -132,10 +118,7 @@ fn the_initial_cluster_has_one_source() {
         assert_refused(&format!("{one} {other}"), text);
     }
     assert_refused("--discovery d/t", "discovery: invalid URL \"d/t\"");
-    assert_refused(
-        "--discovery-srv-name x",
-        "--discovery-srv-name requires --discovery-srv",
-    );
+    assert_refused("--discovery-srv-name x", "--discovery-srv-name requires --discovery-srv");
     let existing = served("--initial-cluster-state existing").initial_cluster_state;
     assert_eq!(existing, ClusterState::Existing);
 }
@@ -143,10 +126,7 @@ fn the_initial_cluster_has_one_source() {
 #[test]
 fn unsupported_settings_are_refused() {
     for (line, part) in [
-        (
-            "--discovery-token t",
-            "both --discovery-token and --discovery-endpoints must be set",
-        ),
+        ("--discovery-token t", "both --discovery-token and --discovery-endpoints must be set"),
         (
             "--discovery-endpoints http://d:1",
             "both --discovery-token and --discovery-endpoints must be set",
@@ -172,20 +152,14 @@ fn listening_for_clients_needs_an_advertised_url() {
         "--advertise-client-urls is required when --listen-client-urls is set explicitly",
     );
     served("--advertise-client-urls https://behind.a.proxy.example:443");
-    assert_refused(
-        "--listen-peer-urls http://foo.bar:23",
-        "expected IP in URL for binding",
-    );
+    assert_refused("--listen-peer-urls http://foo.bar:23", "expected IP in URL for binding");
     assert_refused("--listen-peer-urls=,", "no valid URLs given");
     assert_eq!(
         served("--listen-client-urls=HTTP://127.0.0.1:1 --advertise-client-urls=HTTP://a:1"),
         served("--listen-client-urls=http://127.0.0.1:1 --advertise-client-urls=http://a:1")
     );
     let config = served("--listen-metrics-urls http://0.0.0.0:9100");
-    assert_eq!(
-        texts(&config.listen_metrics_urls, |l| l.address.to_string()),
-        ["0.0.0.0:9100"]
-    );
+    assert_eq!(texts(&config.listen_metrics_urls, |l| l.address.to_string()), ["0.0.0.0:9100"]);
 }
 
 #[test]
@@ -199,22 +173,13 @@ fn the_election_timeout_is_between_five_heartbeats_and_fifty_seconds() {
             "--heartbeat-interval 500",
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[500ms]",
         ),
-        (
-            "--heartbeat-interval 18446744073709551615",
-            "should be at least as 5 times",
-        ),
+        ("--heartbeat-interval 18446744073709551615", "should be at least as 5 times"),
         (
             "--election-timeout 50001",
             "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
         ),
-        (
-            "--heartbeat-interval 0",
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ),
-        (
-            "--election-timeout 0",
-            "--election-timeout must be >0 (set to 0ms)",
-        ),
+        ("--heartbeat-interval 0", "--heartbeat-interval must be >0 (set to 0ms)"),
+        ("--election-timeout 0", "--election-timeout must be >0 (set to 0ms)"),
     ] {
         assert_refused(line, part);
     }
@@ -234,31 +199,20 @@ fn the_default_compaction_differs_from_disabled_compaction() {
         ("--auto-compaction-retention 0", AutoCompaction::Off),
         ("--auto-compaction-retention 0s", AutoCompaction::Off),
         ("--auto-compaction-retention 1", hours(1, 0)),
-        (
-            "--auto-compaction-mode=periodic --auto-compaction-retention=72h",
-            hours(72, 0),
-        ),
+        ("--auto-compaction-mode=periodic --auto-compaction-retention=72h", hours(72, 0)),
         (
             "--auto-compaction-retention 10m",
-            AutoCompaction::Periodic {
-                retention: Duration::from_secs(600),
-                keep_at_least: 0,
-            },
+            AutoCompaction::Periodic { retention: Duration::from_secs(600), keep_at_least: 0 },
         ),
         ("--auto-compaction-mode revision", AutoCompaction::Off),
-        (
-            "--auto-compaction-mode revision --auto-compaction-retention 0",
-            AutoCompaction::Off,
-        ),
+        ("--auto-compaction-mode revision --auto-compaction-retention 0", AutoCompaction::Off),
         (
             "--auto-compaction-retention 1000 --auto-compaction-mode revision",
             AutoCompaction::Revision { retention: 1_000 },
         ),
         (
             "--auto-compaction-mode revision --auto-compaction-retention 5m",
-            AutoCompaction::Revision {
-                retention: 300_000_000_000,
-            },
+            AutoCompaction::Revision { retention: 300_000_000_000 },
         ),
     ] {
         assert_eq!(served(line).member.auto_compaction, expected, "{line}");
@@ -268,18 +222,9 @@ fn the_default_compaction_differs_from_disabled_compaction() {
             "--auto-compaction-retention xx",
             "error parsing CompactionRetention: time: invalid duration \"xx\"",
         ),
-        (
-            "--auto-compaction-retention -1h",
-            "time: negative duration \"-1h\"",
-        ),
-        (
-            "--auto-compaction-retention 18446744073709551615",
-            "hours is out of range",
-        ),
-        (
-            "--auto-compaction-mode foo",
-            "unknown auto-compaction-mode \"foo\"",
-        ),
+        ("--auto-compaction-retention -1h", "time: negative duration \"-1h\""),
+        ("--auto-compaction-retention 18446744073709551615", "hours is out of range"),
+        ("--auto-compaction-mode foo", "unknown auto-compaction-mode \"foo\""),
         (
             "--auto-compaction-mode revision --auto-compaction-retention many",
             "\"many\" is not a number of revisions",
@@ -292,12 +237,7 @@ fn the_default_compaction_differs_from_disabled_compaction() {
 #[test]
 fn zero_selects_the_default_quota_and_a_negative_value_disables_it() {
     for (value, bytes) in [("0", Some(2 << 30)), ("-1", None), ("4096", Some(4_096))] {
-        assert_eq!(
-            served(&format!("--quota-backend-bytes={value}"))
-                .member
-                .quota_bytes,
-            bytes
-        );
+        assert_eq!(served(&format!("--quota-backend-bytes={value}")).member.quota_bytes, bytes);
     }
 }
 
@@ -328,12 +268,7 @@ fn a_wildcard_allows_everything() {
     }
     let config = served("--cors=http://a:1 --host-whitelist=b,c");
     let only = |items: &[&str]| {
-        AllowList::Only(
-            items
-                .iter()
-                .map(|item| (*item).to_owned())
-                .collect::<BTreeSet<_>>(),
-        )
+        AllowList::Only(items.iter().map(|item| (*item).to_owned()).collect::<BTreeSet<_>>())
     };
     assert_eq!(served("--cors=").cors, only(&[]));
     assert_eq!(
@@ -349,13 +284,7 @@ fn tenant_domain_is_a_dns_name() {
     let domain = served("--tenant-domain=Etcd.Example.").tenant_domain;
     assert_eq!(domain.unwrap().to_string(), "etcd.example");
     assert_eq!(served("--tenant-domain=").tenant_domain, None);
-    for text in [
-        "*.example",
-        ".example",
-        "a..example",
-        "example:1",
-        "10.0.0.1",
-    ] {
+    for text in ["*.example", ".example", "a..example", "example:1", "10.0.0.1"] {
         assert_refused(&format!("--tenant-domain={text}"), "is not a domain");
     }
 }
@@ -366,19 +295,10 @@ fn log_outputs_are_files_or_standard_streams() {
     for (value, outputs) in [
         ("default", vec![Stderr]),
         ("systemd/journal", vec![Stderr]),
-        (
-            "stderr,stdout,/tmp/x.log,default",
-            vec![Stderr, Stdout, File("/tmp/x.log".into())],
-        ),
+        ("stderr,stdout,/tmp/x.log,default", vec![Stderr, Stdout, File("/tmp/x.log".into())]),
     ] {
-        assert_eq!(
-            served(&format!("--log-outputs={value}")).log_outputs,
-            outputs
-        );
-        assert_eq!(
-            served(&format!("--log-output={value}")).log_outputs,
-            outputs
-        );
+        assert_eq!(served(&format!("--log-outputs={value}")).log_outputs, outputs);
+        assert_eq!(served(&format!("--log-output={value}")).log_outputs, outputs);
     }
     for (word, level) in [
         ("debug", Level::DEBUG),
@@ -394,10 +314,7 @@ fn log_outputs_are_files_or_standard_streams() {
     }
     assert_eq!(served("--debug").log_level, Level::DEBUG);
     assert_eq!(served("--debug=false").log_level, Level::INFO);
-    assert_eq!(
-        served("--log-format console").log_format,
-        LogFormat::Console
-    );
+    assert_eq!(served("--log-format console").log_format, LogFormat::Console);
     assert_refused("--log-level foo", "unknown level \"foo\"");
     assert_refused("--log-outputs=,", "no log output given");
     assert_refused("--logger foo", "invalid value");
@@ -427,10 +344,7 @@ fn traces_need_a_collector_and_a_rate() {
         ("address=a.example", "expected HOST:PORT"),
         ("address=http://a.example:1", "expected HOST:PORT"),
         ("sampling-rate=-1", "tracing sampling rate must be positive"),
-        (
-            "sampling-rate=1000001",
-            "tracing sampling rate must be less than 1000000",
-        ),
+        ("sampling-rate=1000001", "tracing sampling rate must be less than 1000000"),
     ] {
         let option = format!("--distributed-tracing-{option}");
         assert_refused(&format!("--enable-distributed-tracing {option}"), part);
@@ -441,21 +355,11 @@ fn traces_need_a_collector_and_a_rate() {
 #[test]
 fn join_takes_addresses_in_order_and_changes_the_default_urls() {
     let config = served("--join=c,10.0.0.2:7,http://a:9,fd00::1 --join-secret-file=s");
-    let expected = [
-        "https://c:2380",
-        "https://10.0.0.2:7",
-        "https://a:9",
-        "https://[fd00::1]:2380",
-    ];
-    assert_eq!(
-        texts(&config.member.join_urls, ToString::to_string),
-        expected
-    );
+    let expected =
+        ["https://c:2380", "https://10.0.0.2:7", "https://a:9", "https://[fd00::1]:2380"];
+    assert_eq!(texts(&config.member.join_urls, ToString::to_string), expected);
     let member = &config.member;
-    assert_eq!(
-        texts(&member.advertise_peer_urls, ToString::to_string),
-        ["https://0.0.0.0:2380"]
-    );
+    assert_eq!(texts(&member.advertise_peer_urls, ToString::to_string), ["https://0.0.0.0:2380"]);
     assert_eq!(
         texts(&member.advertise_client_urls, ToString::to_string),
         ["http://localhost:2379"]
@@ -467,14 +371,8 @@ fn join_takes_addresses_in_order_and_changes_the_default_urls() {
         ("--join=10.0.0.1 --join-secret-file=s", "lists only 1"),
         ("--join=a,b,a:2380 --join-secret-file=s", "listed twice"),
         ("--join=m1=http://a:1 --join-secret-file=s", "HOST:PORT"),
-        (
-            "--join=a --join-secret-file=s --cluster-size=0",
-            "between 1 and 15",
-        ),
-        (
-            "--join=a --join-secret-file=s --restore-if-empty",
-            "requires --backup-to",
-        ),
+        ("--join=a --join-secret-file=s --cluster-size=0", "between 1 and 15"),
+        ("--join=a --join-secret-file=s --restore-if-empty", "requires --backup-to"),
     ] {
         assert_refused(line, part);
     }

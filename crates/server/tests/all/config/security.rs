@@ -41,10 +41,7 @@ fn contradicting_flags_are_refused() {
             &["--listen-metrics-urls=https://127.0.0.1:3"],
             "must be provided for metrics url https://127.0.0.1:3 with HTTPS scheme",
         ),
-        (
-            &["--cert-file=c"],
-            "--key-file and --cert-file must both be present[key: , cert: c]",
-        ),
+        (&["--cert-file=c"], "--key-file and --cert-file must both be present[key: , cert: c]"),
         (
             &["--peer-key-file=k"],
             "--peer-key-file and --peer-cert-file must both be present[key: k, cert: ]",
@@ -70,10 +67,7 @@ fn contradicting_flags_are_refused() {
             &["--tls-min-version=TLS1.1"],
             "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)",
         ),
-        (
-            &["--cipher-suites=TLS_NOPE"],
-            "unexpected TLS cipher suite \"TLS_NOPE\"",
-        ),
+        (&["--cipher-suites=TLS_NOPE"], "unexpected TLS cipher suite \"TLS_NOPE\""),
         (
             &["--tls-min-version=TLS1.3 --cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"],
             "cipher suites cannot be configured when only TLS1.3 is enabled",

@@ -53,10 +53,7 @@ pub(super) fn check(store: &Store, limits: &Limits, change: &Change) -> Result<(
         Change::Leases(leases) => {
             check_ttls(leases)?;
             // A lease with keys stays, even if the source does not list it.
-            let remaining = store
-                .leases
-                .iter()
-                .filter(|(_, lease)| !lease.keys.is_empty());
+            let remaining = store.leases.iter().filter(|(_, lease)| !lease.keys.is_empty());
             let ids = leases.iter().map(|(id, _)| id);
             let ids: BTreeSet<_> = ids.chain(remaining.map(|(id, _)| id)).collect();
             target.check_limit(Limit::Leases, ids.len() as u64, || "the copy".into())
@@ -112,9 +109,7 @@ impl Target<'_> {
     /// Leases that only the history uses stay until the next [`Change::Leases`].
     fn check_new_leases(&self, leases: &[(i64, i64)]) -> Result<(), Refusal> {
         let ids = leases.iter().map(|(id, _)| *id);
-        let new_ids: BTreeSet<_> = ids
-            .filter(|id| !self.store.leases.contains_key(id))
-            .collect();
+        let new_ids: BTreeSet<_> = ids.filter(|id| !self.store.leases.contains_key(id)).collect();
         if new_ids.is_empty() {
             return Ok(());
         }
@@ -161,11 +156,9 @@ impl Target<'_> {
         if new_bytes == 0 {
             return Ok(());
         }
-        self.check_limit(
-            Limit::MemoryBytes,
-            self.store.live_memory + new_bytes,
-            || "the copy".into(),
-        )
+        self.check_limit(Limit::MemoryBytes, self.store.live_memory + new_bytes, || {
+            "the copy".into()
+        })
     }
 
     fn check_new_keys(&self, new_keys: u64) -> Result<(), Refusal> {

@@ -29,18 +29,15 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
         // Only here may a client send a hash, of any cost and length.
         Change::SetPassword { name, password } => {
             check_hash(name, password)?;
-            let old = auth
-                .users()
-                .get(name)
-                .and_then(|user| user.password.as_ref());
+            let old = auth.users().get(name).and_then(|user| user.password.as_ref());
             password.len().saturating_sub(length(old))
         }
         Change::AddRole { name } => ITEM_BYTES + name.len(),
         Change::GrantRole { role: name, .. } => role(name),
         Change::GrantPermission { role, range, .. } => range_bytes(range) * copies(role),
-        Change::Tree(Write::PutUser {
-            name, roles, grant, ..
-        }) => name.len() + roles.iter().chain(grant).map(role).sum::<usize>(),
+        Change::Tree(Write::PutUser { name, roles, grant, .. }) => {
+            name.len() + roles.iter().chain(grant).map(role).sum::<usize>()
+        }
         Change::Tree(Write::CreateRole { name, permissions }) => {
             // Users keep the name of a role that v2 has deleted.
             ITEM_BYTES + name.len() + pattern_bytes(permissions) * copies(name)

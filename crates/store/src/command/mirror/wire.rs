@@ -30,18 +30,12 @@ impl Change {
             return 0;
         };
         let writes = batch.writes.iter();
-        writes
-            .map(|write| WRITE_BYTES + write.key.len() + write.value.bytes.len())
-            .sum()
+        writes.map(|write| WRITE_BYTES + write.key.len() + write.value.bytes.len()).sum()
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Begin {
-                source,
-                complete_at,
-                attempt,
-            } => {
+            Self::Begin { source, complete_at, attempt } => {
                 encode_tag([BEGIN, BEGIN_ATTEMPT], *attempt, out);
                 out.u64(*source);
                 out.u64(complete_at.get());
@@ -54,11 +48,7 @@ impl Change {
                 out.u8(LEASES);
                 encode_leases(leases, out);
             }
-            Self::End {
-                revision,
-                v2,
-                attempt,
-            } => {
+            Self::End { revision, v2, attempt } => {
                 encode_tag([END, END_ATTEMPT], *attempt, out);
                 out.u64(revision.get());
                 v2.encode(out);
@@ -160,11 +150,7 @@ impl V2Batch {
                 node: V2Node::decode(read)?,
             })
         };
-        Ok(Self {
-            after: read.revision()?,
-            revision: read.revision()?,
-            writes: read.list(write)?,
-        })
+        Ok(Self { after: read.revision()?, revision: read.revision()?, writes: read.list(write)? })
     }
 }
 

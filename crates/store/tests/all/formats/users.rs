@@ -6,67 +6,26 @@ use super::*;
 pub(super) fn user_changes() -> Vec<(&'static str, Change)> {
     let name = || "al".to_owned();
     let role = || "r1".to_owned();
-    let both = Access {
-        read: true,
-        write: true,
-    };
+    let both = Access { read: true, write: true };
     let patterns = |read: &[&str], write: &[&str]| Patterns {
         read: read.iter().map(|pattern| (*pattern).to_owned()).collect(),
         write: write.iter().map(|pattern| (*pattern).to_owned()).collect(),
     };
     let range = |start, end| KeyRange::from_parts(text(start), text(end));
     let (user, password) = (name(), "hash".to_owned());
-    let login = Login {
-        user: "al".into(),
-        token: "token".into(),
-        revision: 9,
-    };
+    let login = Login { user: "al".into(), token: "token".into(), revision: 9 };
     let mut all = vec![
-        (
-            "add a user",
-            Change::AddUser {
-                name: name(),
-                password: Some(password.clone()),
-            },
-        ),
-        (
-            "add a user without password",
-            Change::AddUser {
-                name: "cn".to_owned(),
-                password: None,
-            },
-        ),
-        (
-            "set a password",
-            Change::SetPassword {
-                name: name(),
-                password: password.clone(),
-            },
-        ),
+        ("add a user", Change::AddUser { name: name(), password: Some(password.clone()) }),
+        ("add a user without password", Change::AddUser { name: "cn".to_owned(), password: None }),
+        ("set a password", Change::SetPassword { name: name(), password: password.clone() }),
         ("add a role", Change::AddRole { name: role() }),
-        (
-            "grant a role",
-            Change::GrantRole {
-                user: user.clone(),
-                role: role(),
-            },
-        ),
+        ("grant a role", Change::GrantRole { user: user.clone(), role: role() }),
         ("revoke a role", Change::RevokeRole { user, role: role() }),
         (
             "grant a permission",
-            Change::GrantPermission {
-                role: role(),
-                range: range("a", "b"),
-                access: both,
-            },
+            Change::GrantPermission { role: role(), range: range("a", "b"), access: both },
         ),
-        (
-            "revoke a permission",
-            Change::RevokePermission {
-                role: role(),
-                range: range("a", "b"),
-            },
-        ),
+        ("revoke a permission", Change::RevokePermission { role: role(), range: range("a", "b") }),
         ("delete a role", Change::DeleteRole { name: role() }),
         ("delete a user", Change::DeleteUser { name: name() }),
         ("enable users", Change::Enable),
@@ -86,10 +45,7 @@ pub(super) fn user_changes() -> Vec<(&'static str, Change)> {
         ),
         (
             "v2 create a role",
-            Write::CreateRole {
-                name: role(),
-                permissions: patterns(&["/a", "*"], &["/b*"]),
-            },
+            Write::CreateRole { name: role(), permissions: patterns(&["/a", "*"], &["/b*"]) },
         ),
         (
             "v2 update a role",
@@ -101,24 +57,10 @@ pub(super) fn user_changes() -> Vec<(&'static str, Change)> {
         ),
         ("v2 enable users", Write::Enable),
         ("v2 disable users", Write::Disable),
-        (
-            "v2 delete a role",
-            Write::DeleteRole {
-                name: "guest".to_owned(),
-            },
-        ),
-        (
-            "v2 delete a user",
-            Write::DeleteUser {
-                name: "cn".to_owned(),
-            },
-        ),
+        ("v2 delete a role", Write::DeleteRole { name: "guest".to_owned() }),
+        ("v2 delete a user", Write::DeleteUser { name: "cn".to_owned() }),
     ];
-    all.extend(
-        by_tree
-            .into_iter()
-            .map(|(name, write)| (name, Change::Tree(write))),
-    );
+    all.extend(by_tree.into_iter().map(|(name, write)| (name, Change::Tree(write))));
     all.push(("enable users again", Change::Enable));
     all
 }

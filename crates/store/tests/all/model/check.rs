@@ -23,13 +23,7 @@ pub(crate) fn latest(world: &World, model: &Model) {
     assert!(leases.eq(expected.map(|(id, lease)| (*id, lease.ttl_s, lease.logged))));
     for (id, lease) in store.leases() {
         let attached = model.files.iter().filter(|(_, file)| file.lease == *id);
-        assert!(
-            lease
-                .keys
-                .iter()
-                .map(|key| &key[..])
-                .eq(attached.map(|(key, _)| &key[..]))
-        );
+        assert!(lease.keys.iter().map(|key| &key[..]).eq(attached.map(|(key, _)| &key[..])));
     }
     let next = model.dues().into_keys().next();
     assert_eq!(store.next_deadline(), next.map(|(at, ..)| ClusterTime(at)));
@@ -64,16 +58,9 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
 
 fn at(world: &World, model: &Model, revision: i64) {
     let all = KeyRange::from_parts(Bytes::new(), Bytes::from_static(b"\0"));
-    let request = Range {
-        revision,
-        ..Range::all(all)
-    };
+    let request = Range { revision, ..Range::all(all) };
     let found = world.store().range_reply(&request, &world.log);
-    assert_eq!(
-        found,
-        Ok(model.range(&request).expect("it is kept")),
-        "at {revision}"
-    );
+    assert_eq!(found, Ok(model.range(&request).expect("it is kept")), "at {revision}");
 }
 
 /// Ranges of all kinds at all revisions.
@@ -82,11 +69,7 @@ pub(crate) fn reads(world: &World, model: &Model, rng: &mut Rng) {
         let revision = model.revision as i64;
         let request = Generator { rng, revision }.range();
         let found = world.store().range_reply(&request, &world.log);
-        assert_eq!(
-            found,
-            model.range(&request).map_err(ReadError::Refused),
-            "{request:?}"
-        );
+        assert_eq!(found, model.range(&request).map_err(ReadError::Refused), "{request:?}");
     }
 }
 
@@ -96,17 +79,11 @@ fn history(world: &World, model: &Model) {
     let mut changes = store.changes(Revision::new(oldest));
     let mut last = (0, 0);
     for (revision, key, file) in model.file_log.iter().filter(|(at, ..)| *at >= oldest) {
-        last = if last.0 == *revision {
-            (last.0, last.1 + 1)
-        } else {
-            (*revision, 0)
-        };
+        last = if last.0 == *revision { (last.0, last.1 + 1) } else { (*revision, 0) };
         let change = changes.next().expect("a change for each of the model");
         assert_eq!((change.revision.get(), change.sub), last);
         assert_eq!(change.key[..], key[..]);
-        let version = store
-            .version_written_at(key, change.revision)
-            .expect("its version");
+        let version = store.version_written_at(key, change.revision).expect("its version");
         match file {
             None => assert_eq!(version.count, 0),
             Some(file) => {
@@ -134,9 +111,7 @@ fn retained(model: &Model, segments: &Segments, compacted: i64) -> Retained {
     }
     let mut retained = Retained::default();
     for (key, versions) in versions {
-        let newest = versions
-            .iter()
-            .rposition(|(revision, _)| *revision <= compacted);
+        let newest = versions.iter().rposition(|(revision, _)| *revision <= compacted);
         let mut versions = versions.split_at(newest.unwrap_or(0)).1;
         if let [(revision, None), later @ ..] = versions
             && *revision < compacted
@@ -149,9 +124,7 @@ fn retained(model: &Model, segments: &Segments, compacted: i64) -> Retained {
                 256 + key.len() as u64 + file.map_or(0, |file| file.value.len() as u64);
             // Longer values are in the log only.
             let logged = file.filter(|file| file.value.len() > 22);
-            retained
-                .segments
-                .extend(logged.map(|file| segments[&file.value_from]));
+            retained.segments.extend(logged.map(|file| segments[&file.value_from]));
         }
     }
     retained

@@ -44,10 +44,7 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
         "end" => Change::End {
             revision: revision(words.next()?)?,
             attempt: words.numbered("attempt")? as u64,
-            v2: V2Tree {
-                index: words.numbered("index")? as u64,
-                nodes: indented(lines, node)?,
-            },
+            v2: V2Tree { index: words.numbered("index")? as u64, nodes: indented(lines, node)? },
         },
         "v2" => Change::WriteV2(V2Batch {
             after: revision(words.next()?)?,
@@ -107,12 +104,7 @@ fn node(words: &mut Words<'_>) -> Read<V2Node> {
     let ttl_s = Some(words.numbered("ttl")? as u64).filter(|ttl_s| *ttl_s > 0);
     let path = Path::parse(words.bytes()?).expect("a path");
     let value = Blob::new(words.bytes().unwrap_or_default());
-    Ok(V2Node {
-        path,
-        is_dir: value.bytes.is_empty(),
-        value,
-        ttl_s,
-    })
+    Ok(V2Node { path, is_dir: value.bytes.is_empty(), value, ttl_s })
 }
 
 fn revision(word: &str) -> Read<Revision> {

@@ -97,11 +97,7 @@ pub(crate) fn block(lines: &[&str]) -> Result<Vec<Parsed>, String> {
             }
             Err(ParseError::Script(reason)) => return Err(format!("{text:?}: {reason}")),
         };
-        parsed.push(Parsed {
-            text,
-            refused,
-            command,
-        });
+        parsed.push(Parsed { text, refused, command });
     }
     Ok(parsed)
 }
@@ -112,15 +108,8 @@ pub(crate) struct Words<'a> {
     options: Vec<(&'a str, &'a str)>,
 }
 
-const FLAGS: [&str; 7] = [
-    "prev",
-    "ignore_value",
-    "ignore_lease",
-    "keys_only",
-    "count_only",
-    "refresh",
-    "recursive",
-];
+const FLAGS: [&str; 7] =
+    ["prev", "ignore_value", "ignore_lease", "keys_only", "count_only", "refresh", "recursive"];
 
 impl<'a> Words<'a> {
     pub(crate) fn of(line: &'a str) -> Self {
@@ -139,9 +128,7 @@ impl<'a> Words<'a> {
     }
 
     pub(crate) fn next(&mut self) -> Read<&'a str> {
-        self.words
-            .pop()
-            .ok_or_else(|| ParseError::Script("too few words".to_owned()))
+        self.words.pop().ok_or_else(|| ParseError::Script("too few words".to_owned()))
     }
 
     pub(crate) fn bytes(&mut self) -> Read<Bytes> {
@@ -161,10 +148,7 @@ impl<'a> Words<'a> {
     }
 
     pub(crate) fn option(&mut self, name: &str) -> Option<&'a str> {
-        let at = self
-            .options
-            .iter()
-            .position(|(option, _)| *option == name)?;
+        let at = self.options.iter().position(|(option, _)| *option == name)?;
         Some(self.options.remove(at).1)
     }
 
@@ -192,22 +176,13 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
         "get" => Command::Get(range(&mut words)?),
         "txn" => Operation::Txn(Box::new(txn(lines, 0)?)).into(),
         "read_txn" => Command::ReadTxn(txn(lines, 0)?),
-        "compact" => Operation::Compact {
-            revision: words.number()?,
-        }
-        .into(),
+        "compact" => Operation::Compact { revision: words.number()? }.into(),
         "grant" => {
             let (id, ttl_s) = (words.number()?, words.numbered("ttl")?);
             Operation::LeaseGrant { id, ttl_s }.into()
         }
-        "revoke" => Operation::LeaseRevoke {
-            id: words.number()?,
-        }
-        .into(),
-        "renew" => Operation::LeaseRenew {
-            id: words.number()?,
-        }
-        .into(),
+        "revoke" => Operation::LeaseRevoke { id: words.number()? }.into(),
+        "renew" => Operation::LeaseRenew { id: words.number()? }.into(),
         "ends" => {
             let leases = vec![(words.number()?, ClusterTime(words.size()? as u64))];
             Operation::LeaseEnds { leases }.into()
@@ -237,9 +212,9 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
             "begin" => Command::WalkBegin,
             chunk => Command::Walk(number(chunk)? as usize),
         },
-        "limits" => Command::Limits(Limits {
-            max_txn_ops: words.numbered("max_txn_ops")? as usize,
-        }),
+        "limits" => {
+            Command::Limits(Limits { max_txn_ops: words.numbered("max_txn_ops")? as usize })
+        }
         show => Command::Show(show.to_owned()),
     };
     words.finish()?;
@@ -276,10 +251,7 @@ fn put(words: &mut Words<'_>) -> Read<Put> {
 }
 
 fn delete(words: &mut Words<'_>) -> Read<DeleteRange> {
-    Ok(DeleteRange {
-        range: key_range(words.next()?)?,
-        prev_kv: words.flag("prev"),
-    })
+    Ok(DeleteRange { range: key_range(words.next()?)?, prev_kv: words.flag("prev") })
 }
 
 fn range(words: &mut Words<'_>) -> Read<Range> {
@@ -379,10 +351,7 @@ fn tree(name: &str, words: &mut Words<'_>) -> Read<tree::Request> {
         return wrong("no path");
     };
     let op = if name == "rm" {
-        tree::Op::Delete {
-            dir: true,
-            recursive: words.flag("recursive"),
-        }
+        tree::Op::Delete { dir: true, recursive: words.flag("recursive") }
     } else {
         let dir = name == "mkdir";
         let value = if dir { Bytes::new() } else { words.bytes()? };
@@ -406,11 +375,7 @@ fn member(words: &mut Words<'_>) -> Read<Operation> {
     let change = match &what[..] {
         "add" => MemberChange::Add {
             peer_urls,
-            role: if learner {
-                Role::Learner
-            } else {
-                Role::Joining
-            },
+            role: if learner { Role::Learner } else { Role::Joining },
             max_learners: 1,
         },
         "remove" => MemberChange::Remove,
@@ -424,9 +389,7 @@ fn member(words: &mut Words<'_>) -> Read<Operation> {
             name: words.next()?.to_owned(),
             peer_urls,
         },
-        "resize" => MemberChange::Resize {
-            voters: words.number()? as u32,
-        },
+        "resize" => MemberChange::Resize { voters: words.number()? as u32 },
         "publish" => MemberChange::Publish {
             name: words.next()?.to_owned(),
             client_urls,
@@ -451,8 +414,7 @@ pub(crate) fn key_range(word: &str) -> Read<KeyRange> {
 }
 
 pub(crate) fn number(word: &str) -> Read<i64> {
-    word.parse()
-        .or_else(|_| wrong(format!("{word:?} is no number")))
+    word.parse().or_else(|_| wrong(format!("{word:?} is no number")))
 }
 
 fn literal(word: &str) -> Read<Bytes> {
@@ -465,10 +427,7 @@ fn literal(word: &str) -> Read<Bytes> {
     let mut parts = word.split("\\x");
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        match part
-            .get(..2)
-            .and_then(|hex| u8::from_str_radix(hex, 16).ok())
-        {
+        match part.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
             Some(byte) => bytes.push(byte),
             None => return wrong(format!("{word:?} has a bad \\x")),
         }

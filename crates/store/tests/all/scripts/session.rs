@@ -34,12 +34,7 @@ impl Session {
     /// Performs a block of commands, and gives what they print.
     pub(crate) fn run(&mut self, lines: &[&str]) -> Result<String, String> {
         let mut out = String::new();
-        for Parsed {
-            text,
-            refused,
-            command,
-        } in parse::block(lines)?
-        {
+        for Parsed { text, refused, command } in parse::block(lines)? {
             match (self.perform(command), refused) {
                 (Ok(printed), false) => out.push_str(&printed),
                 (Err(reason), true) => {
@@ -86,11 +81,7 @@ impl Session {
             Command::May(range, write) => {
                 let rights = world.store().auth().rights(&world.requester);
                 let rights = rights.map_err(|reason| format!("{reason}\n"))?;
-                let may = if write {
-                    rights.may_write(&range)
-                } else {
-                    rights.may_read(&range)
-                };
+                let may = if write { rights.may_write(&range) } else { rights.may_read(&range) };
                 Ok(format!("{may}\n"))
             }
             Command::Limits(limits) => {
@@ -136,10 +127,7 @@ impl Session {
     pub(crate) fn reload(&mut self, chunk: usize) {
         let world = &mut self.world;
         let mut loaded = world.reloaded(chunk);
-        assert_eq!(
-            everything(&world.state, &world.log),
-            everything(&loaded, &world.log)
-        );
+        assert_eq!(everything(&world.state, &world.log), everything(&loaded, &world.log));
         // A loaded store has nothing to purge; the old one had perhaps.
         while world.state.purge(1) {}
         assert_eq!(world.state.digest(), loaded.digest());
@@ -200,11 +188,7 @@ fn show(world: &World, what: &str) -> Result<String, String> {
             let keys: Vec<String> = lease.keys.iter().map(|key| print::bytes(key)).collect();
             let ends = lease.ends.map(|ends| format!(", ends at {}", ends.0));
             let (ttl_s, ends) = (lease.ttl_s, ends.unwrap_or_default());
-            writeln!(
-                out,
-                "lease {id}: {ttl_s} s{ends}, keys [{}]",
-                keys.join(" ")
-            )
+            writeln!(out, "lease {id}: {ttl_s} s{ends}, keys [{}]", keys.join(" "))
         }),
         "members" => world
             .state

@@ -34,10 +34,7 @@ impl Caller {
             "nobody" => Requester::Anonymous,
             "member" => Requester::Member,
             "guest" => Requester::Guest,
-            name => Requester::User {
-                name: name.into(),
-                revision: 0,
-            },
+            name => Requester::User { name: name.into(), revision: 0 },
         };
         Ok(Self(requester, words.number().ok().map(|at| at as u64)))
     }
@@ -63,23 +60,11 @@ pub(crate) fn user(words: &mut Words<'_>) -> Read<Operation> {
     let (what, name) = (words.next()?, words.next()?.trim_matches('"').to_owned());
     let mut second = || words.next().map(str::to_owned);
     Ok(Operation::Auth(match what {
-        "add" => Change::AddUser {
-            name,
-            password: second().ok(),
-        },
+        "add" => Change::AddUser { name, password: second().ok() },
         "delete" => Change::DeleteUser { name },
-        "password" => Change::SetPassword {
-            name,
-            password: second()?,
-        },
-        "grant" => Change::GrantRole {
-            user: name,
-            role: second()?,
-        },
-        "revoke" => Change::RevokeRole {
-            user: name,
-            role: second()?,
-        },
+        "password" => Change::SetPassword { name, password: second()? },
+        "grant" => Change::GrantRole { user: name, role: second()? },
+        "revoke" => Change::RevokeRole { user: name, role: second()? },
         _ => return wrong(format!("what is {what:?}?")),
     }))
 }
@@ -93,17 +78,11 @@ pub(crate) fn role(words: &mut Words<'_>) -> Read<Operation> {
             let access = words.next()?;
             Change::GrantPermission {
                 role: name,
-                access: Access {
-                    read: access != "write",
-                    write: access != "read",
-                },
+                access: Access { read: access != "write", write: access != "read" },
                 range: key_range(words.next()?)?,
             }
         }
-        "revoke" => Change::RevokePermission {
-            role: name,
-            range: key_range(words.next()?)?,
-        },
+        "revoke" => Change::RevokePermission { role: name, range: key_range(words.next()?)? },
         _ => return wrong(format!("what is {what:?}?")),
     }))
 }
@@ -117,10 +96,7 @@ pub(crate) fn tree(words: &mut Words<'_>) -> Read<Operation> {
         let parts = list.split(',').filter(|part| !part.is_empty());
         parts.map(str::to_owned).collect::<Vec<_>>()
     };
-    let granted = Patterns {
-        read: list("read"),
-        write: list("write"),
-    };
+    let granted = Patterns { read: list("read"), write: list("write") };
     Ok(Operation::Auth(Change::Tree(match what {
         "enable" => Write::Enable,
         "disable" => Write::Disable,
@@ -132,17 +108,11 @@ pub(crate) fn tree(words: &mut Words<'_>) -> Read<Operation> {
             revoke: list("revoke"),
         },
         "delete_user" => Write::DeleteUser { name },
-        "create_role" => Write::CreateRole {
-            name,
-            permissions: granted,
-        },
+        "create_role" => Write::CreateRole { name, permissions: granted },
         "update_role" => Write::UpdateRole {
             name,
             grant: granted,
-            revoke: Patterns {
-                read: list("no_read"),
-                write: list("no_write"),
-            },
+            revoke: Patterns { read: list("no_read"), write: list("no_write") },
         },
         "delete_role" => Write::DeleteRole { name },
         _ => return wrong(format!("what is {what:?}?")),
@@ -165,11 +135,7 @@ pub(crate) fn show(auth: &Auth) -> String {
     for (name, user) in auth.users() {
         let password = user.password.as_deref().unwrap_or("without");
         let present: Vec<_> = auth.present_roles(user).collect();
-        let _ = writeln!(
-            out,
-            "user {name}: {password}, {:?} of {:?}",
-            present, user.roles
-        );
+        let _ = writeln!(out, "user {name}: {password}, {:?} of {:?}", present, user.roles);
     }
     out
 }

@@ -26,22 +26,16 @@ impl Generator<'_> {
             0..40 => Operation::Put(self.put()),
             40..50 => Operation::DeleteRange(self.delete()),
             50..72 => Operation::Txn(Box::new(self.txn(2))),
-            72..76 => Operation::Compact {
-                revision: self.revision(),
-            },
+            72..76 => Operation::Compact { revision: self.revision() },
             76..82 => Operation::LeaseGrant {
                 id: self.rng.pick(&LEASES),
                 ttl_s: self.rng.below(100) as i64,
             },
-            82..85 => Operation::LeaseRevoke {
-                id: self.rng.pick(&LEASES),
-            },
-            85 if self.revision % 2 == 0 => Operation::LeaseRenewBatch {
-                ids: vec![self.rng.pick(&LEASES), LEASES[0]],
-            },
-            85 => Operation::LeaseRenew {
-                id: self.rng.pick(&LEASES),
-            },
+            82..85 => Operation::LeaseRevoke { id: self.rng.pick(&LEASES) },
+            85 if self.revision % 2 == 0 => {
+                Operation::LeaseRenewBatch { ids: vec![self.rng.pick(&LEASES), LEASES[0]] }
+            }
+            85 => Operation::LeaseRenew { id: self.rng.pick(&LEASES) },
             86 => {
                 let ends = ClusterTime(self.rng.below(1 << 40));
                 let leases = vec![(self.rng.pick(&LEASES), ends)];
@@ -83,21 +77,13 @@ impl Generator<'_> {
     }
 
     fn lease(&mut self) -> i64 {
-        if self.rng.one_in(3) {
-            self.rng.pick(&LEASES)
-        } else {
-            0
-        }
+        if self.rng.one_in(3) { self.rng.pick(&LEASES) } else { 0 }
     }
 
     pub(crate) fn put(&mut self) -> Put {
         let ignore_value = self.rng.one_in(6);
         let ignore_lease = self.rng.one_in(6);
-        let value = if ignore_value {
-            Bytes::new()
-        } else {
-            self.value()
-        };
+        let value = if ignore_value { Bytes::new() } else { self.value() };
         Put {
             key: self.key(),
             value: Blob::new(value),
@@ -109,10 +95,7 @@ impl Generator<'_> {
     }
 
     fn delete(&mut self) -> DeleteRange {
-        DeleteRange {
-            range: self.key_range(),
-            prev_kv: self.rng.one_in(2),
-        }
+        DeleteRange { range: self.key_range(), prev_kv: self.rng.one_in(2) }
     }
 
     pub(crate) fn range(&mut self) -> Range {
@@ -126,11 +109,7 @@ impl Generator<'_> {
         Range {
             range: self.key_range(),
             limit: self.rng.below(5) as i64 - 1,
-            revision: if self.rng.one_in(2) {
-                0
-            } else {
-                self.revision()
-            },
+            revision: if self.rng.one_in(2) { 0 } else { self.revision() },
             sort: Sort {
                 target: self.rng.pick(&[Key, Key, Version, Create, Mod, Value]),
                 descending: self.rng.one_in(2),

@@ -41,9 +41,7 @@ pub(crate) fn key_value(kv: &KeyValue) -> String {
 }
 
 pub(crate) fn change(store: &Store, change: &Change, values: &dyn Values) -> String {
-    let Change {
-        revision, sub, key, ..
-    } = change;
+    let Change { revision, sub, key, .. } = change;
     let at = format!("{revision}.{sub}");
     if change.kind == KeyKind::Dir {
         return format!("{at} directory {}", bytes(key));
@@ -54,11 +52,7 @@ pub(crate) fn change(store: &Store, change: &Change, values: &dyn Values) -> Str
     };
     let v2_event = v2_event(version.v2_event);
     if version.count == 0 {
-        return format!(
-            "{at} deleted {}, created {}{v2_event}",
-            bytes(key),
-            version.create
-        );
+        return format!("{at} deleted {}, created {}{v2_event}", bytes(key), version.create);
     }
     let kv = Store::key_value(key, version, values).expect("a value in the log");
     format!("{at} {}{v2_event}", key_value(&kv))
@@ -88,11 +82,7 @@ pub(crate) fn range(out: &mut String, indent: &str, revision: Revision, reply: &
         let _ = writeln!(out, "{indent}{}", key_value(kv));
     }
     let more = if reply.more { ", more" } else { "" };
-    let _ = writeln!(
-        out,
-        "{indent}get: revision {revision}, count {}{more}",
-        reply.count
-    );
+    let _ = writeln!(out, "{indent}get: revision {revision}, count {}{more}", reply.count);
 }
 
 fn print(out: &mut String, indent: &str, revision: Revision, reply: &Reply) {
@@ -102,21 +92,15 @@ fn print(out: &mut String, indent: &str, revision: Revision, reply: &Reply) {
     match reply {
         Reply::Put { prev } => {
             line(&format!("put: revision {revision}"));
-            prev.iter()
-                .for_each(|kv| line(&format!("  before: {}", key_value(kv))));
+            prev.iter().for_each(|kv| line(&format!("  before: {}", key_value(kv))));
         }
         Reply::Deleted { count, prev } => {
             line(&format!("del: revision {revision}, deleted {count}"));
-            prev.iter()
-                .for_each(|kv| line(&format!("  before: {}", key_value(kv))));
+            prev.iter().for_each(|kv| line(&format!("  before: {}", key_value(kv))));
         }
         Reply::Range(reply) => range(out, indent, revision, reply),
         Reply::Txn(reply) => {
-            let succeeded = if reply.succeeded {
-                "succeeded"
-            } else {
-                "failed"
-            };
+            let succeeded = if reply.succeeded { "succeeded" } else { "failed" };
             line(&format!("txn: revision {revision}, {succeeded}"));
             let indent = format!("{indent}  ");
             for (revision, reply) in &reply.responses {
@@ -125,9 +109,7 @@ fn print(out: &mut String, indent: &str, revision: Revision, reply: &Reply) {
         }
         Reply::Compacted => line(&format!("compact: revision {revision}")),
         Reply::LeaseGranted { id, ttl_s } => {
-            line(&format!(
-                "grant: revision {revision}, lease {id}, {ttl_s} s"
-            ));
+            line(&format!("grant: revision {revision}, lease {id}, {ttl_s} s"));
         }
         Reply::LeaseRenewed { ttl_s } => line(&format!("renew: revision {revision}, {ttl_s} s")),
         Reply::LeasesRenewed(ttls) => line(&format!("renew: revision {revision}, {ttls:?}")),
@@ -141,10 +123,5 @@ fn print(out: &mut String, indent: &str, revision: Revision, reply: &Reply) {
 
 fn event(event: &tree::Event) -> String {
     let node = &event.node;
-    format!(
-        "{:?} {}, created {}",
-        event.action,
-        bytes(&node.path),
-        node.created
-    )
+    format!("{:?} {}, created {}", event.action, bytes(&node.path), node.created)
 }

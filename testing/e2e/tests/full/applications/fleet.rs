@@ -51,16 +51,9 @@ fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
     let mut engines = [(); ENGINES].map(|()| fleet.start(&["engine"]));
     fleet.settle(&units);
     let all_ran = since.elapsed();
-    let has_assigned = |engine: &Process| {
-        engine
-            .log()
-            .lines()
-            .any(|line| line.starts_with("changed "))
-    };
-    ensure!(
-        engines.iter().any(has_assigned),
-        "no engine assigned anything"
-    );
+    let has_assigned =
+        |engine: &Process| engine.log().lines().any(|line| line.starts_with("changed "));
+    ensure!(engines.iter().any(has_assigned), "no engine assigned anything");
     let until = Instant::now() + fault_time();
     let mut luck = rng.fork();
     let (kills, members) = std::thread::scope(|scope| {
@@ -108,9 +101,8 @@ fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
         (kills, members.join().expect("the members restart"))
     });
     fleet.settle(&units);
-    let requested = units
-        .iter()
-        .flat_map(|unit| (1..=count(unit)).map(move |n| format!("{unit}.{n}")));
+    let requested =
+        units.iter().flat_map(|unit| (1..=count(unit)).map(move |n| format!("{unit}.{n}")));
     let requested: BTreeSet<_> = requested.collect();
     // A killed agent counts as running until its lease expires.
     let runs = try_wait_for("fleet that runs as often as asked", SETTLE_TIMEOUT, || {

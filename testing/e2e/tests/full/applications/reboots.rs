@@ -31,11 +31,7 @@ const REBOOT: &str =
 fn at_most_three_machines_reboot_at_once_while_processes_are_killed() -> Result<()> {
     let (seed, dir, mut cluster) = (seed(), scratch(), Cluster::start());
     let client = cluster.client("quoratectl");
-    output(
-        client
-            .command()
-            .args(["reboot-lock", "set-max", &MAX_DOWN.to_string()]),
-    )?;
+    output(client.command().args(["reboot-lock", "set-max", &MAX_DOWN.to_string()]))?;
     let downs = dir.path().join("downs");
     let watch = Process::spawn(client.command().args(["watch", KEY, "--rev=1"]));
     let until = Instant::now() + fault_time();
@@ -59,10 +55,7 @@ fn at_most_three_machines_reboot_at_once_while_processes_are_killed() -> Result<
     });
     let reboots = reboots?;
     let peak = max_down(&fs::read_to_string(&downs)?);
-    ensure!(
-        peak <= MAX_DOWN,
-        "{peak} machines were down at once: {downs:?}"
-    );
+    ensure!(peak <= MAX_DOWN, "{peak} machines were down at once: {downs:?}");
     let seen = check_documents(&watch.log())?;
     ensure!(seen > reboots, "{seen} documents for {reboots} reboots");
     let status = output(client.command().args(["reboot-lock", "status"]))?;
@@ -134,10 +127,7 @@ impl Machine<'_> {
         let mut command = self.client.command();
         command.args(["reboot-lock", "--machine", &self.name]);
         command.args(args);
-        let mut child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()?;
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         if self.rng.u8(..4) == 0 {
             std::thread::sleep(Duration::from_millis(self.rng.u64(..500)));
             child.kill()?;

@@ -54,9 +54,7 @@ impl S3 {
 fn serve(mut stream: &TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
     let (mut reader, mut head) = (BufReader::new(stream), String::new());
     while reader.read_line(&mut head)? > 2 {}
-    let length = head
-        .lines()
-        .find_map(|line| line.strip_prefix("content-length: "));
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().expect("a length"))];
     reader.read_exact(&mut body)?;
     let lock = || bucket.lock().expect("no panic");

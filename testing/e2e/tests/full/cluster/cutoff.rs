@@ -57,9 +57,7 @@ async fn check(cluster: &mut Cluster, member: Member) -> Result<()> {
     let port = cluster.port(member);
     grpc::kv(port)?.put(grpc::put(KEY, "x")).await?;
     let grant = LeaseGrantRequest { ttl: 600, id: 0 };
-    let lease = LeaseClient::new(grpc::channel(port)?)
-        .lease_grant(grant)
-        .await?;
+    let lease = LeaseClient::new(grpc::channel(port)?).lease_grant(grant).await?;
     let (with_leader, mut leaderless) = (watch(port, true).await?, watch(port, false).await?);
     cluster.isolate(member)?;
     await_no_leader(port).await?;
@@ -103,10 +101,7 @@ async fn check(cluster: &mut Cluster, member: Member) -> Result<()> {
     let event = timeout(limit, leaderless.message()).await;
     let event = event.context("a watch without hasleader is silent after healing")??;
     ensure!(event.is_some(), "a watch without hasleader ended");
-    ensure!(
-        wrong == 0,
-        "{wrong} of {count} requests were not refused as they should"
-    );
+    ensure!(wrong == 0, "{wrong} of {count} requests were not refused as they should");
     Ok(())
 }
 
@@ -123,10 +118,7 @@ async fn await_no_leader(port: u16) -> Result<()> {
             return Ok(());
         }
         let waits = since.elapsed() < Duration::from_secs(20);
-        ensure!(
-            waits,
-            "a member that is cut off still has a leader: {status:?}"
-        );
+        ensure!(waits, "a member that is cut off still has a leader: {status:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -135,10 +127,7 @@ async fn await_no_leader(port: u16) -> Result<()> {
 fn requests(lease: i64) -> Vec<Request> {
     let (put, range) = (grpc::put(KEY, "x"), grpc::range(KEY));
     let txn = grpc::txn([Op::RequestPut(put.clone())]);
-    let local = RangeRequest {
-        serializable: true,
-        ..range.clone()
-    };
+    let local = RangeRequest { serializable: true, ..range.clone() };
     // `LeaseKeepAliveRequest` has the same encoding.
     let revoke = LeaseRevokeRequest { id: lease }.encode_to_vec();
     let grant = LeaseGrantRequest { ttl: 60, id: 0 };
@@ -160,10 +149,7 @@ fn requests(lease: i64) -> Vec<Request> {
 }
 
 fn create() -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: KEY.into(),
-        ..WatchCreateRequest::default()
-    }
+    WatchCreateRequest { key: KEY.into(), ..WatchCreateRequest::default() }
 }
 
 async fn watch(port: u16, needs_leader: bool) -> Result<Streaming<WatchResponse>> {
@@ -189,10 +175,7 @@ async fn ends_without_leader(
     };
     let end = timeout(limit, end).await;
     let text = end.context("a watch with hasleader continues without a leader")??;
-    ensure!(
-        text == "etcdserver: no leader",
-        "a watch ended with {text:?}"
-    );
+    ensure!(text == "etcdserver: no leader", "a watch ended with {text:?}");
     Ok(format!("a watch with hasleader: {text}"))
 }
 
@@ -202,11 +185,8 @@ async fn refused(
     (method, message, needs_leader): Request,
     limit: Duration,
 ) -> Result<String> {
-    let (metadata, limit): (&[(&str, &[u8])], _) = if needs_leader {
-        (&[("hasleader", b"true")], SLACK)
-    } else {
-        (&[], limit)
-    };
+    let (metadata, limit): (&[(&str, &[u8])], _) =
+        if needs_leader { (&[("hasleader", b"true")], SLACK) } else { (&[], limit) };
     let name = format!("{method} {metadata:?}");
     let since = Instant::now();
     let path = format!("/etcdserverpb.{method}");
@@ -237,10 +217,7 @@ fn refused_v2(port: u16, method: &str, path: &str, form: &str, limit: Duration) 
 }
 
 async fn serves_local_reads(port: u16) -> Result<()> {
-    let range = RangeRequest {
-        serializable: true,
-        ..grpc::range(KEY)
-    };
+    let range = RangeRequest { serializable: true, ..grpc::range(KEY) };
     let local = timeout(SLACK, grpc::kv(port)?.range(range)).await;
     local.context("a local range waits")??;
     let since = Instant::now();

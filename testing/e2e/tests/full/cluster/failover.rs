@@ -33,10 +33,7 @@ fn writes_resume_after_the_leader_is_killed_or_stopped() -> Result<()> {
     with_cluster(Setup::new(3), async |cluster, _| {
         for (end, times) in [(End::Kill, 20), (End::Terminate, 5)] {
             let gaps = measure(cluster, end, times).await?;
-            println!(
-                "{end:?}: no writes for {:.0?} (median of {gaps:.0?})",
-                gaps[gaps.len() / 2]
-            );
+            println!("{end:?}: no writes for {:.0?} (median of {gaps:.0?})", gaps[gaps.len() / 2]);
         }
         Ok(())
     })
@@ -92,10 +89,7 @@ async fn once(cluster: &mut Cluster, leader: Member, end: End) -> Result<Duratio
             break;
         }
         let waits = since.elapsed() < LIMIT;
-        ensure!(
-            waits,
-            "no write was accepted for {LIMIT:?} after the leader stopped"
-        );
+        ensure!(waits, "no write was accepted for {LIMIT:?} after the leader stopped");
     }
     accepted.sort();
     let gaps = accepted.windows(2).map(|pair| pair[1] - pair[0]);

@@ -59,12 +59,7 @@ async fn run(absence: Absence, rng: &mut Rng) -> Result<()> {
     let first = format!("m0={}", cluster.peer_url(0));
     cluster.start_first(0, &first, "new");
     cluster.wait_ready();
-    let load = Load {
-        v3_clients: 4,
-        calm: Duration::ZERO,
-        roams: true,
-        ..Load::default()
-    };
+    let load = Load { v3_clients: 4, calm: Duration::ZERO, roams: true, ..Load::default() };
     let busy = Busy::start(&cluster, Instant::now(), load, rng).await?;
     // Many small values, then large ones that exceed one message in total.
     let port = [cluster.port(0)];
@@ -183,10 +178,7 @@ impl Operator {
         let (id, url) = (self.id(member).await?, self.cluster.peer_url(slot));
         let is_moved = |listed: &[Listed]| listed.iter().any(|at| at.peer_ur_ls[0] == url);
         let update = async |port| {
-            let request = MemberUpdateRequest {
-                id,
-                peer_ur_ls: vec![url.clone()],
-            };
+            let request = MemberUpdateRequest { id, peer_ur_ls: vec![url.clone()] };
             client(port)?.member_update(request).await?;
             Ok(())
         };

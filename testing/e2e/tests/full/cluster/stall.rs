@@ -16,10 +16,7 @@ const SETTLED: u32 = 11;
 
 #[test]
 fn another_member_leads_while_the_disk_of_the_leader_hangs() -> Result<()> {
-    let setup = Setup {
-        can_stall: true,
-        ..Setup::new(3)
-    };
+    let setup = Setup { can_stall: true, ..Setup::new(3) };
     with_cluster(setup, async |cluster, _| check(cluster).await)
 }
 

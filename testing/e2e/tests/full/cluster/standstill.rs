@@ -41,10 +41,7 @@ async fn check(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_ready();
     let grown = peak.saturating_sub(before);
     let is_little = grown < MAX_GROWTH_KIB;
-    ensure!(
-        is_little,
-        "the leader's memory grew by {grown} KiB for a paused member"
-    );
+    ensure!(is_little, "the leader's memory grew by {grown} KiB for a paused member");
     let written = (WRITES * VALUE_BYTES) >> 20;
     println!(
         "{written} MiB written in {took:.0?} while a member is paused, for {} MiB of memory",

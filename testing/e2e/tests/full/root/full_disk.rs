@@ -50,10 +50,7 @@ fn on_disk(
     let disk = Mount::tmpfs(&member.data_dir(), mib)?;
     member.start(FLAGS);
     member.wait_ready();
-    let full = Full {
-        port: member.client.number,
-        ledger: Ledger::default(),
-    };
+    let full = Full { port: member.client.number, ledger: Ledger::default() };
     grpc::runtime()?.block_on(test(&mut member, &disk, full))
 }
 
@@ -69,9 +66,7 @@ fn a_small_disk_accepts_values() -> Result<()> {
 
 #[test]
 fn a_compaction_frees_sparse_segments_on_a_full_disk() -> Result<()> {
-    on_disk(SIZE_MIB, async |member, _, full| {
-        reclaims(member, full).await
-    })
+    on_disk(SIZE_MIB, async |member, _, full| reclaims(member, full).await)
 }
 
 #[test]
@@ -93,10 +88,7 @@ fn a_new_data_directory_is_refused_on_a_tiny_disk() -> Result<()> {
     let [member] = Member::group();
     let _disk = Mount::tmpfs(&member.path(""), 16)?;
     let log = run(&mut member.command(&[])).failure();
-    ensure!(
-        log.contains("not enough disk space for a new data directory in"),
-        "{log}"
-    );
+    ensure!(log.contains("not enough disk space for a new data directory in"), "{log}");
     Ok(())
 }
 
@@ -165,10 +157,7 @@ async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
     let mut client = grpc::kv(full.port)?;
     for number in 0.. {
         let is_live = number % 3 == 0;
-        let key = format!(
-            "/full/{}/{number:05}",
-            if is_live { "live" } else { "dead" }
-        );
+        let key = format!("/full/{}/{number:05}", if is_live { "live" } else { "dead" });
         match put(&mut client, &key).await {
             Ok(_) => full.note(key, is_live.then_some(true)),
             Err(status) if is_no_space(&status) => break,
@@ -176,10 +165,8 @@ async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
         }
     }
     full.check_all().await.context("on the full disk")?;
-    let dead = DeleteRangeRequest {
-        range_end: "/full/dead0".into(),
-        ..grpc::delete("/full/dead/")
-    };
+    let dead =
+        DeleteRangeRequest { range_end: "/full/dead0".into(), ..grpc::delete("/full/dead/") };
     let deleted = client.delete_range(dead).await?.into_inner();
     let revision = deleted.header.context("a header")?.revision;
     client.compact(grpc::compaction(revision)).await?;
@@ -203,10 +190,8 @@ async fn follower(members: &mut [Member]) -> Result<()> {
         members[2].wait_ready();
     }
     let ledger = Ledger::default();
-    let [first, second, full] = [0, 1, 2].map(|at| Full {
-        port: members[at].client.number,
-        ledger: ledger.clone(),
-    });
+    let [first, second, full] =
+        [0, 1, 2].map(|at| Full { port: members[at].client.number, ledger: ledger.clone() });
     let filled = tokio::try_join!(first.fill("a"), second.fill("b"), full.fill("c"));
     filled.context("filling")?;
     full.check_full().await.context("on the full disk")?;
@@ -318,11 +303,7 @@ impl Full {
         };
         for key in self.keys().into_keys() {
             self.note(key.clone(), None);
-            if client
-                .delete_range(grpc::delete(key.clone()))
-                .await
-                .is_err()
-            {
+            if client.delete_range(grpc::delete(key.clone())).await.is_err() {
                 return;
             }
             self.note(key, Some(false));
@@ -331,10 +312,7 @@ impl Full {
 
     async fn delete_all(&self) -> Result<()> {
         let mut client = grpc::kv(self.port)?;
-        let all = DeleteRangeRequest {
-            range_end: "/full0".into(),
-            ..grpc::delete("/full/")
-        };
+        let all = DeleteRangeRequest { range_end: "/full0".into(), ..grpc::delete("/full/") };
         let deleted = client.delete_range(all).await?.into_inner();
         let revision = deleted.header.context("a header")?.revision;
         self.ledger.lock().expect("no panic").clear();

@@ -40,10 +40,7 @@ fn members_use_no_more_resources_after_many_operations() -> Result<()> {
     let mut site = Site::start(&runtime)?;
     let mut traffic = Traffic::new(&runtime, &site.voters(), seed())?;
     site.replace(1)?;
-    let (cycles, plot) = (
-        size(2, 24),
-        workspace::empty_dir("lifetime")?.join("lifetime.svg"),
-    );
+    let (cycles, plot) = (size(2, 24), workspace::empty_dir("lifetime")?.join("lifetime.svg"));
     let cycle_time = soak_time().unwrap_or_default() / cycles;
     let (began, mut samples) = (Instant::now(), Vec::new());
     for cycle in 0..cycles {
@@ -90,10 +87,7 @@ fn measure_at_rest(site: &mut Site) -> Result<Vec<Usage>> {
         let response = voters[seat].call("maintenance/hashkv", json!({"revision": revision}));
         (response["hash"].clone(), int(&response["compact_revision"]))
     };
-    ensure!(
-        (1..VOTERS).all(|seat| hash(seat) == hash(0)),
-        "the members have different keys"
-    );
+    ensure!((1..VOTERS).all(|seat| hash(seat) == hash(0)), "the members have different keys");
     Ok(usage)
 }
 

@@ -40,10 +40,7 @@ fn transactions_with_long_responses_stay_within_the_limit_also_in_a_replay() -> 
     let mut members = start_three(&limits);
     let value = "v".repeat(100 << 10);
     (0..30).for_each(|number| _ = members[0].put(&format!("k{number}"), &value));
-    let range = RangeRequest {
-        range_end: "l".into(),
-        ..grpc::range("k")
-    };
+    let range = RangeRequest { range_end: "l".into(), ..grpc::range("k") };
     let txn = grpc::txn([Op::RequestPut(grpc::put("a", "b")), Op::RequestRange(range)]);
     let results = grpc::runtime()?.block_on(async {
         let (kv, mut calls) = (grpc::kv(members[0].client.number)?, JoinSet::new());
@@ -87,11 +84,7 @@ fn large_reads_and_deletions_stay_within_the_limit() -> Result<()> {
             });
         }
     });
-    let delete = DeleteRangeRequest {
-        range_end: "l".into(),
-        prev_kv: true,
-        ..grpc::delete("k")
-    };
+    let delete = DeleteRangeRequest { range_end: "l".into(), prev_kv: true, ..grpc::delete("k") };
     let refusal = runtime.block_on(kv.clone().delete_range(delete));
     let refusal = refusal.expect_err("the response is too long");
     assert!(refusal.message().contains("fewer keys"), "{refusal}");
@@ -121,10 +114,8 @@ fn replace_keys(member: &Member, count: u64, bytes: u64) -> Result<()> {
     let mut kv = runtime.block_on(async { grpc::kv(port) })?;
     let padding = "k".repeat(bytes as usize);
     for round in 1..2 * (LIMIT_MIB << 20) / (count * bytes) {
-        let delete = DeleteRangeRequest {
-            range_end: format!("{round:05}").into(),
-            ..grpc::delete("0")
-        };
+        let delete =
+            DeleteRangeRequest { range_end: format!("{round:05}").into(), ..grpc::delete("0") };
         let put = |key| Op::RequestPut(grpc::put(format!("{round:05}/{key}{padding}"), "v"));
         let ops = (0..count).map(put).chain([Op::RequestDeleteRange(delete)]);
         runtime.block_on(kv.txn(grpc::txn(ops)))?;
@@ -148,10 +139,7 @@ fn a_small_member_catches_up_with_members_that_have_more_memory() -> Result<()> 
     let [mut small, large, _other] = start_all(members, &[]);
     // It tells the others its limit at a tick, and the shortest lease lasts for many ticks.
     let lease = large.call("lease/grant", json!({"TTL": 1}));
-    large.call(
-        "kv/put",
-        json!({"key": base64("timer"), "lease": lease["ID"]}),
-    );
+    large.call("kv/put", json!({"key": base64("timer"), "lease": lease["ID"]}));
     wait_until("the end of the lease", || small.get("timer").is_none());
     small.stop();
     replace_keys(&large, 100, 2_000)?;

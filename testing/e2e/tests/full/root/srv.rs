@@ -24,25 +24,17 @@ fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
     let (client, peer) = (member.client.number, member.peer.number);
     let socket = UdpSocket::bind(DNS).context(DNS)?;
     let ip = socket.local_addr()?.ip();
-    let records = [
-        ("_etcd-server-q._tcp.srv.test", peer),
-        ("_etcd-client-q._tcp.srv.test", client),
-    ];
+    let records =
+        [("_etcd-server-q._tcp.srv.test", peer), ("_etcd-client-q._tcp.srv.test", client)];
     std::thread::spawn(move || serve_dns(&socket, &records, "one.srv.test"));
     let mut mounts = Vec::new();
     for (path, text) in [
         ("/etc/resolv.conf", format!("nameserver {ip}\n")),
-        (
-            "/etc/hosts",
-            "127.0.0.1 localhost one.srv.test\n".to_owned(),
-        ),
+        ("/etc/hosts", "127.0.0.1 localhost one.srv.test\n".to_owned()),
     ] {
         let ours = member.path(path.trim_start_matches("/etc/"));
         fs::write(&ours, text)?;
-        mounts.push(Mount::new(
-            Path::new(path),
-            &["--bind", &ours.to_string_lossy()],
-        )?);
+        mounts.push(Mount::new(Path::new(path), &["--bind", &ours.to_string_lossy()])?);
     }
     const SRV: [&str; 2] = ["--discovery-srv=srv.test", "--discovery-srv-name=q"];
     member.start(&SRV);

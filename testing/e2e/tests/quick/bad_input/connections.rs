@@ -9,10 +9,8 @@ use super::{Case, END_LIMIT, Target, grpc, http2};
 use quorate_testkit::grpc::framed;
 use quorate_testkit::{Member, Port, http, os, try_wait_for};
 
-pub(super) const CASES: &[Case] = &[
-    ("a thousand silent connections", silent),
-    ("responses that nobody reads", unread),
-];
+pub(super) const CASES: &[Case] =
+    &[("a thousand silent connections", silent), ("responses that nobody reads", unread)];
 
 /// Connections of each kind.
 const EACH: usize = 20;
@@ -117,9 +115,7 @@ fn until(stream: &mut TcpStream, words: &str) -> Result<String> {
 }
 
 fn silent(target: &Target) -> Result<String> {
-    let streams = (0..1_000)
-        .map(|_| http::connect(target.client))
-        .collect::<Result<Vec<_>>>()?;
+    let streams = (0..1_000).map(|_| http::connect(target.client)).collect::<Result<Vec<_>>>()?;
     super::write(target)?;
     Ok(format!("{} open, and a write beside them", streams.len()))
 }
@@ -150,9 +146,7 @@ fn unread(target: &Target) -> Result<String> {
         Ok(Some(os::anonymous_kib(target.pid)? >> 10).filter(|mib| *mib < 450))
     })?;
     http::request(target.client, "DELETE /v2/keys/large HTTP/1.1", b"")?;
-    Ok(format!(
-        "{CONNECTIONS} answers of 42 MB asked for, {mib} MiB held"
-    ))
+    Ok(format!("{CONNECTIONS} answers of 42 MB asked for, {mib} MiB held"))
 }
 
 /// With few file descriptors, idle connections to all ports lock out nobody, and leave the member

@@ -44,11 +44,7 @@ fn a_directory_of_etcd_is_refused() -> Result<()> {
     let dir = scratch();
     fs::create_dir_all(dir.path().join("member/wal"))?;
     assert_refused(dir.path(), "is an etcd data directory");
-    assert_eq!(
-        fs::read_dir(&dir)?.count(),
-        1,
-        "something was written to it"
-    );
+    assert_eq!(fs::read_dir(&dir)?.count(), 1, "something was written to it");
     Ok(())
 }
 
@@ -83,11 +79,7 @@ fn a_name_that_is_too_long_is_refused() {
 #[test]
 fn a_directory_that_cannot_be_created_is_refused() {
     // Not even root can create these.
-    let parent = if cfg!(target_os = "linux") {
-        "/proc"
-    } else {
-        "/dev"
-    };
+    let parent = if cfg!(target_os = "linux") { "/proc" } else { "/dev" };
     let data = Path::new(parent).join("quorate/data");
     assert_refused(&data, "cannot create the data directory");
 }

@@ -59,10 +59,7 @@ fn malformed(target: &Target) -> Result<String> {
         b"\"\x01\"",
         b"01x",
     ];
-    let cases: Vec<_> = texts
-        .iter()
-        .map(|text| (RANGE, text.to_vec(), 400, 3, ""))
-        .collect();
+    let cases: Vec<_> = texts.iter().map(|text| (RANGE, text.to_vec(), 400, 3, "")).collect();
     refused(target, &cases)
 }
 
@@ -97,10 +94,7 @@ fn meaningless(target: &Target) -> Result<String> {
     ];
     let summary = refused(target, &cases)?;
     let response = http::get(target.client, RANGE)?;
-    ensure!(
-        response.status == 501 && response.body.contains(r#""code":12"#),
-        "{response:?}"
-    );
+    ensure!(response.status == 501 && response.body.contains(r#""code":12"#), "{response:?}");
     Ok(summary)
 }
 

@@ -33,9 +33,7 @@ pub(super) fn bytes_field(number: u32, value: &[u8]) -> Vec<u8> {
 
 /// Encodes a message whose fields are all byte strings.
 pub(super) fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
-    let fields = fields
-        .iter()
-        .map(|(number, value)| bytes_field(*number, value));
+    let fields = fields.iter().map(|(number, value)| bytes_field(*number, value));
     fields.collect::<Vec<_>>().concat()
 }
 
@@ -61,10 +59,7 @@ fn matches((code, text): &(i32, String), expected: i32, wording: &str) -> Result
         Some(start) => text.starts_with(start),
         None => text == wording,
     };
-    ensure!(
-        *code == expected && is_text,
-        "{code} {text:?} instead of {expected} {wording:?}"
-    );
+    ensure!(*code == expected && is_text, "{code} {text:?} instead of {expected} {wording:?}");
     Ok(())
 }
 
@@ -86,9 +81,7 @@ fn txn(success: &[Vec<u8>]) -> Vec<u8> {
 fn refused(target: &Target) -> Result<String> {
     let key = |more: &[u8]| [bytes_field(1, b"k"), more.to_vec()].concat();
     let put = |name: &[u8]| bytes_field(2, &bytes_field(1, name));
-    let many: Vec<_> = (0..129)
-        .map(|n: u32| put(n.to_string().as_bytes()))
-        .collect();
+    let many: Vec<_> = (0..129).map(|n: u32| put(n.to_string().as_bytes())).collect();
     #[rustfmt::skip]
     let cases = [
         ("KV/Range", vec![], 3, NO_KEY),
@@ -163,11 +156,7 @@ fn frames(target: &Target) -> Result<String> {
         matches(&found, *code, text).with_context(|| excerpt(body))?;
         // Only the refusal is checked, not its text.
         let (other, text) = target.call("Lease/LeaseRevoke", body)?;
-        ensure!(
-            other != 0,
-            "LeaseRevoke {} succeeded: {text}",
-            excerpt(body)
-        );
+        ensure!(other != 0, "LeaseRevoke {} succeeded: {text}", excerpt(body));
     }
     Ok(format!("{} answered as they should be", cases.len() * 2))
 }
@@ -235,13 +224,10 @@ fn unknown_numbers(target: &Target) -> Result<String> {
 fn nested(target: &Target) -> Result<String> {
     let put = bytes_field(2, &bytes_field(1, b"deep"));
     let deep = |levels: usize| {
-        (0..levels).fold(txn(std::slice::from_ref(&put)), |inner, _| {
-            txn(&[bytes_field(4, &inner)])
-        })
+        (0..levels).fold(txn(std::slice::from_ref(&put)), |inner, _| txn(&[bytes_field(4, &inner)]))
     };
-    let wide: Vec<_> = (0..60)
-        .map(|_| bytes_field(4, &txn(&vec![bytes_field(4, b""); 60])))
-        .collect();
+    let wide: Vec<_> =
+        (0..60).map(|_| bytes_field(4, &txn(&vec![bytes_field(4, b""); 60]))).collect();
     let cases = [
         ("KV/Txn", deep(1_000), 3, TOO_MANY_OPS),
         ("KV/Txn", deep(50_000), 3, TOO_MANY_OPS),
@@ -265,10 +251,7 @@ const METHODS: [(&str, &str); 5] = [
 fn noise(target: &Target) -> Result<String> {
     let (mut refused, mut sent) = (0, 0);
     for (service, methods) in METHODS {
-        for (method, round) in methods
-            .split(' ')
-            .flat_map(|name| (0..12).map(move |n| (name, n)))
-        {
+        for (method, round) in methods.split(' ').flat_map(|name| (0..12).map(move |n| (name, n))) {
             let bytes = random(sent, [0, 1, 7, 100, 5_000][round % 5]);
             let body = if round < 10 { framed(&bytes) } else { bytes };
             let (code, _) = target.call(&format!("{service}/{method}"), &body)?;
@@ -323,10 +306,7 @@ async fn watch(port: u16, messages: Vec<Vec<u8>>) -> Result<usize> {
     let mut body = response.await?.into_body();
     let mut received = Vec::new();
     let expected = field(2, 4_711);
-    while !received
-        .windows(expected.len())
-        .any(|found| found == expected)
-    {
+    while !received.windows(expected.len()).any(|found| found == expected) {
         let data = tokio::time::timeout(super::END_LIMIT, body.data()).await?;
         let data = data.context("the stream ended before the last watch was answered")??;
         body.flow_control().release_capacity(data.len())?;

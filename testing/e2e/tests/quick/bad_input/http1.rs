@@ -57,11 +57,7 @@ fn is(response: Result<http::HttpResponse>, status: u16, text: &str) -> Result<(
     let response = response?;
     let is_right = response.status == status && response.body.contains(text);
     let start: String = response.body.chars().take(300).collect();
-    ensure!(
-        is_right,
-        "{} {start} instead of {status} {text}",
-        response.status
-    );
+    ensure!(is_right, "{} {start} instead of {status} {text}", response.status);
     Ok(())
 }
 
@@ -102,10 +98,7 @@ fn oversized(target: &Target) -> Result<String> {
         let response = http::form(target.client, "PUT", &path, "value=1");
         let response = response.with_context(|| format!("a path of {} bytes", path.len()))?;
         let is_long = response.status == status || (status == 414 && response.status == 431);
-        ensure!(
-            is_long && response.body.contains(text),
-            "{status} {response:?}"
-        );
+        ensure!(is_long && response.body.contains(text), "{status} {response:?}");
     }
     http::form(target.client, "DELETE", "/v2/keys/e?recursive=true", "")?;
     http::form(target.client, "DELETE", "/v2/keys/a", "")?;
@@ -183,11 +176,7 @@ fn heads(target: &Target) -> Result<String> {
         };
         let bytes = exchange(target.client, head.as_bytes())?;
         let excerpt: String = head.chars().take(40).collect();
-        let status = if bytes.is_empty() {
-            0
-        } else {
-            http::parse(&bytes)?.status
-        };
+        let status = if bytes.is_empty() { 0 } else { http::parse(&bytes)?.status };
         let is_right = statuses.contains(&status);
         ensure!(is_right, "{excerpt:?}: {status}, not {statuses:?}");
     }

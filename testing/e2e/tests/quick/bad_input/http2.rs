@@ -19,10 +19,7 @@ pub(super) const CASES: &[Case] = &[
     ("headers that grow when decoded", header_bomb),
     ("windows that overflow", windows),
     ("frames out of order", disorder),
-    (
-        "requests that hold memory and do not end",
-        unfinished_requests,
-    ),
+    ("requests that hold memory and do not end", unfinished_requests),
     ("streams by the ten thousand", many_streams),
 ];
 
@@ -217,12 +214,7 @@ fn disorder(target: &Target) -> Result<String> {
         frame(RST_STREAM, 0, 9, &[0; 4]),
         frame(DATA, 0, 1, &vec![0; 70_000]),
         [frame(HEADERS, 0, 1, &headers), frame(PING, 0, 0, &[0; 8])].concat(),
-        frame(
-            HEADERS,
-            END_HEADERS | END_STREAM,
-            1,
-            &literal("Upper", "case"),
-        ),
+        frame(HEADERS, END_HEADERS | END_STREAM, 1, &literal("Upper", "case")),
         frame(HEADERS, END_HEADERS | END_STREAM, 1, &literal(":path", "/")),
         frame(0xfe, 0xff, 77, b"unknown"),
     ];

@@ -13,14 +13,9 @@ fn events(member: &Member, last: &str) -> Vec<Value> {
     wait_for(last, || {
         let log = member.log();
         assert!(!log.contains("secret") && log.lines().all(|line| line.len() < 4_000));
-        let lines = log
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let events: Vec<_> = lines.filter(|line| line["outcome"].is_string()).collect();
-        events
-            .iter()
-            .any(|event| event["call"] == last)
-            .then_some(events)
+        events.iter().any(|event| event["call"] == last).then_some(events)
     })
 }
 
@@ -39,12 +34,8 @@ fn each_security_event_has_one_line_with_user_address_and_outcome() {
     let wrong = json!({"name": "root", "password": "wrong secret"});
     member.try_call("auth/authenticate", wrong).unwrap_err();
     member.ctl(&["--user=ann:wrong", "get", "a"]).failure();
-    member
-        .ctl(&["--user=ann:secret", "role", "add", "r"])
-        .failure();
-    member
-        .ctl(&["--user=root:secret", "role", "add", &"r".repeat(50_000)])
-        .success();
+    member.ctl(&["--user=ann:secret", "role", "add", "r"]).failure();
+    member.ctl(&["--user=root:secret", "role", "add", &"r".repeat(50_000)]).success();
     let v2 = |method, path, (user, password), body| {
         let headers = [("Authorization", &*basic(user, password))];
         member.http(method, path, &headers, body).status
@@ -52,32 +43,17 @@ fn each_security_event_has_one_line_with_user_address_and_outcome() {
     assert_eq!(v2("GET", "/v2/keys/app/a", ("ann", "wrong"), ""), 401);
     assert_eq!(v2("DELETE", "/v2/auth/enable", ("root", "wrong"), ""), 401);
     let bob = r#"{"user":"bob","password":"secret","roles":["root"]}"#;
-    assert_eq!(
-        v2("PUT", "/v2/auth/users/bob", ("root", "secret"), bob),
-        200
-    );
+    assert_eq!(v2("PUT", "/v2/auth/users/bob", ("root", "secret"), bob), 200);
     assert_eq!(v2("DELETE", "/v2/members/1", ("root", "secret"), ""), 404);
-    member
-        .try_call("maintenance/snapshot", json!({}))
-        .unwrap_err();
+    member.try_call("maintenance/snapshot", json!({})).unwrap_err();
 
     let put = json!({"key": base64(format!("/app/{}", "\0".repeat(1_000_000)))}).to_string();
     assert_eq!(member.http("POST", "/ui/v3/kv/put", &[], &put).status, 400);
     log_in(&mut member, "root");
     let token = [("Authorization", member.token.as_deref().unwrap())];
-    assert_eq!(
-        member.http("POST", "/ui/v3/kv/put", &token, &put).status,
-        200
-    );
-    member.http(
-        "POST",
-        "/ui/v3/auth/user/delete",
-        &token,
-        r#"{"name":"bob"}"#,
-    );
-    member
-        .http("POST", "/ui/v3/maintenance/snapshot", &token, "{}")
-        .text();
+    assert_eq!(member.http("POST", "/ui/v3/kv/put", &token, &put).status, 200);
+    member.http("POST", "/ui/v3/auth/user/delete", &token, r#"{"name":"bob"}"#);
+    member.http("POST", "/ui/v3/maintenance/snapshot", &token, "{}").text();
     member.call("auth/disable", json!({}));
     member.http("PUT", "/config/local/log", &[], r#"{"Level":"ERROR"}"#);
 
@@ -86,10 +62,7 @@ fn each_security_event_has_one_line_with_user_address_and_outcome() {
     let expected = r#"name="guest" perm.permType=READWRITE perm.key=/app/ perm.range_end=/app0"#;
     assert_eq!(grant["request"], expected);
     assert_eq!(
-        events[SETUP_EVENTS..]
-            .iter()
-            .map(summary)
-            .collect::<Vec<_>>(),
+        events[SETUP_EVENTS..].iter().map(summary).collect::<Vec<_>>(),
         [
             "gateway AuthEnable anonymous ok",
             "gateway Authenticate root refused",
@@ -118,9 +91,7 @@ fn only_refusals_are_rate_limited() {
     let mut member = member_with_users(&[]);
     member.call("auth/enable", json!({}));
     for _ in 0..1_000 {
-        member
-            .try_call("auth/role/add", json!({"name": "r"}))
-            .unwrap_err();
+        member.try_call("auth/role/add", json!({"name": "r"})).unwrap_err();
     }
     log_in(&mut member, "root");
     for number in 0..50 {
@@ -139,9 +110,7 @@ fn a_wrong_v2_password_is_logged_without_a_leader() {
     member.ctl(&["user", "add", "root:secret"]).success();
     member.ctl(&["auth", "enable"]).success();
     other.kill();
-    wait_until("the loss of the leader", || {
-        member.metric("etcd_server_has_leader") == Some(0.0)
-    });
+    wait_until("the loss of the leader", || member.metric("etcd_server_has_leader") == Some(0.0));
     let headers = [("Authorization", &*basic("root", "wrong"))];
     assert_eq!(member.http("GET", "/v2/keys/", &headers, "").status, 500);
     let last = events(&member, "Authenticate").pop().unwrap();

@@ -22,12 +22,8 @@ fn lines(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap_or_default();
     let has_secret = text.contains("secret") || text.contains(&base64("secret"));
     assert!(!has_secret, "AUDITLOG-1: {text}");
-    let complete = text
-        .split_inclusive('\n')
-        .filter(|line| line.ends_with('\n'));
-    complete
-        .map(|line| serde_json::from_str(line).expect(line))
-        .collect()
+    let complete = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    complete.map(|line| serde_json::from_str(line).expect(line)).collect()
 }
 
 /// Stops a member, and returns the lines of its log.
@@ -211,9 +207,7 @@ fn begin_write(member: &Member, request: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", member.client.number)).expect("it listens");
     let head = format!("Host: localhost\r\nContent-Length: {}", body.len());
     write!(stream, "{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").expect("it reads");
-    wait_until("the proposal", || {
-        member.metric("etcd_server_proposals_pending") == Some(1.0)
-    });
+    wait_until("the proposal", || member.metric("etcd_server_proposals_pending") == Some(1.0));
     stream
 }
 
@@ -299,9 +293,7 @@ fn lines_for_an_unwritable_file_are_counted_and_reported_later() {
     wait_until("the count", || member.metric(LOST) == Some(3.0));
     fs::create_dir(&logs).unwrap();
     member.put("/logged", "secret");
-    wait_until("the line", || {
-        member.metric("quorate_audit_lines_written_total") == Some(1.0)
-    });
+    wait_until("the line", || member.metric("quorate_audit_lines_written_total") == Some(1.0));
     let lines = lines(&path);
     assert_eq!(lines[0]["lost_lines"], 3);
     assert_eq!(summary(&lines[1]), "gateway Put anonymous ok put:/logged");

@@ -15,11 +15,7 @@ fn member_with_public_port() -> (Member, Port) {
 
 fn status(port: &Port, line: &str, headers: &[(&str, &str)]) -> u16 {
     let (method, path) = line.split_once(' ').expect("a method and a path");
-    let body = if path.contains("/v3") {
-        r#"{"key":"YQ=="}"#
-    } else {
-        ""
-    };
+    let body = if path.contains("/v3") { r#"{"key":"YQ=="}"# } else { "" };
     let headers = [headers, &[FORM]].concat();
     let response = request(port.number, method, path, &headers, body.as_bytes());
     response.expect("a response").status
@@ -42,12 +38,7 @@ fn each_listener_checks_hosts_and_no_foreign_page_changes_anything() {
         &[("Referer", "http://page.example/")],
         &[("Sec-Fetch-Site", "same-site")],
     ] {
-        for line in [
-            "POST /v2/keys/b",
-            "POST /v3/kv/put",
-            "POST /v3beta/kv/%70ut",
-            "POST /new",
-        ] {
+        for line in ["POST /v2/keys/b", "POST /v3/kv/put", "POST /v3beta/kv/%70ut", "POST /new"] {
             assert_eq!(status(&public, line, headers), 403, "{line} {headers:?}");
         }
     }
@@ -59,19 +50,10 @@ fn each_listener_checks_hosts_and_no_foreign_page_changes_anything() {
     assert_eq!(member.revision(), revision);
 
     assert_eq!(status(&public, "POST /v3/kv/range", &rebound), 200);
-    assert_eq!(
-        status(&public, "POST /ui/v3/maintenance/snapshot", &rebound),
-        403
-    );
-    let same_origin = [
-        ("Host", "10.0.0.1:2379"),
-        ("Origin", "http://10.0.0.1:2379"),
-    ];
+    assert_eq!(status(&public, "POST /ui/v3/maintenance/snapshot", &rebound), 403);
+    let same_origin = [("Host", "10.0.0.1:2379"), ("Origin", "http://10.0.0.1:2379")];
     assert_eq!(status(&public, "POST /v3/kv/put", &same_origin), 200);
-    assert_eq!(
-        status(&public, "GET /new", &[("User-Agent", "curl/8")]),
-        200
-    );
+    assert_eq!(status(&public, "GET /new", &[("User-Agent", "curl/8")]), 200);
 }
 
 /// CONSOLE-4

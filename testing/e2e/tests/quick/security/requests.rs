@@ -18,9 +18,7 @@ fn connect(member: &Member, input: &[u8]) -> TcpStream {
 /// Starts a gRPC call that announces `announced` bytes, and sends `sent` of them.
 fn begin_grpc(member: &Member, path: &str, announced: u32, sent: usize) -> TcpStream {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        let length = u32::try_from(payload.len())
-            .expect("a short frame")
-            .to_be_bytes();
+        let length = u32::try_from(payload.len()).expect("a short frame").to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
     };
     let mut fields = vec![
@@ -40,12 +38,7 @@ fn begin_grpc(member: &Member, path: &str, announced: u32, sent: usize) -> TcpSt
     }
     let data = [&[0][..], &announced.to_be_bytes(), &vec![0; sent]].concat();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    let input = [
-        preface,
-        frame(4, 0, 0, &[]),
-        frame(1, 4, 1, &block),
-        frame(0, 0, 1, &data),
-    ];
+    let input = [preface, frame(4, 0, 0, &[]), frame(1, 4, 1, &block), frame(0, 0, 1, &data)];
     connect(member, &input.concat())
 }
 
@@ -59,12 +52,7 @@ fn begin_http(member: &Member, line: &str, framing: &str, body: &str) -> TcpStre
 /// Starts a watch of the gateway with an unfinished message of `length` bytes.
 fn begin_json_watch(member: &Member, length: usize) -> TcpStream {
     let chunk = format!("{length:x}\r\n{}\r\n", "[".repeat(length));
-    begin_http(
-        member,
-        "POST /v3/watch",
-        "Transfer-Encoding: chunked",
-        &chunk,
-    )
+    begin_http(member, "POST /v3/watch", "Transfer-Encoding: chunked", &chunk)
 }
 
 #[track_caller]
@@ -107,10 +95,7 @@ fn the_login_is_checked_before_a_long_message_is_read() {
     log_in(&mut member, "ann");
     let mirror = begin_grpc(&member, "/mirrorpb.Mirror/Write", 60_000_000, 0);
     expect_text(mirror, "permission denied");
-    for path in [
-        "/etcdserverpb.Cluster/MemberAdd",
-        "/etcdserverpb.Auth/RoleAdd",
-    ] {
+    for path in ["/etcdserverpb.Cluster/MemberAdd", "/etcdserverpb.Auth/RoleAdd"] {
         expect_text(begin_grpc(&member, path, 2_000_000, 0), "permission denied");
     }
     let ann = basic("ann", "secret");
@@ -170,15 +155,10 @@ fn inspect_calls_limit_their_parameters_and_their_responses() {
         assert_eq!(int(&response["total"][field]), 5, "{call}");
     }
     let first = member.call("inspect/names", json!({"prefix": base64("/")}));
-    let rest = member.call(
-        "inspect/names",
-        json!({"prefix": base64("/"), "from": first["next"]}),
-    );
+    let rest = member.call("inspect/names", json!({"prefix": base64("/"), "from": first["next"]}));
     let letters = |page: &Value| {
         let names = page["names"].as_array().unwrap().iter();
-        names
-            .map(|name| char::from(bytes(name)[1]))
-            .collect::<String>()
+        names.map(|name| char::from(bytes(name)[1])).collect::<String>()
     };
     assert_eq!([letters(&first), letters(&rest)], ["abc", "de"]);
     let undo = json!({"to_revision": 1, "key": base64("/"), "range_end": base64("0")});
@@ -205,28 +185,14 @@ fn long_lists_are_refused() {
     let [member] = cluster(&[]);
     let list = vec!["http://a:1"; 100_000];
     for (method, path, body) in [
-        (
-            "PUT",
-            "/v2/auth/users/u",
-            json!({"user": "u", "password": "p", "roles": list}),
-        ),
-        (
-            "PUT",
-            "/v2/auth/roles/r",
-            json!({"role": "r", "grant": {"kv": {"read": list}}}),
-        ),
+        ("PUT", "/v2/auth/users/u", json!({"user": "u", "password": "p", "roles": list})),
+        ("PUT", "/v2/auth/roles/r", json!({"role": "r", "grant": {"kv": {"read": list}}})),
         ("POST", "/v2/members", json!({"peerURLs": list})),
         ("POST", "/v3/cluster/member/add", json!({"peerURLs": list})),
-        (
-            "POST",
-            "/v3/cluster/member/update",
-            json!({"peerURLs": list}),
-        ),
+        ("POST", "/v3/cluster/member/update", json!({"peerURLs": list})),
     ] {
         let headers = [("Content-Type", "application/json")];
-        let text = member
-            .http(method, path, &headers, &body.to_string())
-            .text();
+        let text = member.http(method, path, &headers, &body.to_string()).text();
         assert!(text.contains("send at most 1000"), "{text}");
     }
 }

@@ -16,9 +16,7 @@ fn try_restore(from: &Member, flags: &str) -> (Member, Output) {
     let [member] = Member::group();
     let mut command = program("quorate");
     command.args(["restore", "--from", &path(from, "backup")]);
-    let output = run(command
-        .args(flags.split_whitespace())
-        .args(member.identity_flags()));
+    let output = run(command.args(flags.split_whitespace()).args(member.identity_flags()));
     (member, output)
 }
 
@@ -53,10 +51,7 @@ fn a_restored_cluster_has_its_tenants_of_that_moment() {
     assert_eq!(Client(&earlier, "a").keys(), keys);
     assert_eq!(Client(&earlier, "b").put("k", "b"), 2);
 
-    let bumped = restore(
-        &member,
-        &format!("--at={time} --bump-revision=1000 --mark-compacted"),
-    );
+    let bumped = restore(&member, &format!("--at={time} --bump-revision=1000 --mark-compacted"));
     let a = Client(&bumped, "a");
     assert_eq!((a.keys(), a.revision()), (keys, revision + 1_000));
     assert!(a.is_compacted(revision + 999));
@@ -75,35 +70,18 @@ fn in_a_gap_of_the_log_each_tenant_is_rolled_back_or_the_restore_fails() {
     a.put("k", "later");
     b.put("k", "later");
     let last = format!(" {} ", member.put("k", "later"));
-    wait_until("a full copy", || {
-        ctl(&member, "backup list")
-            .text
-            .contains(&format!(" {last}"))
-    });
+    wait_until("a full copy", || ctl(&member, "backup list").text.contains(&format!(" {last}")));
     member.kill();
     let backup = member.path("backup");
-    walk(&backup.join("log"))
-        .unwrap()
-        .iter()
-        .for_each(|path| fs::remove_file(path).unwrap());
+    walk(&backup.join("log")).unwrap().iter().for_each(|path| fs::remove_file(path).unwrap());
     let mut copies = walk(&backup.join("full")).unwrap();
     copies.sort();
-    copies
-        .iter()
-        .rev()
-        .skip(1)
-        .for_each(|path| fs::remove_file(path).unwrap());
+    copies.iter().rev().skip(1).for_each(|path| fs::remove_file(path).unwrap());
 
-    let restored = restore(
-        &member,
-        &format!("--at={time} --bump-revision=1000 --mark-compacted"),
-    );
+    let restored = restore(&member, &format!("--at={time} --bump-revision=1000 --mark-compacted"));
     let (a, b) = (Client(&restored, "a"), Client(&restored, "b"));
     assert_eq!((a.keys(), a.revision()), (keys, compacted + 1_000));
-    assert_eq!(
-        (b.get("k"), restored.get("k").as_deref()),
-        (None, Some("default"))
-    );
+    assert_eq!((b.get("k"), restored.get("k").as_deref()), (None, Some("default")));
     let (_, output) = try_restore(&member, &format!("--at={compacted_time}"));
     assert_fails(output, "the history of tenant a");
 }
@@ -123,32 +101,20 @@ fn a_forced_cluster_keeps_its_tenants_and_files_say_that_they_lack_them() {
     let export = |flags: &[&str]| {
         let _ = fs::remove_file(&file);
         let mut command = program("quorate");
-        run(command
-            .args(["util", "export"])
-            .arg(member.data_dir())
-            .arg(&file)
-            .args(flags))
+        run(command.args(["util", "export"]).arg(member.data_dir()).arg(&file).args(flags))
     };
     let output = export(&[]).success();
-    assert!(
-        output.contains("with --tenant: a") && output.contains("revision 1 "),
-        "{output}"
-    );
+    assert!(output.contains("with --tenant: a") && output.contains("revision 1 "), "{output}");
     assert_fails(export(&["--tenant=b"]), "has no tenant b");
     let output = export(&["--tenant=a"]).success();
-    assert!(
-        output.contains("revision 2 ") && !output.contains("warning"),
-        "{output}"
-    );
+    assert!(output.contains("revision 2 ") && !output.contains("warning"), "{output}");
 
     member.start(&[DOMAIN, "--force-new-cluster"]);
     member.wait_ready();
     let a = Client(&member, "a");
     assert_eq!((a.get("k").as_deref(), a.id()), (Some(LONG), id));
     assert_eq!(a.put("k", "forced"), 3);
-    wait_until("a warning", || {
-        member.log().contains("missed a tenant move")
-    });
+    wait_until("a warning", || member.log().contains("missed a tenant move"));
 }
 
 #[test]
@@ -164,12 +130,8 @@ fn commands_read_the_selected_tenant_from_a_backup() {
     ctl(&member, "tenant delete a --force").success();
     wait_for_backup(&member);
 
-    let read = |line: &str| {
-        ctl(
-            &member,
-            &format!("{line} --from-backup {}", path(&member, "backup")),
-        )
-    };
+    let read =
+        |line: &str| ctl(&member, &format!("{line} --from-backup {}", path(&member, "backup")));
     for (line, expected) in [
         ("get k", "of-default"),
         ("--tenant b get k", "of-b"),
@@ -180,16 +142,10 @@ fn commands_read_the_selected_tenant_from_a_backup() {
     ] {
         let output = read(line).success();
         assert!(output.contains(expected), "{line}: {output}");
-        assert!(
-            !line.contains("--tenant a") || !output.contains("of-"),
-            "{line}: {output}"
-        );
+        assert!(!line.contains("--tenant a") || !output.contains("of-"), "{line}: {output}");
     }
     assert_fails(read("--tenant c changes"), "no tenant c");
-    assert_fails(
-        read("--tenant a get k --rev=99"),
-        "does not contain revision 99",
-    );
+    assert_fails(read("--tenant a get k --rev=99"), "does not contain revision 99");
 }
 
 #[test]
@@ -213,13 +169,7 @@ fn lost_and_damaged_chunks_with_only_writes_of_tenants_are_handled() {
         Client(&member, "a").put("k", &value);
         wait_until("its upload", || ctl(&member, &read).text.contains(&value));
     };
-    let last_chunk = || {
-        walk(&member.path("backup/log"))
-            .unwrap()
-            .into_iter()
-            .max()
-            .unwrap()
-    };
+    let last_chunk = || walk(&member.path("backup/log")).unwrap().into_iter().max().unwrap();
     // The leader also looks for lost objects, and may be first.
     wait_until("a failed verification", || {
         upload();
@@ -235,10 +185,7 @@ fn lost_and_damaged_chunks_with_only_writes_of_tenants_are_handled() {
     member.kill();
     fs::write(chunk, "damaged").unwrap();
     let error = try_restore(&member, "").1.failure();
-    let advice = error
-        .split(' ')
-        .rfind(|argument| argument.starts_with("--at="))
-        .unwrap();
+    let advice = error.split(' ').rfind(|argument| argument.starts_with("--at=")).unwrap();
     assert!(Client(&restore(&member, advice), "a").get("k").is_some());
 }
 
@@ -249,13 +196,7 @@ fn an_unfinished_copy_into_the_default_store_does_not_stop_the_restore_of_tenant
         grpc::runtime().unwrap().block_on(async {
             let mut client = MirrorClient::new(grpc::channel(member.client.number).unwrap());
             let (source, complete_at, attempt) = (7, 100, 0);
-            client
-                .begin(BeginRequest {
-                    source,
-                    complete_at,
-                    attempt,
-                })
-                .await
+            client.begin(BeginRequest { source, complete_at, attempt }).await
         })
     };
     assert!(begin().unwrap_err().message().contains("use --to-tenant"));

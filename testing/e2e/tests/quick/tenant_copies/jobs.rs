@@ -54,9 +54,7 @@ fn stall_move(old: &Member, new: &Member) -> (Process, Gate) {
 /// The id of the only job that is not finished, in hexadecimal.
 #[track_caller]
 fn unfinished_id(member: &Member) -> String {
-    let [job] = &unfinished(member)[..] else {
-        panic!("{}", ctl(member, "job list").text)
-    };
+    let [job] = &unfinished(member)[..] else { panic!("{}", ctl(member, "job list").text) };
     let id = job["id"].as_str().and_then(|id| id.parse::<u64>().ok());
     format!("{:016x}", id.expect("an id"))
 }
@@ -64,9 +62,7 @@ fn unfinished_id(member: &Member) -> String {
 fn unfinished(member: &Member) -> Vec<Value> {
     let response = member.call("inspect/jobs", json!({}));
     let jobs = response["jobs"].as_array().into_iter().flatten();
-    jobs.filter(|job| job["step"] != "FINISHED")
-        .cloned()
-        .collect()
+    jobs.filter(|job| job["step"] != "FINISHED").cloned().collect()
 }
 
 /// Leaves both clusters as a cut-over does that is killed after it has prepared the target, or
@@ -152,10 +148,7 @@ fn tenants_with_similar_names_are_restored_at_once() {
     let workers = names.each_ref().map(|name| {
         let file = save(&member, name);
         Client(&member, name).put("k", "later");
-        stall(
-            &member,
-            &format!("tenant restore {name} --from-snapshot {file}"),
-        )
+        stall(&member, &format!("tenant restore {name} --from-snapshot {file}"))
     });
     assert_eq!(unfinished(&member).len(), 2);
     for ((mut worker, gate), name) in workers.into_iter().zip(&names) {
@@ -210,10 +203,7 @@ fn a_cut_over_takes_over_from_a_follower_which_then_cannot_undo_it() {
     let list = path(&new, "tenants.txt");
     std::fs::write(&list, "a\nb").unwrap();
     let text = ctl(&new, &format!("tenant apply {list}")).success();
-    assert!(
-        text.contains("a skipped") && text.contains("b created"),
-        "{text}"
-    );
+    assert!(text.contains("a skipped") && text.contains("b created"), "{text}");
 
     follower.signal(Signal::STOP);
     save(&old, "a");
@@ -241,10 +231,7 @@ fn a_move_fails_if_a_late_request_has_set_outdated_users() {
     copying.open();
     holding.wait();
     let late = SetUsersRequest {
-        roles: vec![Role {
-            name: "first-role".to_owned(),
-            permissions: Vec::new(),
-        }],
+        roles: vec![Role { name: "first-role".to_owned(), permissions: Vec::new() }],
         ..SetUsersRequest::default()
     };
     let mut late = tonic::Request::new(late);
@@ -264,11 +251,7 @@ fn a_move_fails_if_a_late_request_has_set_outdated_users() {
     ctl(&old, "--tenant a role add third-role").success();
     copying.open();
     worker.wait().success();
-    assert!(
-        ctl(&new, "--tenant a role list")
-            .success()
-            .contains("third-role")
-    );
+    assert!(ctl(&new, "--tenant a role list").success().contains("third-role"));
 }
 
 /// MOVE-1
@@ -316,11 +299,7 @@ fn a_prepared_copy_ends_only_on_the_verdict_of_its_source() {
 
     prepare_move(&old, &new, true);
     assert!(source.try_put("k", "v").is_err() && target.try_put("k", "v").is_err());
-    assert!(
-        ctl(&old, "job list")
-            .success()
-            .contains("may be unavailable")
-    );
+    assert!(ctl(&old, "job list").success().contains("may be unavailable"));
     let wrong_target = run(&mut migrate([&old, &other], "--from-tenant=a --cut-over"));
     assert_fails(wrong_target, "has already moved");
     assert_fails(ctl(&old, "doctor"), "the tenant is offline");

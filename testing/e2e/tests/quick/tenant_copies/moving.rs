@@ -10,23 +10,14 @@ use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
 
 pub(super) fn migrate([from, to]: [&Member; 2], flags: &str) -> Command {
     let mut command = program("quorate");
-    command.args([
-        "migrate",
-        "--from",
-        &from.url(),
-        "--to",
-        &to.url(),
-        "--stall-timeout=90",
-    ]);
+    command.args(["migrate", "--from", &from.url(), "--to", &to.url(), "--stall-timeout=90"]);
     command.args(flags.split_whitespace());
     command
 }
 
 fn revisions(message: &Value) -> Vec<i64> {
     let events = message["result"]["events"].as_array().into_iter().flatten();
-    events
-        .map(|event| int(&event["kv"]["mod_revision"]))
-        .collect()
+    events.map(|event| int(&event["kv"]["mod_revision"])).collect()
 }
 
 /// MOVE-1, MOVE-2
@@ -43,11 +34,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     std::thread::scope(|scope| {
         // Like a proxy that tries both clusters. No acknowledged revision may come twice.
         scope.spawn(|| {
-            for client in clients
-                .iter()
-                .cycle()
-                .take(20_000)
-                .take_while(|_| !is_done.load(Relaxed))
+            for client in clients.iter().cycle().take(20_000).take_while(|_| !is_done.load(Relaxed))
             {
                 match client.try_put("k", "v") {
                     Ok(revision) => assert!(last.swap(revision, Relaxed) < revision),
@@ -57,11 +44,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
         });
         let follower = Process::spawn(&mut migrate([&old, &new], "--from-tenant=a"));
         follower.wait_for_log("the copy is complete");
-        assert!(
-            target
-                .try_call("kv/range", &json!({"key": base64("k")}))
-                .is_err()
-        );
+        assert!(target.try_call("kv/range", &json!({"key": base64("k")})).is_err());
         drop(follower);
         let resumed = ctl(&new, "tenant set a --suspended=false");
         assert_fails(resumed, "not found");
@@ -70,10 +53,7 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
         let onto_itself = run(&mut migrate([&old, &old], "--from-tenant=a --cut-over"));
         assert_fails(onto_itself, "the same cluster");
         ctl(&old, "--tenant a role add late").success();
-        println!(
-            "{}",
-            run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success()
-        );
+        println!("{}", run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success());
         let moved_at = target.revision();
         wait_until("a write to the target", || last.load(Relaxed) > moved_at);
         is_done.store(true, Relaxed);
@@ -81,14 +61,10 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
 
     // The source has closed the watch, perhaps within a message.
     let text = watch.text();
-    let messages = text
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok());
+    let messages = text.lines().filter_map(|line| serde_json::from_str(line).ok());
     let mut seen: Vec<_> = messages.flat_map(|message| revisions(&message)).collect();
-    let (mut watch, last) = (
-        target.watch(seen.last().map_or(first, |revision| revision + 1)),
-        target.revision(),
-    );
+    let (mut watch, last) =
+        (target.watch(seen.last().map_or(first, |revision| revision + 1)), target.revision());
     while seen.last() < Some(&last) {
         let message = watch.message().unwrap();
         assert!(message["result"]["canceled"].is_null(), "{message}");
@@ -98,26 +74,17 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     assert_eq!(target.id(), id);
     assert!(ctl(&new, "tenant show a").success().contains("7777"));
     assert!(ctl(&new, "--tenant a role list").success().contains("late"));
-    assert_eq!(
-        int(&target.call("lease/timetolive", &json!({"ID": 7}))["grantedTTL"]),
-        600
-    );
+    assert_eq!(int(&target.call("lease/timetolive", &json!({"ID": 7}))["grantedTTL"]), 600);
 
     assert!(source.try_put("k", "v").is_err());
     Client(&old, "b").put("k", "v");
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
-    assert_fails(
-        run(&mut migrate([&old, &new], "--from-tenant=a --abort")),
-        "will never serve",
-    );
+    assert_fails(run(&mut migrate([&old, &new], "--from-tenant=a --abort")), "will never serve");
     assert_fails(
         run(&mut migrate([&old, &third], "--from-tenant=a --cut-over")),
         "to a third cluster",
     );
-    assert_fails(
-        run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")),
-        "delete it there",
-    );
+    assert_fails(run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")), "delete it there");
     ctl(&old, "tenant delete a").success();
     run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")).success();
     assert_eq!(source.put("k", "back"), last + 1);
@@ -145,20 +112,13 @@ fn a_move_keeps_v2_nodes_and_users_and_lets_leases_expire() {
     assert!(target.v2("GET", "/dir/k", "")["node"]["ttl"].as_u64() > Some(400));
     wait_until("the expiry", || target.get("leased").is_none());
 
-    for line in [
-        "user add root:secret",
-        "user grant-role root root",
-        "auth enable",
-    ] {
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         ctl(&old, &format!("--tenant users {line}")).success();
     }
     run(&mut migrate([&old, &new], "--from-tenant=users --cut-over")).success();
     let users = Client(&new, "users");
     assert!(users.try_put("k", "v").is_err());
-    users.call(
-        "auth/authenticate",
-        &json!({"name": "root", "password": "secret"}),
-    );
+    users.call("auth/authenticate", &json!({"name": "root", "password": "secret"}));
 }
 
 #[test]

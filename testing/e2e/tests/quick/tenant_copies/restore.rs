@@ -9,10 +9,7 @@ use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
 
 fn names(member: &Member) -> Vec<String> {
     let list = ctl(member, "tenant list").success();
-    let names = list
-        .lines()
-        .skip(1)
-        .filter_map(|line| line.split(' ').next());
+    let names = list.lines().skip(1).filter_map(|line| line.split(' ').next());
     names.map(str::to_owned).collect()
 }
 
@@ -43,15 +40,8 @@ fn a_restore_replaces_one_tenant_and_ends_only_its_streams() {
         assert!(a.revision() > before && a.is_compacted(last + 1));
     }
     assert!(!watch_a.text().contains("events"));
-    assert_eq!(
-        int(&a.call("lease/timetolive", &json!({"ID": 7}))["grantedTTL"]),
-        600
-    );
-    assert!(
-        ctl(&member, "--tenant a role list")
-            .success()
-            .contains("saved")
-    );
+    assert_eq!(int(&a.call("lease/timetolive", &json!({"ID": 7}))["grantedTTL"]), 600);
+    assert!(ctl(&member, "--tenant a role list").success().contains("saved"));
     b.put("k", "b");
     assert!(watch_b.message().unwrap()["result"]["events"].is_array());
     assert_eq!(names(&member), ["a", "b"]);
@@ -79,9 +69,7 @@ fn a_clone_has_a_new_id_and_its_leases_and_v2_ttls_run() {
     let copied = &copy.v2("GET", "/empty", "")["node"];
     assert_eq!(copied["createdIndex"], dir["node"]["createdIndex"]);
     assert!(copied["ttl"].as_u64() > Some(400), "{copied}");
-    wait_until("the expiry", || {
-        copy.get("leased").or(copy.get("/dir/short")).is_none()
-    });
+    wait_until("the expiry", || copy.get("leased").or(copy.get("/dir/short")).is_none());
     assert_eq!(copy.get("/dir/kept").as_deref(), Some("kept"));
 }
 
@@ -89,12 +77,7 @@ fn a_clone_has_a_new_id_and_its_leases_and_v2_ttls_run() {
 fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     let member = start(&["a"], &[]);
     let (a, backup) = (Client(&member, "a"), path(&member, "backup"));
-    let restore = |at: &str| {
-        ctl(
-            &member,
-            &format!("tenant restore a --from-backup {backup} {at}"),
-        )
-    };
+    let restore = |at: &str| ctl(&member, &format!("tenant restore a --from-backup {backup} {at}"));
     ctl(&member, "tenant set a --max-keys=77").success();
     let (first, id) = (a.put("k", "first"), a.id());
     a.put("k", "second");
@@ -127,23 +110,12 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert!(a.revision() > last);
     let text = ctl(&member, "tenant show a").success();
     assert!(text.split_whitespace().any(|word| word == "78"), "{text}");
-    assert!(
-        a.try_put("k", "full")
-            .unwrap_err()
-            .contains("space exceeded")
-    );
+    assert!(a.try_put("k", "full").unwrap_err().contains("space exceeded"));
 
     ctl(&member, "tenant delete a --force").success();
     ctl(&member, "tenant create a --open --max-keys=88").success();
-    assert_fails(
-        restore(&format!("--at={time}")),
-        "belonged to another tenant",
-    );
-    ctl(
-        &member,
-        &format!("tenant clone a old --from-backup {backup} --at={time}"),
-    )
-    .success();
+    assert_fails(restore(&format!("--at={time}")), "belonged to another tenant");
+    ctl(&member, &format!("tenant clone a old --from-backup {backup} --at={time}")).success();
     // The new tenant reaches a revision that the earlier one had, too.
     while a.put("k", "of the later tenant") < first {}
     wait_for_backup(&member);
@@ -224,11 +196,7 @@ fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
 #[test]
 fn a_failed_restore_changes_nothing() {
     let member = start(&["a", "big"], &[]);
-    let (a, big, file) = (
-        Client(&member, "a"),
-        Client(&member, "big"),
-        path(&member, "big.db"),
-    );
+    let (a, big, file) = (Client(&member, "a"), Client(&member, "big"), path(&member, "big.db"));
     for number in 0..5 {
         big.put(&format!("big{number}"), &"v".repeat(100_000));
     }
@@ -264,36 +232,19 @@ fn of_two_restores_at_once_one_wins_completely() {
         for number in 0..8 {
             Client(&member, name).put(&format!("{name}{number}"), &name.repeat(100_000));
         }
-        ctl(
-            &member,
-            &format!("--tenant {name} snapshot save {}", path(&member, name)),
-        )
-        .success();
+        ctl(&member, &format!("--tenant {name} snapshot save {}", path(&member, name))).success();
     }
     let (url, files) = (member.url(), ["x", "y"].map(|name| path(&member, name)));
     let restore = |file: &str| {
-        let words = [
-            "--endpoints",
-            &url,
-            "tenant",
-            "restore",
-            "a",
-            "--force",
-            "--from-snapshot",
-            file,
-        ];
+        let words =
+            ["--endpoints", &url, "tenant", "restore", "a", "--force", "--from-snapshot", file];
         Process::spawn(program("quoratectl").args(words))
     };
-    let outputs = files
-        .map(|file| restore(&file))
-        .map(|mut process| process.wait().text);
+    let outputs = files.map(|file| restore(&file)).map(|mut process| process.wait().text);
     let winners = ["x", "y"].into_iter().zip(&outputs);
     let mut winners = winners.filter(|(_, text)| text.contains("Tenant a restored"));
     let keys = Client(&member, "a").keys();
-    assert!(
-        winners.any(|(name, _)| Client(&member, name).keys() == keys),
-        "{outputs:?}"
-    );
+    assert!(winners.any(|(name, _)| Client(&member, name).keys() == keys), "{outputs:?}");
     assert_eq!(names(&member), ["a", "x", "y"]);
 }
 
@@ -302,18 +253,10 @@ fn a_restore_ends_all_logins() {
     let directory = tempfile::tempdir().unwrap();
     let secret = directory.path().join("secret");
     std::fs::write(&secret, "known to all members").unwrap();
-    let tokens = format!(
-        "--auth-token=jwt,sign-method=HS256,priv-key={}",
-        secret.display()
-    );
+    let tokens = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.display());
     let member = start(&["a"], &[&tokens, "--bcrypt-cost=4"]);
     let file = path(&member, "a.db");
-    for line in [
-        "put k v",
-        "user add root:pw",
-        "user grant-role root root",
-        "auth enable",
-    ] {
+    for line in ["put k v", "user add root:pw", "user grant-role root root", "auth enable"] {
         ctl(&member, &format!("--tenant a {line}")).success();
     }
     ctl(&member, &format!("--tenant a snapshot save {file}")).success();
@@ -322,14 +265,9 @@ fn a_restore_ends_all_logins() {
         Client(&member, "a").call("auth/authenticate", &login)["token"].take()
     };
     let status = |token: &Value| {
-        let headers = [
-            ("Host", "a.tenants.test"),
-            ("Authorization", token.as_str().unwrap()),
-        ];
+        let headers = [("Host", "a.tenants.test"), ("Authorization", token.as_str().unwrap())];
         let body = br#"{"key":"aw=="}"#;
-        request(member.client.number, "POST", "/v3/kv/put", &headers, body)
-            .unwrap()
-            .status
+        request(member.client.number, "POST", "/v3/kv/put", &headers, body).unwrap().status
     };
     let earlier = log_in();
     assert_eq!(status(&earlier), 200);
@@ -346,11 +284,7 @@ fn a_suspended_tenant_is_restored_and_stays_suspended() {
     a.put("k", "damaged");
     ctl(&member, "tenant set a --suspended").success();
     let restore = format!("tenant restore a --from-snapshot {file}");
-    assert!(
-        ctl(&member, &restore)
-            .success()
-            .contains("is still suspended")
-    );
+    assert!(ctl(&member, &restore).success().contains("is still suspended"));
     ctl(&member, "--tenant a put other repaired").success();
     assert!(a.try_put("k", "v").is_err());
     ctl(&member, "tenant set a --suspended=false").success();

@@ -15,18 +15,9 @@ fn page_with(port: u16, page: &str, text: &str) -> String {
         let profile = quorate_testkit::scratch();
         let mut chromium = Command::new(&chromium);
         chromium
-            .args([
-                "--headless",
-                "--no-sandbox",
-                "--disable-gpu",
-                "--no-proxy-server",
-            ])
+            .args(["--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server"])
             .args(["--no-first-run", "--disable-background-networking"])
-            .args([
-                "--disable-component-update",
-                "--virtual-time-budget=3000",
-                "--dump-dom",
-            ])
+            .args(["--disable-component-update", "--virtual-time-budget=3000", "--dump-dom"])
             .arg(format!("--user-data-dir={}", profile.path().display()))
             .arg(format!("http://127.0.0.1:{port}/ui/#/{page}"));
         Some(run(&mut chromium).text).filter(|html| html.contains(text))
@@ -44,13 +35,7 @@ fn logged_in(member: &Member, token: String) -> u16 {
         let headers = head.lines().filter_map(|line| line.split_once(": "));
         let (length, mut headers): (Vec<_>, Vec<_>) =
             headers.partition(|(name, _)| *name == "Content-Length");
-        let mut body = vec![
-            0;
-            length
-                .first()
-                .map_or(Ok(0), |(_, text)| text.parse())
-                .ok()?
-        ];
+        let mut body = vec![0; length.first().map_or(Ok(0), |(_, text)| text.parse()).ok()?];
         reader.read_exact(&mut body).ok()?;
         headers.retain(|(name, _)| *name != "Connection");
         headers.push(("Authorization", &token));
@@ -75,11 +60,7 @@ fn the_periods_of_a_backup_and_its_failure_are_shown() {
     member.start(&[&format!("--backup-to={}", backup.display())]);
     member.wait_ready();
     page_with(member.client.number, "backup", "Last successful upload");
-    page_with(
-        member.client.number,
-        "backup",
-        "data-name=\"Revisions\">1 to 1<",
-    );
+    page_with(member.client.number, "backup", "data-name=\"Revisions\">1 to 1<");
     page_with(member.client.number, "events", "added a full copy");
     std::fs::rename(&backup, member.path("moved")).unwrap();
     std::fs::write(&backup, "").unwrap();
@@ -99,17 +80,9 @@ fn only_new_keys_are_forecast_to_fill_the_quota() {
         member.call("kv/txn", json!({"success": puts.collect::<Vec<_>>()}));
     };
     (0..51).for_each(|_| write(0));
-    page_with(
-        member.client.number,
-        "growth/",
-        "The key count is not growing",
-    );
+    page_with(member.client.number, "growth/", "The key count is not growing");
     (1..=30).for_each(write);
-    page_with(
-        member.client.number,
-        "growth/",
-        "The quota will be reached in",
-    );
+    page_with(member.client.number, "growth/", "The quota will be reached in");
 }
 
 #[test]
@@ -137,21 +110,12 @@ fn a_user_other_than_root_sees_that_an_alarm_refuses_writes() {
     member.ctl(&["auth", "enable"]).success();
     let token = |name: &str| {
         let login = json!({"name": name, "password": &name[..1]});
-        member.call("auth/authenticate", login)["token"]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        member.call("auth/authenticate", login)["token"].as_str().unwrap().to_owned()
     };
     let (root, ann) = (token("root"), token("ann"));
     let alarm = r#"{"action": "ACTIVATE", "memberID": "1", "alarm": "NOSPACE"}"#;
     let headers = [("Authorization", &root[..])];
-    member
-        .http("POST", "/v3/maintenance/alarm", &headers, alarm)
-        .text();
-    let html = page_with(
-        logged_in(&member, ann),
-        "",
-        "Writes are blocked: the NOSPACE alarm",
-    );
+    member.http("POST", "/v3/maintenance/alarm", &headers, alarm).text();
+    let html = page_with(logged_in(&member, ann), "", "Writes are blocked: the NOSPACE alarm");
     assert!(!html.contains("0 of 1"));
 }

@@ -38,12 +38,7 @@ impl Pair {
     fn etcdctl_command(&self, cluster: usize, words: &str) -> Command {
         let url = self.members[cluster].url();
         let mut command = Command::new("etcdctl");
-        command.args([
-            "--dial-timeout=30s",
-            "--command-timeout=30s",
-            "--endpoints",
-            &url,
-        ]);
+        command.args(["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", &url]);
         command.env("ETCDCTL_API", "3").args(words.split(' '));
         command
     }
@@ -53,9 +48,7 @@ impl Pair {
     }
 
     fn await_output(&self, cluster: usize, words: &str, expected: &str) -> Result<()> {
-        try_wait_for(expected, LIMIT, || {
-            Ok(self.etcdctl(cluster, words, Ok(expected)).ok())
-        })
+        try_wait_for(expected, LIMIT, || Ok(self.etcdctl(cluster, words, Ok(expected)).ok()))
     }
 }
 
@@ -64,10 +57,7 @@ fn expect(command: &mut Command, expected: Result<&str, &str>) -> Result<()> {
     let output = run(command);
     let (Ok(part) | Err(part)) = expected;
     let is_right = (output.code == Some(0)) == expected.is_ok() && output.text.contains(part);
-    ensure!(
-        is_right,
-        "{command:?}: expected {expected:?}, found {output:?}"
-    );
+    ensure!(is_right, "{command:?}: expected {expected:?}, found {output:?}");
     Ok(())
 }
 
@@ -93,17 +83,9 @@ fn users_and_their_later_changes_are_migrated() -> Result<()> {
     pair.etcdctl(ETCD, "--user=root:r user grant-role bo reader", Ok(""))?;
     pair.etcdctl(ETCD, "--user=root:r user delete al", Ok(""))?;
     pair.migrate("--from-user=root:r --cut-over", Ok("Switch now"))?;
-    pair.etcdctl(
-        QUORATE,
-        "--user=al:old get /a/1",
-        Err("authentication failed"),
-    )?;
+    pair.etcdctl(QUORATE, "--user=al:old get /a/1", Err("authentication failed"))?;
     pair.etcdctl(QUORATE, "--user=bo:new get /a/1", Ok("secret"))?;
-    pair.etcdctl(
-        QUORATE,
-        "--user=bo:new put /a/1 x",
-        Err("permission denied"),
-    )?;
+    pair.etcdctl(QUORATE, "--user=bo:new put /a/1 x", Err("permission denied"))?;
     pair.etcdctl(QUORATE, "--user=root:r put /a/1 later", Ok(""))?;
     pair.migrate("--from-user=root:r --back --cut-over", Ok("Switch now"))?;
     pair.etcdctl(ETCD, "--user=bo:new get /a/1", Ok("later"))
@@ -122,24 +104,12 @@ fn only_etcd_ends_a_copied_lease() -> Result<()> {
     let mut keep_alive = pair.etcdctl_command(ETCD, &format!("lease keep-alive {renewed:x}"));
     let keep_alive = Process::spawn(&mut keep_alive);
     pair.etcdctl(ETCD, &format!("put --lease={renewed:x} /renewed 1"), Ok(""))?;
-    pair.etcdctl(
-        ETCD,
-        &format!("put --lease={:x} /expires 2", grant(6)?),
-        Ok(""),
-    )?;
+    pair.etcdctl(ETCD, &format!("put --lease={:x} /expires 2", grant(6)?), Ok(""))?;
     pair.await_output(QUORATE, "get --write-out=json ready", r#""revision":5"#)?;
-    pair.etcdctl(
-        QUORATE,
-        "get --prefix / --write-out=fields",
-        Ok("\"Count\" : 1"),
-    )?;
+    pair.etcdctl(QUORATE, "get --prefix / --write-out=fields", Ok("\"Count\" : 1"))?;
     pair.etcdctl(QUORATE, "get /renewed", Ok("1"))?;
     drop(keep_alive);
-    pair.await_output(
-        QUORATE,
-        "get --prefix / --write-out=fields",
-        "\"Count\" : 0",
-    )
+    pair.await_output(QUORATE, "get --prefix / --write-out=fields", "\"Count\" : 0")
 }
 
 /// A key expires in etcd while it is followed. etcd has a v2 user, so its writes cannot be stopped.
@@ -150,21 +120,14 @@ fn v2_keys_are_followed_until_they_expire() -> Result<()> {
     http::form(old, "PUT", "/v2/keys/kept", "value=1")?;
     let following = Process::spawn(&mut pair.command("--with-v2"));
     let await_status = |path, status| {
-        try_wait_for(path, LIMIT, || {
-            Ok((http::get(new, path)?.status == status).then_some(()))
-        })
+        try_wait_for(path, LIMIT, || Ok((http::get(new, path)?.status == status).then_some(())))
     };
     http::form(old, "PUT", "/v2/keys/timed", "value=2&ttl=5000")?;
     await_status("/v2/keys/timed", 200)?;
     http::form(old, "PUT", "/v2/keys/timed", "refresh=true&ttl=1")?;
     await_status("/v2/keys/timed", 404)?;
     drop(following);
-    http::form(
-        old,
-        "PUT",
-        "/v2/auth/users/al",
-        r#"{"user": "al", "password": "a"}"#,
-    )?;
+    http::form(old, "PUT", "/v2/auth/users/al", r#"{"user": "al", "password": "a"}"#)?;
     pair.migrate("--with-v2 --cut-over", Ok("still accepts v2 writes"))?;
     let [expected, found] = [old, new].map(|port| http::read(port, "/v2/keys/kept"));
     ensure!(expected? == found?, "/kept differs");
@@ -189,10 +152,7 @@ fn a_hidden_v2_directory_is_copied() -> Result<()> {
     http::form(old, "DELETE", "/v2/keys/%FF", "")?;
     pair.migrate("--with-v2 --cut-over", Ok("Switch now"))?;
     let found = http::read(new, "/v2/keys/_h")?;
-    ensure!(
-        found.contains("new") && found.contains("expiration"),
-        "{found}"
-    );
+    ensure!(found.contains("new") && found.contains("expiration"), "{found}");
     pair.migrate("--back", Err("cannot be copied back"))?;
     pair.migrate("--abort", Ok("accepts writes again"))?;
     let written = http::form(old, "PUT", "/v2/keys/b", "value=1")?;
@@ -203,12 +163,7 @@ fn a_hidden_v2_directory_is_copied() -> Result<()> {
 #[test]
 fn v3_writes_after_a_copy_of_v2_keys_are_refused() -> Result<()> {
     let pair = Pair::start();
-    http::form(
-        pair.members[ETCD].client.number,
-        "PUT",
-        "/v2/keys/a",
-        "value=old",
-    )?;
+    http::form(pair.members[ETCD].client.number, "PUT", "/v2/keys/a", "value=old")?;
     let following = Process::spawn(&mut pair.command("--with-v2"));
     pair.await_output(QUORATE, "get /a", "old")?;
     drop(following);
@@ -267,11 +222,7 @@ fn v2_and_v3_keys_are_migrated_together() -> Result<()> {
     let nodes = [
         ("/v2/keys/d/key", "value=one", r#""value":"one""#),
         ("/v2/keys/timed", "value=two&ttl=4900", r#""ttl":4"#),
-        (
-            "/v2/keys/empty",
-            "dir=true&ttl=4900",
-            r#""dir":true,"expiration""#,
-        ),
+        ("/v2/keys/empty", "dir=true&ttl=4900", r#""dir":true,"expiration""#),
         ("/v2/keys/_hidden/key", "value=three", r#""value":"three""#),
     ];
     for (path, form, _) in nodes {
@@ -282,28 +233,16 @@ fn v2_and_v3_keys_are_migrated_together() -> Result<()> {
     pair.migrate("--cut-over --with-v2", Err("conflicts with a v3 key"))?;
     pair.etcdctl(ETCD, "del /timed", Ok("1"))?;
     let write = || anyhow::Ok(http::form(old, "PUT", "/v2/keys/d/key", "value=one")?.status);
-    ensure!(
-        write()? == 200,
-        "etcd refuses v2 writes after a failed cut-over"
-    );
-    pair.migrate(
-        "--cut-over --with-v2 --v2-hidden=/_hidden",
-        Ok("compared 6 v2 keys"),
-    )?;
+    ensure!(write()? == 200, "etcd refuses v2 writes after a failed cut-over");
+    pair.migrate("--cut-over --with-v2 --v2-hidden=/_hidden", Ok("compared 6 v2 keys"))?;
     ensure!(write()? == 401, "etcd accepts v2 writes after the cut-over");
     for (path, _, expected) in nodes {
         let found = http::get(new, path)?;
         ensure!(found.body.contains(expected), "{path}: {}", found.body);
-        ensure!(
-            found.index > http::get(old, path)?.index,
-            "the index went back"
-        );
+        ensure!(found.index > http::get(old, path)?.index, "the index went back");
     }
     http::form(new, "PUT", "/v2/keys/d/key", "value=other")?;
-    pair.migrate(
-        "--cut-over --with-v2",
-        Err("differ in the v2 key \"/d/key\""),
-    )?;
+    pair.migrate("--cut-over --with-v2", Err("differ in the v2 key \"/d/key\""))?;
     pair.migrate("--back", Err("directories or TTLs"))
 }
 
@@ -323,9 +262,7 @@ fn large_revisions_move_in_both_directions() -> Result<()> {
                 lease: lease * (number % 2),
                 ..grpc::put(format!("many/{group}/{number}"), "")
             });
-            grpc::kv(new)?
-                .txn(grpc::txn(puts.map(Op::RequestPut)))
-                .await?;
+            grpc::kv(new)?.txn(grpc::txn(puts.map(Op::RequestPut))).await?;
         }
         anyhow::Ok(lease)
     })?;
@@ -336,11 +273,7 @@ fn large_revisions_move_in_both_directions() -> Result<()> {
     pair.migrate("--cut-over", Ok("Switch now"))?;
     runtime.block_on(async {
         let expected = Client::new(old)?.read_state().await?;
-        expected.compare(
-            &Client::new(new)?
-                .read_state_at(expected.revisions())
-                .await?,
-        )
+        expected.compare(&Client::new(new)?.read_state_at(expected.revisions()).await?)
     })
 }
 
@@ -355,18 +288,8 @@ fn an_interrupted_return_keeps_etcd_read_only() -> Result<()> {
     back.signal(Signal::TERM);
     back.wait().success();
     pair.etcdctl(ETCD, "put a stray", Err("corrupt cluster"))?;
-    http::form(
-        pair.members[QUORATE].client.number,
-        "PUT",
-        "/v2/keys/d",
-        "dir=true",
-    )?;
-    http::form(
-        pair.members[QUORATE].client.number,
-        "DELETE",
-        "/v2/keys/d?dir=true",
-        "",
-    )?;
+    http::form(pair.members[QUORATE].client.number, "PUT", "/v2/keys/d", "dir=true")?;
+    http::form(pair.members[QUORATE].client.number, "DELETE", "/v2/keys/d?dir=true", "")?;
     pair.migrate("--back", Err("cannot replay revision 3"))?;
     pair.etcdctl(QUORATE, "compact 4", Ok(""))?;
     pair.migrate("--back", Err("has compacted its history"))

@@ -43,10 +43,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn new(ports: Vec<u16>) -> Self {
-        Self {
-            ports: watch::Sender::new(ports),
-            record: Arc::default(),
-        }
+        Self { ports: watch::Sender::new(ports), record: Arc::default() }
     }
 
     /// Starts both at an empty cluster. They end with the runtime.
@@ -96,21 +93,11 @@ impl Clients {
     pub(super) fn check(&self, revision: i64, keys: &[KeyValue]) -> Result<usize> {
         let record = self.record();
         let (mut live, mut seen, mut last) = (BTreeMap::new(), BTreeMap::new(), 1);
-        for kv in record
-            .events
-            .iter()
-            .filter(|kv| kv.mod_revision <= revision)
-        {
+        for kv in record.events.iter().filter(|kv| kv.mod_revision <= revision) {
             let (at, key) = (kv.mod_revision, &kv.key);
-            ensure!(
-                at == last || at == last + 1,
-                "revision {at} came after {last}"
-            );
+            ensure!(at == last || at == last + 1, "revision {at} came after {last}");
             last = at;
-            ensure!(
-                seen.insert((at, key), &kv.value).is_none(),
-                "{key:?} came twice at {at}"
-            );
+            ensure!(seen.insert((at, key), &kv.value).is_none(), "{key:?} came twice at {at}");
             let is_next = match kv.version {
                 0 => live.remove(key).is_some(),
                 version => live.insert(key, kv).map_or(0, |old| old.version) + 1 == version,
@@ -118,15 +105,9 @@ impl Clients {
             ensure!(is_next, "an event of {key:?} before {at} is missing");
         }
         for (at, put) in record.acknowledged.iter().filter(|(at, _)| *at <= revision) {
-            ensure!(
-                seen.get(&(*at, &put.key)) == Some(&&put.value),
-                "the put at {at} is lost"
-            );
+            ensure!(seen.get(&(*at, &put.key)) == Some(&&put.value), "the put at {at} is lost");
         }
-        ensure!(
-            live.into_values().eq(keys),
-            "the events do not result in the keys"
-        );
+        ensure!(live.into_values().eq(keys), "the events do not result in the keys");
         Ok(seen.len())
     }
 
@@ -154,10 +135,7 @@ impl Clients {
             };
             match chance.u32(..20) {
                 0 => {
-                    let request = LeaseGrantRequest {
-                        id: 0,
-                        ttl: TTL_S + i64::from(first),
-                    };
+                    let request = LeaseGrantRequest { id: 0, ttl: TTL_S + i64::from(first) };
                     lease = leases.lease_grant(request).await?.into_inner().id;
                 }
                 1 if lease != 0 => {
@@ -173,9 +151,8 @@ impl Clients {
                     .await?;
                 }
                 _ => {
-                    let mut puts: Vec<_> = (first..first + count)
-                        .map(|name| put(name, lease, chance))
-                        .collect();
+                    let mut puts: Vec<_> =
+                        (first..first + count).map(|name| put(name, lease, chance)).collect();
                     chance.shuffle(&mut puts);
                     let txn = grpc::txn(puts.iter().cloned().map(Op::RequestPut));
                     let header = kv.txn(txn).await?.into_inner().header.context("a header")?;
@@ -208,8 +185,5 @@ fn put(name: u8, lease: i64, chance: &mut fastrand::Rng) -> PutRequest {
     let longest = chance.usize(1..300);
     let mut value = vec![0; chance.usize(..longest)];
     chance.fill(&mut value);
-    PutRequest {
-        lease,
-        ..grpc::put(vec![b'/', name], value)
-    }
+    PutRequest { lease, ..grpc::put(vec![b'/', name], value) }
 }

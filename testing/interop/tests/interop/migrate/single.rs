@@ -29,13 +29,7 @@ impl Pair {
 
     fn command(&self, flags: &str) -> Command {
         let mut command = program("quorate");
-        command.args([
-            "migrate",
-            "--from",
-            &self.old.url(),
-            "--to",
-            &self.new.url(),
-        ]);
+        command.args(["migrate", "--from", &self.old.url(), "--to", &self.new.url()]);
         if !flags.contains("--stall-timeout") {
             // The machine may be busy.
             command.arg("--stall-timeout=90");
@@ -62,9 +56,7 @@ impl Pair {
 }
 
 fn is_writable(member: &Member) -> bool {
-    member
-        .try_call("kv/put", json!({"key": base64("probe")}))
-        .is_ok()
+    member.try_call("kv/put", json!({"key": base64("probe")})).is_ok()
 }
 
 /// Grants a lease, and attaches a key to it.
@@ -82,18 +74,12 @@ fn delete_op(key: &str, range_end: &str) -> Value {
 }
 
 fn compact(member: &Member) {
-    member.call(
-        "kv/compaction",
-        json!({"revision": member.revision(), "physical": true}),
-    );
+    member.call("kv/compaction", json!({"revision": member.revision(), "physical": true}));
 }
 
 fn set_alarm(member: &Member, action: &str, alarm: &str) {
     let id = ALARM_OWNER.to_string();
-    member.call(
-        "maintenance/alarm",
-        json!({"action": action, "memberID": id, "alarm": alarm}),
-    );
+    member.call("maintenance/alarm", json!({"action": action, "memberID": id, "alarm": alarm}));
 }
 
 /// The latest revision, and all keys at `revision`; 0 for the latest.
@@ -117,11 +103,8 @@ fn an_etcd_moves_into_a_tenant_and_back() {
     }
     put_leased(&pair.old, "/part/leased", 7, 600);
     pair.old.put("key", "old");
-    pair.migrate("--to-tenant=part --prefix=/part/ --cut-over")
-        .success();
-    let keys = pair
-        .new
-        .ctl(&["--tenant=part", "get", "", "--prefix", "--keys-only"]);
+    pair.migrate("--to-tenant=part --prefix=/part/ --cut-over").success();
+    let keys = pair.new.ctl(&["--tenant=part", "get", "", "--prefix", "--keys-only"]);
     assert_eq!(keys.success().trim(), "/part/leased");
 
     pair.migrate("--to-tenant=a --cut-over").success();

@@ -28,10 +28,7 @@ pub(super) fn run(mut run: Run) -> Result<()> {
     for path in ["", "_h"] {
         let [expected, found] = [ETCD, QUORATE].map(|cluster| list(&run, cluster, path));
         let (expected, found) = (expected?.1, found?.1);
-        ensure!(
-            found == expected,
-            "v2 keys differ:\n{found}\nare not\n{expected}"
-        );
+        ensure!(found == expected, "v2 keys differ:\n{found}\nare not\n{expected}");
     }
     run.query(ETCD, async |port| put(port, 401))?;
     let accepted = run.query(QUORATE, async |port| put(port, 201))?;
@@ -86,10 +83,8 @@ fn put(port: u16, status: u16) -> Result<i64> {
 /// The index, and the nodes at and below a path, without times.
 fn list(run: &Run, cluster: usize, path: &str) -> Result<(i64, Value)> {
     run.query(cluster, async |port| {
-        let response = http::get(
-            port,
-            &format!("/v2/keys/{path}?recursive=true&sorted=true&quorum=true"),
-        )?;
+        let response =
+            http::get(port, &format!("/v2/keys/{path}?recursive=true&sorted=true&quorum=true"))?;
         ensure!(response.status < 500, "{response:?}");
         let mut node = serde_json::from_str::<Value>(&response.body)?["node"].take();
         remove_times(&mut node);
@@ -102,9 +97,7 @@ fn remove_times(node: &mut Value) {
         return;
     };
     fields.remove("ttl");
-    fields
-        .entry("expiration")
-        .and_modify(|time| *time = true.into());
+    fields.entry("expiration").and_modify(|time| *time = true.into());
     let nodes = fields.get_mut("nodes").and_then(Value::as_array_mut);
     nodes.into_iter().flatten().for_each(remove_times);
 }

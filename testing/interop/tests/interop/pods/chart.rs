@@ -22,26 +22,15 @@ const EVERYTHING: &str = "auth.tls.enabled=true,auth.tls.clientCertAuth=true,\
 
 fn helm(arguments: &[&str]) -> Output {
     let [programs] = needs([HELM]);
-    run(Command::new(programs.join("helm"))
-        .args(arguments)
-        .current_dir(root()))
+    run(Command::new(programs.join("helm")).args(arguments).current_dir(root()))
 }
 
 /// Renders one file of `templates`, for the release `n`, which unquoted is `false` in YAML.
 #[track_caller]
 fn render(file: &str, values: &str) -> String {
     let file = format!("templates/{file}.yaml");
-    helm(&[
-        "template",
-        "n",
-        CHART,
-        "--show-only",
-        &file,
-        "--set=preview=true",
-        "--set",
-        values,
-    ])
-    .success()
+    helm(&["template", "n", CHART, "--show-only", &file, "--set=preview=true", "--set", values])
+        .success()
 }
 
 #[track_caller]
@@ -83,10 +72,7 @@ fn the_chart_and_the_compose_file_have_the_version_of_the_programs() {
 #[test]
 fn the_template_of_the_pods_does_not_depend_on_the_size() {
     let with_size = |size| render("statefulset", &format!("{EVERYTHING},replicaCount={size}"));
-    assert_eq!(
-        with_size(3).replace("replicas: 3", "replicas: 5"),
-        with_size(5)
-    );
+    assert_eq!(with_size(3).replace("replicas: 3", "replicas: 5"), with_size(5));
 }
 
 #[test]
@@ -101,22 +87,10 @@ fn invalid_values_are_refused_with_their_name() {
             "auth.tls.enabled=true,auth.tls.existingSecret=a,auth.tls.clientCertAuth=true",
             "caFilename",
         ),
-        (
-            "migration.from=a,migration.existingSecret=b,migration.copyUsers=true",
-            "auth.rbac",
-        ),
-        (
-            "migration.from=a,migration.copyUsers=true",
-            "needs migration.existingSecret",
-        ),
-        (
-            "fullnameOverride=a-name-of-47-characters-leaves-no-room-for-pods",
-            "too long",
-        ),
-        (
-            "auth.rbac.enabled=false,auth.rbac.rootPassword=a",
-            "but a password is set",
-        ),
+        ("migration.from=a,migration.existingSecret=b,migration.copyUsers=true", "auth.rbac"),
+        ("migration.from=a,migration.copyUsers=true", "needs migration.existingSecret"),
+        ("fullnameOverride=a-name-of-47-characters-leaves-no-room-for-pods", "too long"),
+        ("auth.rbac.enabled=false,auth.rbac.rootPassword=a", "but a password is set"),
         ("auth.rbac.rootPassword=a\n", "has a line break"),
         ("disasterRecovery.enabled=true", "set backup.to"),
         ("startFromSnapshot.enabled=true", "set restore.from"),
@@ -124,24 +98,12 @@ fn invalid_values_are_refused_with_their_name() {
         ("logLevel=debug", "ETCD_LOG_LEVEL"),
         ("networkPolicy.allowExternalEgress=false", "for egress"),
         ("restore.from=/a", "restore.at"),
-        (
-            "restore.from=/a,restore.at=1,backup.to=/a",
-            "another backup.to",
-        ),
-        (
-            "restore.from=s3://a/b/,restore.at=1,backup.to=s3://a/b",
-            "another backup.to",
-        ),
-        (
-            "restore.from=/a,restore.at=1,migration.from=b",
-            "only one of them",
-        ),
+        ("restore.from=/a,restore.at=1,backup.to=/a", "another backup.to"),
+        ("restore.from=s3://a/b/,restore.at=1,backup.to=s3://a/b", "another backup.to"),
+        ("restore.from=/a,restore.at=1,migration.from=b", "only one of them"),
         ("persistence.existingClaim=a", "its own claim"),
         ("auth.tls.clientCertAuth=true", "would not be checked"),
-        (
-            "auth.tls.enabled=true,auth.client.enableAuthentication=true",
-            "would not be checked",
-        ),
+        ("auth.tls.enabled=true,auth.client.enableAuthentication=true", "would not be checked"),
     ] {
         let output = helm(&["template", CHART, "--set=preview=true", "--set", values]);
         assert_contains(&output.failure(), &[error]);
@@ -165,15 +127,7 @@ fn existing_secrets_replace_generated_ones() {
         auth.rbac.existingSecretPasswordKey=c,auth.tls.enabled=true,auth.tls.existingSecret=d";
     let objects = helm(&["template", CHART, "--set", values]).success();
     assert!(!objects.contains("kind: Secret"), "{objects}");
-    assert_contains(
-        &objects,
-        &[
-            "name: \"a\"",
-            "name: \"b\"",
-            "key: \"c\"",
-            "secretName: \"d\"",
-        ],
-    );
+    assert_contains(&objects, &["name: \"a\"", "name: \"b\"", "key: \"c\"", "secretName: \"d\""]);
 }
 
 #[test]
@@ -181,16 +135,10 @@ fn the_values_of_bitnami_take_effect() {
     let tls = "auth.tls.enabled=true,auth.tls.existingSecret=of-client,\
         auth.client.secureTransport=true,auth.client.existingSecret=of-server";
     let set = render("statefulset", tls);
-    assert_contains(
-        &set,
-        &["secretName: \"of-server\"", "/etc/quorate/tls/cert.pem"],
-    );
+    assert_contains(&set, &["secretName: \"of-server\"", "/etc/quorate/tls/cert.pem"]);
     let volumes = "persistence.storageClass=fast,persistence.accessMode=ReadWriteOncePod";
     let set = render("statefulset", volumes);
-    assert_contains(
-        &set,
-        &["storageClassName: \"fast\"", "[\"ReadWriteOncePod\"]"],
-    );
+    assert_contains(&set, &["storageClassName: \"fast\"", "[\"ReadWriteOncePod\"]"]);
     for port in ["service.port=80", "service.ports.client=80"] {
         assert_contains(&render("services", port), &["name: client, port: 80,"]);
     }
@@ -242,36 +190,21 @@ fn the_console_is_off_also_if_yaml_makes_that_a_boolean() {
 #[test]
 fn cert_manager_issues_the_secret_that_the_pods_mount() {
     let secrets = render("secrets", EVERYTHING);
-    let hosts = [
-        "\"n-quorate.default.svc\"",
-        "\"n-quorate-8.default.svc.cluster.local\"",
-    ];
-    assert_contains(
-        &secrets,
-        &["kind: Certificate", "secretName: \"n-quorate-tls\""],
-    );
+    let hosts = ["\"n-quorate.default.svc\"", "\"n-quorate-8.default.svc.cluster.local\""];
+    assert_contains(&secrets, &["kind: Certificate", "secretName: \"n-quorate-tls\""]);
     assert_contains(&secrets, &hosts);
     assert!(!secrets.contains("tls.key"), "{secrets}");
-    assert_contains(
-        &render("statefulset", EVERYTHING),
-        &["secretName: \"n-quorate-tls\""],
-    );
+    assert_contains(&render("statefulset", EVERYTHING), &["secretName: \"n-quorate-tls\""]);
 }
 
 #[test]
 fn all_alerts_select_the_job_of_the_service_monitor() {
     let objects = render("monitoring", EVERYTHING);
     let job = "\"quorate/default/n-quorate\"";
-    assert_contains(
-        &objects,
-        &[&format!("replacement: {job}"), &format!("up{{job={job}}}")],
-    );
+    assert_contains(&objects, &[&format!("replacement: {job}"), &format!("up{{job={job}}}")]);
     assert!(!objects.contains("(etcd|quorate)"), "{objects}");
     let alerts = fs::read_to_string(root().join("monitoring/alerts.yaml")).unwrap();
-    assert_eq!(
-        objects.matches(" alert: ").count(),
-        alerts.matches(" alert: ").count()
-    );
+    assert_eq!(objects.matches(" alert: ").count(), alerts.matches(" alert: ").count());
     let metrics = Regex::new(r"\b(?:etcd|grpc_server|quorate)_[a-z_]+(\{\s*job=)?").unwrap();
     for metric in metrics.captures_iter(&alerts) {
         assert!(metric.get(1).is_some(), "{} selects no job", &metric[0]);
@@ -296,10 +229,7 @@ fn all_jobs_are_small_and_have_a_deadline_and_annotations() {
         assert_contains(&job, &["activeDeadlineSeconds", "32Mi", r#""a":"b""#]);
         assert!(!job.contains("28Gi"), "{job}");
     }
-    assert_contains(
-        &render("resize", "resizeTimeout=1m10s"),
-        &["activeDeadlineSeconds: 120\n"],
-    );
+    assert_contains(&render("resize", "resizeTimeout=1m10s"), &["activeDeadlineSeconds: 120\n"]);
 }
 
 #[test]

@@ -18,11 +18,7 @@ impl Docker {
         let sandbox = Sandbox::start("docker.sh", &[&programs[0], &programs[1]], &[]);
         let plugins = sandbox.dir().join(".docker/cli-plugins");
         fs::create_dir_all(&plugins).unwrap();
-        symlink(
-            compose.join("docker-compose"),
-            plugins.join("docker-compose"),
-        )
-        .unwrap();
+        symlink(compose.join("docker-compose"), plugins.join("docker-compose")).unwrap();
         Self(sandbox)
     }
 }
@@ -45,18 +41,11 @@ fn the_guide_to_compose_works() {
 #[test]
 fn the_image_serves_its_console_without_root_and_publishes_no_port_by_itself() {
     let docker = &Docker::start().0;
-    docker.run(&format!(
-        "docker run --detach --name=all --publish-all {IMAGE}"
-    ));
+    docker.run(&format!("docker run --detach --name=all --publish-all {IMAGE}"));
     assert_eq!(docker.run("docker port all"), "");
-    assert_eq!(
-        docker.run("docker top all -o pid,uid | awk 'NR > 1 { print $2 }'"),
-        "1001\n"
-    );
+    assert_eq!(docker.run("docker top all -o pid,uid | awk 'NR > 1 { print $2 }'"), "1001\n");
 
-    docker.run(&format!(
-        "docker run --detach --publish=127.0.0.1:2379:2379 {IMAGE}"
-    ));
+    docker.run(&format!("docker run --detach --publish=127.0.0.1:2379:2379 {IMAGE}"));
     wait_until("the server", || http::is_healthy(2379));
     let console = wait_for("the console", || http::get(2379, "/ui/").ok());
     assert_eq!(console.status, 200, "{}", console.body);
@@ -79,11 +68,7 @@ fn a_sandbox_is_removed_at_the_end_of_its_input() {
     let mut docker = Docker::start();
     docker.0.run(&format!("docker run --detach {IMAGE}"));
     let mut find = std::process::Command::new("find");
-    find.args([
-        "/sys/fs/cgroup",
-        "-name",
-        &format!("quorate-sandbox-{}", docker.0.pid()),
-    ]);
+    find.args(["/sys/fs/cgroup", "-name", &format!("quorate-sandbox-{}", docker.0.pid())]);
     let mut has_groups = || !find.output().unwrap().stdout.is_empty();
     assert!(has_groups());
     docker.0.end();

@@ -63,21 +63,14 @@ fn a_lost_volume_is_replaced(node: &Node) {
         let status = release.ctl(ordinal, "endpoint status --write-out=json");
         let status = &serde_json::from_str::<Value>(&status).unwrap()[0]["Status"];
         let id = &status["header"]["member_id"];
-        let role = if status["leader"] == *id {
-            "leader"
-        } else {
-            "follower"
-        };
+        let role = if status["leader"] == *id { "leader" } else { "follower" };
         measure(&format!("a {role} loses its volume"), &writers, || {
             release.lose_volumes(&[ordinal]);
             release.wait_for_voters(3);
         });
         let members = release.members();
         let mut members = members["members"].as_array().unwrap().iter();
-        assert!(
-            members.all(|member| member["ID"] != *id),
-            "the pod has kept its data"
-        );
+        assert!(members.all(|member| member["ID"] != *id), "the pod has kept its data");
     }
 }
 
@@ -98,11 +91,7 @@ fn restarts_lose_no_write(node: &Node) {
         release.wait_for_pods(3, |pod| before.iter().all(|old| old.uid != pod.uid));
         release.wait_for_voters(3);
     });
-    assert_eq!(
-        release.members()["members"],
-        members,
-        "a restart has replaced a member"
-    );
+    assert_eq!(release.members()["members"], members, "a restart has replaced a member");
     assert_one_failure_is_tolerated(node, &release, &writers);
 }
 
@@ -130,12 +119,7 @@ fn assert_one_failure_is_tolerated(node: &Node, release: &Release<'_>, writers: 
     measure("one pod stays down", writers, || {
         node.run("kubectl cordon node; kubectl delete pod quorate-2");
         writers.wait_for_writes();
-        assert!(
-            !release
-                .pods()
-                .iter()
-                .any(|pod| pod.name == "quorate-2" && pod.is_running)
-        );
+        assert!(!release.pods().iter().any(|pod| pod.name == "quorate-2" && pod.is_running));
     });
 }
 
@@ -201,17 +185,11 @@ fn all_lost_volumes_are_restored(node: &Node) {
         let seen = writers.revision();
         writers.forget_after(covered);
         release.wait_for_voters(3);
-        println!(
-            "all volumes are lost: restored after {:.1?}",
-            started.elapsed()
-        );
+        println!("all volumes are lost: restored after {:.1?}", started.elapsed());
         writers.assert_nothing_lost();
         writers.set_paused(false);
         assert_ne!(release.members()["header"]["cluster_id"], cluster);
-        assert!(
-            writers.resume_watch(seen + 1) > seen + 1,
-            "the old revision is not compacted"
-        );
+        assert!(writers.resume_watch(seen + 1) > seen + 1, "the old revision is not compacted");
     }
 }
 

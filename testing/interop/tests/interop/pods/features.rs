@@ -24,15 +24,7 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     ));
     let keys = node.run("kubectl exec app-etcd-0 -- etcdctl get --prefix /parent --keys-only");
     let keys: Vec<_> = keys.split_whitespace().collect();
-    assert_eq!(
-        keys,
-        [
-            "/parent/pod-0",
-            "/parent/pod-1",
-            "/parent/pod-2",
-            "/parent/service"
-        ]
-    );
+    assert_eq!(keys, ["/parent/pod-0", "/parent/pod-1", "/parent/pod-2", "/parent/service"]);
 
     let secrets = || node.run("kubectl get secrets app-etcd{,-join,-tls} -o jsonpath={..data}");
     let first = secrets();
@@ -51,16 +43,12 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     assert_eq!(secrets(), changed, "a rollback has changed a secret");
 
     node.run("kubectl create secret generic other-join --from-literal=a=b");
-    let foreign = node.try_run(&format!(
-        "helm install a {CHART} --set=fullnameOverride=other"
-    ));
+    let foreign = node.try_run(&format!("helm install a {CHART} --set=fullnameOverride=other"));
     assert!(foreign.failure().contains("does not belong"));
     node.run(
         "echo a | kubectl create secret generic line --from-file=etcd-root-password=/dev/stdin",
     );
-    let line = node.try_run(&format!(
-        "helm install a {CHART} --set=auth.rbac.existingSecret=line"
-    ));
+    let line = node.try_run(&format!("helm install a {CHART} --set=auth.rbac.existingSecret=line"));
     assert!(line.failure().contains("has a line break"));
 
     node.run("helm uninstall app");
@@ -101,10 +89,8 @@ fn a_single_member_with_client_certificates_grows_to_three() {
     let values = "--set=replicaCount=1,auth.tls.enabled=true,auth.tls.clientCertAuth=true";
     let release = Release::install(&node, values);
     release.ctl(0, "put greeting hello");
-    let without_certificate = format!(
-        "curl --silent --insecure {}/version",
-        release.url().replace("http:", "https:")
-    );
+    let without_certificate =
+        format!("curl --silent --insecure {}/version", release.url().replace("http:", "https:"));
     node.try_run(&without_certificate).failure();
     release.upgrade("--set=replicaCount=3");
     release.wait_for_voters(3);
@@ -118,17 +104,10 @@ fn only_shrinking_needs_a_quorum() {
     let release = Release::install(&node, "--set=resizeTimeout=5s");
     release.lose_two_volumes_while_stopped();
     node.run("kubectl scale statefulset quorate --replicas=3");
-    let upgrade = |value| {
-        node.try_run(&format!(
-            "helm upgrade quorate {CHART} --reuse-values {value}"
-        ))
-    };
+    let upgrade =
+        |value| node.try_run(&format!("helm upgrade quorate {CHART} --reuse-values {value}"));
     upgrade("--set=pdb.create=false").success();
-    assert!(
-        upgrade("--set=replicaCount=1")
-            .failure()
-            .contains("pre-upgrade")
-    );
+    assert!(upgrade("--set=replicaCount=1").failure().contains("pre-upgrade"));
     assert_eq!(node.get("statefulset quorate")["spec"]["replicas"], 3);
     upgrade("--set=replicaCount=4").success();
     assert_eq!(node.get("statefulset quorate")["spec"]["replicas"], 4);
@@ -142,19 +121,11 @@ fn only_shrinking_needs_a_quorum() {
 fn start_etcd(node: &Node) -> String {
     let [etcd] = needs([ETCD]);
     let objects = fs::read_to_string(root().join("testdata/pods/etcd.yaml")).unwrap();
-    node.create(
-        &objects
-            .replace("IMAGE", IMAGE)
-            .replace("PROGRAM", etcd.to_str().unwrap()),
-    );
+    node.create(&objects.replace("IMAGE", IMAGE).replace("PROGRAM", etcd.to_str().unwrap()));
     let address = node.get("service old")["spec"]["clusterIP"].clone();
     let etcdctl = format!("ETCDCTL_API=3 etcdctl --endpoints={address}:2379");
     node.retry(&format!("{etcdctl} put before 1"));
-    for command in [
-        "user add 'root:password of etcd'",
-        "user add ann:a",
-        "auth enable",
-    ] {
+    for command in ["user add 'root:password of etcd'", "user add ann:a", "auth enable"] {
         node.run(&format!("{etcdctl} {command}"));
     }
     format!("{etcdctl} '--user=root:password of etcd'")
@@ -172,8 +143,7 @@ fn migrate(values: &str) -> String {
     let release = Release::install(&node, &format!("{source} {values}"));
     node.run(&format!("{etcdctl} put during 2"));
     release.ctl(0, "get during | grep -q during");
-    node.try_run("kubectl exec quorate-0 -- quoratectl put early 0")
-        .failure();
+    node.try_run("kubectl exec quorate-0 -- quoratectl put early 0").failure();
 
     release.upgrade("--wait-for-jobs --set=migration.step=cutOver");
     node.try_run(&format!("{etcdctl} put late 0")).failure();
@@ -191,10 +161,7 @@ fn migrate(values: &str) -> String {
     release.upgrade("--wait-for-jobs --set=migration.step=confirmSwitch");
     release.upgrade("--set=migration.from=");
     release.wait_for_voters(3);
-    assert_eq!(
-        release.ctl(1, "get --prefix ''"),
-        "after\n3\nbefore\n1\nduring\n2\n"
-    );
+    assert_eq!(release.ctl(1, "get --prefix ''"), "after\n3\nbefore\n1\nduring\n2\n");
     let anonymous = node.try_run("kubectl exec quorate-0 -- quoratectl --user= get before");
     assert!(anonymous.failure().contains("user name is empty"));
     release.ctl(0, "user list")

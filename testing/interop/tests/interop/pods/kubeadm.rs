@@ -15,10 +15,7 @@ use super::sandbox::{Sandbox, build_image};
 
 const PAGE: &str = "docs/guide/kubeadm.md";
 /// The name that `packaging/image.sh --etcd` gives the image.
-const IMAGE: &str = concat!(
-    "localhost/quorate/etcd:3.7.0-quorate.",
-    env!("CARGO_PKG_VERSION")
-);
+const IMAGE: &str = concat!("localhost/quorate/etcd:3.7.0-quorate.", env!("CARGO_PKG_VERSION"));
 
 /// Machines that have loaded the image. If the test fails, they print their logs.
 struct Machines {
@@ -71,10 +68,7 @@ impl Machines {
         let section = page.split("\n## ").find(|text| text.starts_with(heading));
         for block in console_blocks(PAGE, section.expect(heading)).unwrap() {
             for step in Script::parse(&block).unwrap().steps {
-                assert!(
-                    ["", "…"].contains(&step.expected.as_str()),
-                    "output is not compared"
-                );
+                assert!(["", "…"].contains(&step.expected.as_str()), "output is not compared");
                 self.run(name, &step.command);
             }
         }

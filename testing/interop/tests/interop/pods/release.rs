@@ -45,9 +45,7 @@ impl<'a> Release<'a> {
 
     /// Changes values, and waits until the release is ready.
     pub(super) fn upgrade(&self, arguments: &str) {
-        self.0.run(&format!(
-            "helm upgrade quorate {CHART} --wait --reuse-values {arguments}"
-        ));
+        self.0.run(&format!("helm upgrade quorate {CHART} --wait --reuse-values {arguments}"));
     }
 
     /// Tries to change values, and returns Helm's error.
@@ -60,10 +58,7 @@ impl<'a> Release<'a> {
     /// The URL of the Service for clients, without TLS.
     pub(super) fn url(&self) -> String {
         let service = self.0.get("service quorate");
-        format!(
-            "http://{}:2379",
-            service["spec"]["clusterIP"].as_str().unwrap()
-        )
+        format!("http://{}:2379", service["spec"]["clusterIP"].as_str().unwrap())
     }
 
     pub(super) fn start_writers(&self) -> Writers {
@@ -73,9 +68,7 @@ impl<'a> Release<'a> {
     /// Runs `quoratectl` as root in the pod with this ordinal, until it succeeds.
     #[track_caller]
     pub(super) fn ctl(&self, ordinal: usize, arguments: &str) -> String {
-        self.0.retry(&format!(
-            "kubectl exec quorate-{ordinal} -- quoratectl {arguments}"
-        ))
+        self.0.retry(&format!("kubectl exec quorate-{ordinal} -- quoratectl {arguments}"))
     }
 
     /// The response of `quoratectl member list`.
@@ -116,14 +109,8 @@ impl<'a> Release<'a> {
         let (pods, members) = (self.pods(), self.members());
         let list = members["members"].as_array().unwrap();
         let voters = list.iter().filter(|member| member["isLearner"] != true);
-        let voters: BTreeSet<_> = voters
-            .filter_map(|member| member["name"].as_str())
-            .collect();
-        assert_eq!(
-            voters,
-            pods.iter().map(|pod| &*pod.name).collect(),
-            "{members}"
-        );
+        let voters: BTreeSet<_> = voters.filter_map(|member| member["name"].as_str()).collect();
+        assert_eq!(voters, pods.iter().map(|pod| &*pod.name).collect(), "{members}");
         assert_eq!(list.len(), count, "{members}");
         assert!(pods.iter().all(|pod| pod.restarts == 0), "{pods:?}");
     }

@@ -39,9 +39,7 @@ fn assert_says(output: &str, text: &str) {
 fn an_upgrade_repairs_a_cluster_without_a_ready_pod() {
     let node = Node::start(Dns::Uncached);
     let (release, volume) = (Release::on(&node), backup_volume(&node));
-    node.run(&format!(
-        "helm install quorate {CHART} {TYPO} {volume} --set=backup.to=/backup"
-    ));
+    node.run(&format!("helm install quorate {CHART} {TYPO} {volume} --set=backup.to=/backup"));
     release.wait_for_pods(3, |pod| pod.restarts > 0);
     // Unless it waits for the repair, Helm gives up as soon as it sees a pod in a crash loop.
     release.upgrade("--wait-for-jobs --set-json=extraEnvVars=[]");
@@ -77,9 +75,7 @@ fn an_upgrade_stops_no_healthy_pod_while_one_is_down() {
     release.wait_for_voters(3);
     assert_eq!(release.pods()[1..], before[1..]);
     release.upgrade("--set=updateStrategy.type=RollingUpdate");
-    release.wait_for_pods(3, |pod| {
-        pod.is_ready && before.iter().all(|old| old.uid != pod.uid)
-    });
+    release.wait_for_pods(3, |pod| pod.is_ready && before.iter().all(|old| old.uid != pod.uid));
 }
 
 #[test]
@@ -87,31 +83,16 @@ fn jobs_fit_on_a_full_node_and_fail_visibly() {
     let node = Node::start(Dns::Uncached);
     let cores = node.run("kubectl get node node --output=jsonpath={.status.allocatable.cpu}");
     let millicores = cores.parse::<u32>().unwrap() * 300;
-    let release = Release::install(
-        &node,
-        &format!("--set=resources.requests.cpu={millicores}m"),
-    );
+    let release = Release::install(&node, &format!("--set=resources.requests.cpu={millicores}m"));
     release.upgrade("--wait-for-jobs --set=disasterRecovery.enabled=false");
-    assert_says(
-        &release.fail_upgrade("--set=disasterRecovery.enabled=true"),
-        "backup.to",
-    );
-    assert_says(
-        &release.fail_upgrade("--set=persistence.size=9Gi"),
-        "Grow the volumes",
-    );
+    assert_says(&release.fail_upgrade("--set=disasterRecovery.enabled=true"), "backup.to");
+    assert_says(&release.fail_upgrade("--set=persistence.size=9Gi"), "Grow the volumes");
 
     // A Job that cannot start leaves no pod that could set the size later.
     node.run("kubectl cordon node");
     release.fail_upgrade("--set=replicaCount=1,resizeTimeout=1s,rollout.guard=false");
-    assert_says(
-        &node.get("job quorate-resize").to_string(),
-        "DeadlineExceeded",
-    );
-    assert_eq!(
-        node.get("pods --selector=job-name=quorate-resize")["items"],
-        json!([])
-    );
+    assert_says(&node.get("job quorate-resize").to_string(), "DeadlineExceeded");
+    assert_eq!(node.get("pods --selector=job-name=quorate-resize")["items"], json!([]));
     node.run("kubectl uncordon node");
 
     let error = release.fail_upgrade("--set=auth.rbac.rootPassword=other");
@@ -129,9 +110,7 @@ fn a_pending_pod_raises_an_alert_and_a_recovered_replica_hands_its_vote_over() {
     node.run("kubectl cordon node; kubectl delete pod quorate-2");
     let _prometheus = start_prometheus(&node, 3);
     let alerts = "curl --silent 127.0.0.1:9090/api/v1/alerts";
-    node.retry(&format!(
-        "{alerts} | grep MemberUnreachable | grep -v NoMembers"
-    ));
+    node.retry(&format!("{alerts} | grep MemberUnreachable | grep -v NoMembers"));
     node.run("kubectl uncordon node");
     release.wait_for_pods(3, |pod| pod.is_ready);
 
@@ -156,10 +135,7 @@ fn start_prometheus(node: &Node, count: usize) -> Process {
             --output='jsonpath={{..addresses[0]}}')
          test $# = {count}; echo $@"
     ));
-    let targets: Vec<_> = addresses
-        .split_whitespace()
-        .map(|ip| format!("{ip}:2381"))
-        .collect();
+    let targets: Vec<_> = addresses.split_whitespace().map(|ip| format!("{ip}:2381")).collect();
     let config = json!({
         "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
         "rule_files": [root().join(CHART).join("files/alerts.yaml")],
@@ -167,11 +143,7 @@ fn start_prometheus(node: &Node, count: usize) -> Process {
     });
     fs::write(node.dir().join("prometheus.json"), config.to_string()).unwrap();
     let arguments = ["--config.file=prometheus.json", "--storage.tsdb.path=tsdb"];
-    Process::spawn(
-        Command::new("prometheus")
-            .args(arguments)
-            .current_dir(node.dir()),
-    )
+    Process::spawn(Command::new("prometheus").args(arguments).current_dir(node.dir()))
 }
 
 #[test]

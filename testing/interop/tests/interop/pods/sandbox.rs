@@ -52,10 +52,8 @@ impl Sandbox {
             ["usr/bin", "usr/sbin", "usr/lib/cni"].map(|dir| containerd.join(dir));
         let path = search_path(&[programs, &[&bin, &sbin, &server().with_file_name("")]].concat());
         let home = dir.path().display();
-        let mut env: Vec<_> = env
-            .iter()
-            .map(|(name, value)| (*name, (*value).to_owned()))
-            .collect();
+        let mut env: Vec<_> =
+            env.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         env.extend([
             ("PATH", path),
             ("HOME", home.to_string()),
@@ -66,22 +64,13 @@ impl Sandbox {
         let scripts = root().join("testdata/pods");
         let mut command = Command::new(scripts.join("sandbox.sh"));
         command.arg(scripts.join(script)).arg(dir.path());
-        command
-            .envs(env.clone())
-            .env("IMAGE", image)
-            .env("CNI", cni);
+        command.envs(env.clone()).env("IMAGE", image).env("CNI", cni);
         let log = File::create(dir.path().join("output")).expect("a log file");
-        command
-            .stdout(log.try_clone().expect("a descriptor"))
-            .stderr(log);
+        command.stdout(log.try_clone().expect("a descriptor")).stderr(log);
         // Not a `Process`, which is killed with the test: the script must outlive it to clean up.
         let script = command.stdin(Stdio::piped()).process_group(0).spawn();
-        let mut sandbox = Self {
-            script: script.expect("the script starts"),
-            dir,
-            env,
-            _only_one: only_one,
-        };
+        let mut sandbox =
+            Self { script: script.expect("the script starts"), dir, env, _only_one: only_one };
         sandbox.wait_ready();
         sandbox
     }
@@ -115,8 +104,7 @@ impl Sandbox {
     #[track_caller]
     pub(super) fn try_run(&self, line: &str) -> Output {
         let mut bash = Command::new("bash");
-        bash.args(["-eo", "pipefail", "-c", line])
-            .current_dir(root());
+        bash.args(["-eo", "pipefail", "-c", line]).current_dir(root());
         Process::spawn(bash.envs(self.env.clone())).wait_timeout(2 * TIMEOUT)
     }
 
@@ -144,17 +132,8 @@ impl Sandbox {
     /// Types the commands of a page of the guide in the repository's root.
     #[track_caller]
     pub(super) fn check_page(&self, page: &str) {
-        let env: Vec<_> = self
-            .env
-            .iter()
-            .map(|(name, value)| (*name, &**value))
-            .collect();
-        let shell = Shell {
-            group: &ProcessGroup::default(),
-            dir: root(),
-            env: &env,
-            enter: &[],
-        };
+        let env: Vec<_> = self.env.iter().map(|(name, value)| (*name, &**value)).collect();
+        let shell = Shell { group: &ProcessGroup::default(), dir: root(), env: &env, enter: &[] };
         let text = fs::read_to_string(root().join(page)).expect("the page");
         let (_, differences) = run_all(page, &text, &shell).expect("valid blocks");
         assert_eq!(differences, 0, "commands do not print what {page} says");
@@ -189,10 +168,7 @@ pub(super) fn build_image(flags: &[&str]) -> (TempDir, PathBuf) {
     needs([IMAGE_TOOLS]);
     let (dir, mut build) = (scratch(), Command::new(root().join("packaging/image.sh")));
     let archive = dir.path().join("image.tar");
-    build
-        .args(flags)
-        .arg(server().with_file_name(""))
-        .arg(&archive);
+    build.args(flags).arg(server().with_file_name("")).arg(&archive);
     Process::spawn(&mut build).wait_timeout(TIMEOUT).success();
     (dir, archive)
 }

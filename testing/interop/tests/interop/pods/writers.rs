@@ -109,14 +109,8 @@ impl Writers {
         let acknowledged = self.shared.record.lock().unwrap().acknowledged.clone();
         let stored = self.with_retries(Session::keys);
         let count = acknowledged.len();
-        let lost: Vec<_> = acknowledged
-            .into_iter()
-            .filter(|key| !stored.contains(key))
-            .collect();
-        assert!(
-            count > 0 && lost.is_empty(),
-            "of {count} writes, these are lost: {lost:?}"
-        );
+        let lost: Vec<_> = acknowledged.into_iter().filter(|key| !stored.contains(key)).collect();
+        assert!(count > 0 && lost.is_empty(), "of {count} writes, these are lost: {lost:?}");
         count
     }
 
@@ -129,12 +123,8 @@ impl Writers {
     fn with_retries<T>(&self, request: impl AsyncFn(&Session) -> Result<T>) -> T {
         let attempt = async || request(&Session::open(&self.shared.url).await?).await;
         let response = try_wait_for("a response", TIMEOUT, || {
-            let result = self
-                .runtime
-                .block_on(async { timeout(TIMEOUT / 10, attempt()).await? });
-            Ok(result
-                .inspect_err(|error| println!("retrying: {error:#}"))
-                .ok())
+            let result = self.runtime.block_on(async { timeout(TIMEOUT / 10, attempt()).await? });
+            Ok(result.inspect_err(|error| println!("retrying: {error:#}")).ok())
         });
         response.unwrap()
     }
@@ -175,10 +165,7 @@ struct Session {
 impl Session {
     async fn open(url: &str) -> Result<Self> {
         let channel = Endpoint::from_shared(url.to_owned())?.connect().await?;
-        let login = AuthenticateRequest {
-            name: "root".into(),
-            password: PASSWORD.into(),
-        };
+        let login = AuthenticateRequest { name: "root".into(), password: PASSWORD.into() };
         let response = AuthClient::new(channel.clone()).authenticate(login).await?;
         let token = response.into_inner().token;
         Ok(Self { channel, token })
@@ -197,15 +184,11 @@ impl Session {
     }
 
     async fn keys(&self) -> Result<BTreeSet<(String, i64)>> {
-        let request = self.request(RangeRequest {
-            range_end: "/w0".into(),
-            ..grpc::range("/w/")
-        })?;
+        let request =
+            self.request(RangeRequest { range_end: "/w0".into(), ..grpc::range("/w/") })?;
         let response = KvClient::new(self.channel.clone()).range(request).await?;
         let keys = response.into_inner().kvs.into_iter();
-        Ok(keys
-            .map(|kv| (String::from_utf8_lossy(&kv.key).into(), kv.mod_revision))
-            .collect())
+        Ok(keys.map(|kv| (String::from_utf8_lossy(&kv.key).into(), kv.mod_revision)).collect())
     }
 
     async fn resume_watch(&self, start_revision: i64) -> Result<i64> {

@@ -47,12 +47,8 @@ impl State {
 
     /// Adds a lease with the keys that name it at the latest revision.
     pub(crate) fn add_lease(&mut self, id: i64, ttl: i64) {
-        let keys = self.at[&self.revision()]
-            .1
-            .iter()
-            .filter(|kv| kv.lease == id);
-        self.leases
-            .insert(id, (ttl, keys.map(|kv| kv.key.clone()).collect()));
+        let keys = self.at[&self.revision()].1.iter().filter(|kv| kv.lease == id);
+        self.leases.insert(id, (ttl, keys.map(|kv| kv.key.clone()).collect()));
     }
 
     pub(crate) fn compare(&self, found: &Self) -> Result<()> {
@@ -65,11 +61,7 @@ impl State {
             let (is, was) = (found_keys.len(), keys.len());
             ensure!(is == was, "{is} keys at {revision}, not {was}");
             for (expected, found) in keys.iter().zip(found_keys) {
-                ensure!(
-                    expected == found,
-                    "{:?} differs at {revision}",
-                    expected.key
-                );
+                ensure!(expected == found, "{:?} differs at {revision}", expected.key);
             }
             ensure!(hash == found_hash, "HashKV differs at {revision}");
         }
@@ -94,10 +86,7 @@ impl Client {
         let mut leases = vec![0, 0, 0];
         for number in 0..5 {
             let id = i64::try_from(seed)? * 100 + number;
-            let request = LeaseGrantRequest {
-                id,
-                ttl: TTL_S + number,
-            };
+            let request = LeaseGrantRequest { id, ttl: TTL_S + number };
             self.lease.lease_grant(request).await?;
             leases.push(id);
         }
@@ -138,10 +127,7 @@ impl Client {
             client.kv.put(put(&mut chance, 0)).await?;
             if number.is_multiple_of(200) {
                 let revision = client.revision().await? - 5_000;
-                let request = CompactionRequest {
-                    revision,
-                    physical: false,
-                };
+                let request = CompactionRequest { revision, physical: false };
                 // Fails if nothing can be compacted.
                 let _ = client.kv.compact(request).await;
             }
@@ -184,10 +170,7 @@ impl Client {
         let mut state = self.keys_and_hashes(revisions).await?;
         let leases = self.lease.lease_leases(LeaseLeasesRequest {}).await?;
         for lease in leases.into_inner().leases {
-            let request = LeaseTimeToLiveRequest {
-                id: lease.id,
-                keys: true,
-            };
+            let request = LeaseTimeToLiveRequest { id: lease.id, keys: true };
             let lease = self.lease.lease_time_to_live(request).await?.into_inner();
             let mut keys = lease.keys;
             keys.sort();
@@ -198,11 +181,7 @@ impl Client {
 
     /// Reads all keys at a revision; 0 for the latest.
     pub(crate) async fn keys_at(&mut self, revision: i64) -> Result<Vec<KeyValue>> {
-        let request = RangeRequest {
-            range_end: vec![0].into(),
-            revision,
-            ..grpc::range(vec![0])
-        };
+        let request = RangeRequest { range_end: vec![0].into(), revision, ..grpc::range(vec![0]) };
         Ok(self.kv.range(request).await?.into_inner().kvs)
     }
 }
@@ -224,10 +203,7 @@ fn put(chance: &mut fastrand::Rng, lease: i64) -> PutRequest {
     let bytes = chance.usize(..=longest[class]);
     let key = key(chance);
     let value: Vec<u8> = (0..bytes).map(|_| chance.u8(..)).collect();
-    PutRequest {
-        lease,
-        ..grpc::put(key, value)
-    }
+    PutRequest { lease, ..grpc::put(key, value) }
 }
 
 fn delete(chance: &mut fastrand::Rng) -> DeleteRangeRequest {
@@ -236,11 +212,7 @@ fn delete(chance: &mut fastrand::Rng) -> DeleteRangeRequest {
         0 => Bytes::from([&key[..], b"9"].concat()),
         _ => Bytes::new(),
     };
-    DeleteRangeRequest {
-        key,
-        range_end,
-        prev_kv: false,
-    }
+    DeleteRangeRequest { key, range_end, prev_kv: false }
 }
 
 /// Up to four puts of different keys.

@@ -9,10 +9,7 @@ use super::{RoundTrip, path};
 use quorate_testkit::http::{self, HttpResponse};
 
 /// Keeps etcd from writing its database, so that every write must come from the log.
-const ONLY_LOGGED: [&str; 2] = [
-    "--backend-batch-interval=1h",
-    "--backend-batch-limit=100000",
-];
+const ONLY_LOGGED: [&str; 2] = ["--backend-batch-interval=1h", "--backend-batch-limit=100000"];
 
 impl RoundTrip {
     /// After the import, keys, history, leases and HashKV must be the same as in etcd.
@@ -23,11 +20,7 @@ impl RoundTrip {
         self.refuses_its_directory("killed")?;
         self.util(&["import", path(&self.data("killed"))?], "revived")?;
         let revived = self.start(&self.quorate, "revived");
-        self.check_state(
-            &revived,
-            &expected,
-            "Quorate on the data directory of a killed etcd",
-        )
+        self.check_state(&revived, &expected, "Quorate on the data directory of a killed etcd")
     }
 
     /// After the import, v2 clients must see the same keys as in etcd. Some writes are in etcd's
@@ -44,20 +37,12 @@ impl RoundTrip {
             let (method, key, form) = match number % 10 {
                 3 => ("POST", "queue".to_owned(), form),
                 4 => ("DELETE", file(number - 2), String::new()),
-                5 => (
-                    "PUT",
-                    format!("empty{number}"),
-                    "dir=true&ttl=6000".to_owned(),
-                ),
+                5 => ("PUT", format!("empty{number}"), "dir=true&ttl=6000".to_owned()),
                 6 => ("PUT", file(number - 5), form + "&prevExist=true"),
                 _ => ("PUT", file(number), form),
             };
-            let response = http::form(
-                etcd.client.number,
-                method,
-                &format!("/v2/keys/{key}"),
-                &form,
-            )?;
+            let response =
+                http::form(etcd.client.number, method, &format!("/v2/keys/{key}"), &form)?;
             ensure!(response.status < 300, "{method} {key}: {response:?}");
         }
         let expected = all_keys(etcd.client.number)?;
@@ -66,10 +51,7 @@ impl RoundTrip {
         let revived = self.start(&self.quorate, "revived-v2");
         let found = all_keys(revived.client.number)?;
         let is_same = found == expected;
-        ensure!(
-            is_same,
-            "v2 keys differ:\n{found:#?}\nare not\n{expected:#?}"
-        );
+        ensure!(is_same, "v2 keys differ:\n{found:#?}\nare not\n{expected:#?}");
         println!("v2 keys of a killed etcd: alike, index {}", found.0);
         Ok(())
     }
@@ -77,10 +59,8 @@ impl RoundTrip {
     /// Quorate must not start on etcd's files, and must name the command that converts them.
     fn refuses_its_directory(&self, name: &str) -> Result<()> {
         let data: &Path = &self.data(name);
-        let output = std::process::Command::new(&self.quorate)
-            .arg("--data-dir")
-            .arg(data)
-            .output()?;
+        let output =
+            std::process::Command::new(&self.quorate).arg("--data-dir").arg(data).output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         let data = data.display();
         let command = format!("`quorate util import {data} --data-dir={data}.quorate`");

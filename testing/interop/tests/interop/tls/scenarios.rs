@@ -51,11 +51,7 @@ pub(super) fn served(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     ensure!(curl(&["--http1.1", "--cacert", ca, &peers])?.contains("etcdserver"));
     // Without ALPN, and with TLS 1.2, the oldest supported version.
     let request = "GET /version HTTP/1.0\r\nHost: a\r\n\r\n";
-    let response = openssl(
-        server.member.client.number,
-        &["-tls1_2", "-CAfile", ca],
-        request,
-    )?;
+    let response = openssl(server.member.client.number, &["-tls1_2", "-CAfile", ca], request)?;
     let is_old = response.contains("etcdcluster") && response.contains("TLSv1.2");
     ensure!(is_old, "{response}");
 
@@ -68,10 +64,9 @@ pub(super) fn served(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
 pub(super) fn half_handshakes(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     os::raise_open_files_limit()?;
     let server = bench.start(&server_flags(&ours.server()?));
-    for (port, connections) in [
-        (server.member.client.number, 6_000),
-        (server.member.peer.number, 700),
-    ] {
+    for (port, connections) in
+        [(server.member.client.number, 6_000), (server.member.peer.number, 700)]
+    {
         let mut halves = Vec::new();
         for _ in 0..connections {
             let mut half = TcpStream::connect(("127.0.0.1", port))?;
@@ -207,9 +202,7 @@ pub(super) fn files_change(bench: &Bench<'_>, old: &Authority) -> Result<()> {
     // Invalid files are logged, and change nothing.
     fs::write(&server_identity.cert, "nonsense")?;
     fs::write(&both, "nonsense")?;
-    server
-        .etcdctl(trusted, Some(identity))
-        .gets(&["put", "a", "c"], "OK")?;
+    server.etcdctl(trusted, Some(identity)).gets(&["put", "a", "c"], "OK")?;
     watch.wait_for_log("PUT\na\nb\nPUT\na\nc\n");
     ensure!(watch.log().starts_with("PUT\na\nb\n"), "{}", watch.log());
     let log = server.member.log_tail();
@@ -227,9 +220,8 @@ pub(super) fn revoked(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     let list = ours.revoke(&identities[1])?;
     flags.push(format!("--client-crl-file={}", list.display()));
     let server = bench.start(&flags);
-    let [good, bad] = identities
-        .each_ref()
-        .map(|identity| server.etcdctl(&ours.file, Some(identity)));
+    let [good, bad] =
+        identities.each_ref().map(|identity| server.etcdctl(&ours.file, Some(identity)));
     good.writes()?;
     bad.is_refused()?;
     ours.revoke(&identities[0])?;
@@ -244,21 +236,17 @@ pub(super) fn versions(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     let mut flags = server_flags(&server_identity);
     flags.push(format!("--cipher-suites={suite}"));
     let mut server = bench.start(&flags);
-    let response = openssl(
-        server.member.client.number,
-        &["-tls1_2"],
-        "GET /version HTTP/1.0\r\n\r\n",
-    )?;
+    let response =
+        openssl(server.member.client.number, &["-tls1_2"], "GET /version HTTP/1.0\r\n\r\n")?;
     let is_chosen = response.contains("Cipher is ECDHE-ECDSA-AES128-GCM-SHA256");
     ensure!(is_chosen, "{response}");
     let other = ["-tls1_2", "-cipher", "ECDHE-ECDSA-AES256-GCM-SHA384"];
     let response = openssl(server.member.client.number, &other, "")?;
     ensure!(response.contains("handshake failure"), "{response}");
     server.member.kill();
-    for (flag, old, new) in [
-        ("min-version=TLS1.3", false, true),
-        ("max-version=TLS1.2", true, false),
-    ] {
+    for (flag, old, new) in
+        [("min-version=TLS1.3", false, true), ("max-version=TLS1.2", true, false)]
+    {
         let mut flags = server_flags(&server_identity);
         flags.push(format!("--tls-{flag}"));
         let server = bench.start(&flags);
@@ -292,11 +280,7 @@ pub(super) fn members(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
 
     // Members with self-signed certificates.
     let server_identity = ours.server()?;
-    let flags = [
-        server_identity.flags(""),
-        vec!["--peer-auto-tls".to_owned()],
-    ]
-    .concat();
+    let flags = [server_identity.flags(""), vec!["--peer-auto-tls".to_owned()]].concat();
     let members = bench.start_cluster(&[&flags, &flags]);
     members[0].etcdctl(&ours.file, None).writes()?;
     members[1].etcdctl(&ours.file, None).reads()
@@ -345,36 +329,21 @@ pub(super) fn both_schemes(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
 pub(super) fn refused(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
     let [one, two] = ["one", "two"].map(|name| ours.sign(name, name, HOST));
     let (one, two) = (one?, two?);
-    let mixed = Identity {
-        cert: one.cert.clone(),
-        ..two
-    };
-    let missing = Identity {
-        cert: bench.dir.join("missing.crt"),
-        ..one.clone()
-    };
+    let mixed = Identity { cert: one.cert.clone(), ..two };
+    let missing = Identity { cert: bench.dir.join("missing.crt"), ..one.clone() };
     let mut no_authority = server_flags(&one);
     let authority = bench.dir.join("ca");
     no_authority.push(format!("--trusted-ca-file={}", authority.display()));
     for (flags, sentence) in [
         (one.flags("peer-"), "must be provided for client url"),
-        (
-            server_flags(&mixed),
-            "private key does not match public key",
-        ),
-        (
-            server_flags(&missing),
-            "missing.crt: no such file or directory",
-        ),
+        (server_flags(&mixed), "private key does not match public key"),
+        (server_flags(&missing), "missing.crt: no such file or directory"),
         (no_authority, "ca: no such file or directory"),
     ] {
         let mut server = bench.server("default").spawn(&flags);
         let log = server.member.process().wait().failure();
         ensure!(log.contains(sentence), "{sentence}: {log}");
-        ensure!(
-            !server.member.data_dir().exists(),
-            "a data directory was created"
-        );
+        ensure!(!server.member.data_dir().exists(), "a data directory was created");
     }
     Ok(())
 }

@@ -24,12 +24,8 @@ pub(super) struct HistoryBuilder {
 impl HistoryBuilder {
     pub(super) fn new() -> Self {
         let model = Model::with_files(BASE, BTreeMap::new());
-        let watch = |name: &str, api| Watch {
-            name: name.into(),
-            api,
-            from: BASE + 1,
-            events: Vec::new(),
-        };
+        let watch =
+            |name: &str, api| Watch { name: name.into(), api, from: BASE + 1, events: Vec::new() };
         let history = History {
             base: model.clone(),
             end_revision: BASE,
@@ -41,11 +37,7 @@ impl HistoryBuilder {
             watches: vec![watch("watch", Api::V3), watch("v2 watch", Api::V2)],
             ..History::default()
         };
-        Self {
-            history,
-            model,
-            now: 0,
-        }
+        Self { history, model, now: 0 }
     }
 
     /// Applies a command and records the call. Returns its position.
@@ -62,13 +54,7 @@ impl HistoryBuilder {
         let history = &mut self.history;
         for (api, changes) in [Api::V3, Api::V2].into_iter().zip(changes(&self.model)) {
             for (key, change) in changes {
-                let event = Event {
-                    at,
-                    message: revision,
-                    revision,
-                    key,
-                    change,
-                };
+                let event = Event { at, message: revision, revision, key, change };
                 let watches = history.logs.iter_mut().chain(&mut history.watches);
                 watches
                     .filter(|watch| watch.api == api)
@@ -109,39 +95,17 @@ impl HistoryBuilder {
             // The tests read only what the first command has written.
             _ => first_state(),
         };
-        let reply = state
-            .range(&Range {
-                revision: 0,
-                ..range.clone()
-            })
-            .expect("the latest");
+        let reply = state.range(&Range { revision: 0, ..range.clone() }).expect("the latest");
         let results = vec![observed(&Reply::Range(reply))];
-        let response = Observation {
-            revision: self.model.revision,
-            succeeded: true,
-            results,
-        };
+        let response = Observation { revision: self.model.revision, succeeded: true, results };
         self.note(Request::Range { range, is_local }, Outcome::Ok(response))
     }
 
     pub(super) fn grant(&mut self, id: i64, ttl_s: i64) {
-        self.model.leases.insert(
-            id,
-            Lease {
-                ttl_s,
-                ends: 0,
-                logged: None,
-            },
-        );
-        let response = Observation {
-            revision: self.model.revision,
-            succeeded: true,
-            results: Vec::new(),
-        };
-        self.note(
-            Request::Command(Operation::LeaseGrant { id, ttl_s }),
-            Outcome::Ok(response),
-        );
+        self.model.leases.insert(id, Lease { ttl_s, ends: 0, logged: None });
+        let response =
+            Observation { revision: self.model.revision, succeeded: true, results: Vec::new() };
+        self.note(Request::Command(Operation::LeaseGrant { id, ttl_s }), Outcome::Ok(response));
     }
 
     pub(super) fn response(&mut self, at: usize) -> &mut Observation {
@@ -152,10 +116,7 @@ impl HistoryBuilder {
     }
 
     fn all_watches(&mut self) -> impl Iterator<Item = &mut Watch> {
-        self.history
-            .logs
-            .iter_mut()
-            .chain(&mut self.history.watches)
+        self.history.logs.iter_mut().chain(&mut self.history.watches)
     }
 
     pub(super) fn events_at(&mut self, revision: u64) -> Vec<&mut Event> {
@@ -165,8 +126,7 @@ impl HistoryBuilder {
 
     /// Removes events from all watchers and logs.
     pub(super) fn forget(&mut self, is_gone: impl Fn(&Event) -> bool) {
-        self.all_watches()
-            .for_each(|log| log.events.retain(|event| !is_gone(event)));
+        self.all_watches().for_each(|log| log.events.retain(|event| !is_gone(event)));
     }
 
     #[track_caller]
@@ -210,18 +170,12 @@ pub(super) fn delete(key: &str) -> Operation {
 }
 
 fn delete_op(key: &str) -> DeleteRange {
-    DeleteRange {
-        range: KeyRange::point(key.to_owned().into()),
-        prev_kv: true,
-    }
+    DeleteRange { range: KeyRange::point(key.to_owned().into()), prev_kv: true }
 }
 
 fn all(revision: u64) -> Range {
     let range = KeyRange::from_parts("/a".into(), "/z".into());
-    Range {
-        revision: revision as i64,
-        ..Range::all(range)
-    }
+    Range { revision: revision as i64, ..Range::all(range) }
 }
 
 /// Writes two keys if the value of `/k` is `before`; otherwise deletes `/m`.
@@ -233,10 +187,7 @@ pub(super) fn pair(before: &str) -> Operation {
     };
     Operation::Txn(Box::new(Txn {
         compare: vec![compare],
-        success: vec![
-            Op::Put(put_op("/k", "k2", 0)),
-            Op::Put(put_op("/l", "l2", 0)),
-        ],
+        success: vec![Op::Put(put_op("/k", "k2", 0)), Op::Put(put_op("/l", "l2", 0))],
         failure: vec![Op::DeleteRange(delete_op("/m"))],
     }))
 }
@@ -244,22 +195,11 @@ pub(super) fn pair(before: &str) -> Operation {
 /// Creates a v2 directory, or deletes it with its content.
 pub(super) fn directory(path: &str, is_made: bool) -> Operation {
     let path = tree::Path::parse(path.to_owned().into()).expect("a clean path");
-    let write = tree::Write {
-        value: Blob::new("".into()),
-        ttl_s: None,
-        refresh: false,
-    };
+    let write = tree::Write { value: Blob::new("".into()), ttl_s: None, refresh: false };
     let op = if is_made {
-        tree::Op::Create {
-            dir: true,
-            in_order: false,
-            write,
-        }
+        tree::Op::Create { dir: true, in_order: false, write }
     } else {
-        tree::Op::Delete {
-            dir: true,
-            recursive: true,
-        }
+        tree::Op::Delete { dir: true, recursive: true }
     };
     Operation::Tree(tree::Request { path, op })
 }

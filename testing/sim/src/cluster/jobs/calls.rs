@@ -177,10 +177,9 @@ impl Call {
         let header = Some(header_of(store));
         Ok(match request {
             Request::Tenants(request) => Box::new(tenants(state, &request.name)?),
-            Request::Jobs(request) => Box::new(inspect::JobsResponse {
-                header,
-                jobs: job::list(state, request),
-            }),
+            Request::Jobs(request) => {
+                Box::new(inspect::JobsResponse { header, jobs: job::list(state, request) })
+            }
             Request::ChangeJob(request) => Box::new(inspect::ChangeJobResponse {
                 header,
                 job: state.job(JobId(request.id)).map(job::describe),
@@ -195,10 +194,7 @@ impl Call {
             | Request::SetUsers(_) => Box::new(mirror::status(store, header_of(store), false)),
             Request::Range(request) => {
                 check_readable(store, request.revision)?;
-                Box::new(pb::RangeResponse {
-                    header,
-                    ..Default::default()
-                })
+                Box::new(pb::RangeResponse { header, ..Default::default() })
             }
             Request::HashKv(request) => Box::new(hash(reader, request.revision)?),
             Request::Names(request) => Box::new(names(store, request)),
@@ -248,10 +244,8 @@ impl Cluster {
             return Some(Ok(response));
         }
         let writes = Reader { store, values }.changes(Revision::from_wire(*next)?);
-        let events = writes.ok()?.into_iter().map(|write| Event {
-            kv: write.kv,
-            ..Event::default()
-        });
+        let events =
+            writes.ok()?.into_iter().map(|write| Event { kv: write.kv, ..Event::default() });
         response.events = events.collect();
         *next = response.events.last()?.kv.as_ref()?.mod_revision + 1;
         Some(Ok(response))
@@ -260,10 +254,7 @@ impl Cluster {
 
 /// The error of a call that has timed out, or whose connection has broken.
 pub(super) fn no_response() -> RequestError {
-    RequestError {
-        is_temporary: true,
-        ..permanent(Reason::TimedOut)
-    }
+    RequestError { is_temporary: true, ..permanent(Reason::TimedOut) }
 }
 
 fn unreadable(_: ValueError) -> RequestError {

@@ -67,12 +67,7 @@ impl Cluster {
 
     fn view_store(&self, id: StoreId) -> Option<TenantView<'_>> {
         let store = self.ledger.state().get(id)?;
-        Some(TenantView {
-            id,
-            settings: store.tenant()?,
-            model: self.ledger.model.get(id)?,
-            store,
-        })
+        Some(TenantView { id, settings: store.tenant()?, model: self.ledger.model.get(id)?, store })
     }
 
     pub(super) fn unfinished_jobs(&self) -> impl Iterator<Item = &Job> {

@@ -85,10 +85,7 @@ impl Reader<'_> {
     /// `now` is the cluster time, from which the remaining TTLs of v2 nodes count.
     pub(super) fn snapshot(self, now: ClusterTime) -> Result<SnapshotFile, ValueError> {
         let revision = self.store.revision().to_wire();
-        let leases = self.store.lease_times().map(|lease| Lease {
-            id: lease.id,
-            ttl: lease.ttl_s,
-        });
+        let leases = self.store.lease_times().map(|lease| Lease { id: lease.id, ttl: lease.ttl_s });
         Ok(SnapshotFile {
             revision,
             compacted: self.store.compacted(),
@@ -111,11 +108,8 @@ impl Reader<'_> {
                     value: value.unwrap_or_default(),
                     ttl: end.map_or(0, ttl_s),
                 };
-                let write = V2Write {
-                    revision: 0,
-                    create_revision: create.to_wire(),
-                    node: Some(node),
-                };
+                let write =
+                    V2Write { revision: 0, create_revision: create.to_wire(), node: Some(node) };
                 nodes.insert(path.to_vec(), write);
             };
         let revision = self.store.revision();

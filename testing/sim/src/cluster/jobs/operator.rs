@@ -83,17 +83,10 @@ impl Operator {
         let world = &mut *self.world();
         let cluster = &mut world.clusters[0];
         let (store, name) = (cluster.create_tenant(TENANT.0, &[]), "first".to_owned());
-        let put = Put {
-            key: "first".into(),
-            ..workload::simple_put()
-        };
+        let put = Put { key: "first".into(), ..workload::simple_put() };
         let op = tree::Op::Set {
             dir: true,
-            write: tree::Write {
-                value: put.value.clone(),
-                ttl_s: None,
-                refresh: false,
-            },
+            write: tree::Write { value: put.value.clone(), ttl_s: None, refresh: false },
         };
         cluster.execute_in(store, &Operation::Auth(auth::Change::AddRole { name }));
         cluster.execute_in(store, &Operation::Put(put));
@@ -252,10 +245,7 @@ impl Operator {
         let world = &mut *self.world.borrow_mut();
         let worker = world.processes.len();
         world.note(format_args!("worker {worker} starts: {command:?}"));
-        let host = WorkerHost {
-            world: self.world.clone(),
-            worker,
-        };
+        let host = WorkerHost { world: self.world.clone(), worker };
         let limits = Limits {
             // Clients write that much while the worker checks whether it has caught up.
             max_behind: 30,
@@ -414,10 +404,7 @@ impl World {
 
     /// RESTORE-1: a worker has reported that nothing was changed. That must stay true.
     fn forbid_commit(&mut self, worker: usize) {
-        assert!(
-            !self.has_committed(worker),
-            "RESTORE-1: it has changed the tenant"
-        );
+        assert!(!self.has_committed(worker), "RESTORE-1: it has changed the tenant");
         for id in &self.processes[worker].job_ids {
             self.checker.snapshots.remove(id);
         }
@@ -438,10 +425,7 @@ impl World {
             Command::CutOver(target) => self.clusters[target].view_tenant(TENANT.0).is_some(),
             Command::Follow(_) | Command::Abort(_) => true,
         };
-        assert!(
-            has_succeeded || exit.is_err(),
-            "{command:?} has done nothing"
-        );
+        assert!(has_succeeded || exit.is_err(), "{command:?} has done nothing");
     }
 }
 

@@ -145,10 +145,7 @@ impl Cluster for Connection {
     }
 
     fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
-        Box::new(SimWatch {
-            connection: self,
-            next_revision: start_revision,
-        })
+        Box::new(SimWatch { connection: self, next_revision: start_revision })
     }
 
     fn snapshot<'a>(

@@ -233,9 +233,7 @@ impl World {
         header: Header,
         message: Message,
     ) -> Delivery {
-        self.note(format_args!(
-            "worker {worker} to {side:?} {header:?}: {message:?}"
-        ));
+        self.note(format_args!("worker {worker} to {side:?} {header:?}: {message:?}"));
         let (now_ms, process) = (self.now_ms(), &mut self.processes[worker]);
         let site = process.site(side);
         let step = match &message {
@@ -287,11 +285,7 @@ impl World {
             return None;
         }
         let rare = *self.rng.pick(&[Kill, Kill, Pause, Cancel, Signal, Crash]);
-        Some(if self.rng.one_in(4) {
-            rare
-        } else {
-            LateRequest
-        })
+        Some(if self.rng.one_in(4) { rare } else { LateRequest })
     }
 
     /// Returns the delay of the request, in milliseconds.

@@ -90,11 +90,8 @@ impl Client {
 
     /// Receives responses, and returns the batches that the stream starts.
     pub(super) fn run(&mut self, rng: &mut Rng, stats: &mut KeepAliveStats) -> Vec<RenewalBatch> {
-        let mut window = if self.is_punctual {
-            u64::MAX
-        } else {
-            rng.below(20) * u64::from(self.is_reading)
-        };
+        let mut window =
+            if self.is_punctual { u64::MAX } else { rng.below(20) * u64::from(self.is_reading) };
         while window > 0
             && !self.has_ended
             && let Poll::Ready(response) = self.stream.next_response()
@@ -134,11 +131,7 @@ impl Client {
             assert!(!self.has_ended, "a stream reads after its end");
             let request = self.unread.pop_front();
             self.pending.extend(request);
-            if request.is_some() || self.is_closed {
-                Poll::Ready(request)
-            } else {
-                Poll::Pending
-            }
+            if request.is_some() || self.is_closed { Poll::Ready(request) } else { Poll::Pending }
         })?;
         assert!(batch.leases.len() <= self.limits.leases, "a long batch");
         self.in_flight.insert((batch.number, first));
@@ -161,27 +154,18 @@ impl Client {
         match response {
             Some(Ok((id, ttl_s))) => {
                 let is_lost = self.is_punctual && ttl_s.is_none();
-                assert!(
-                    !is_lost,
-                    "P5, KEEPALIVE-3: lease {id} was renewed in time, but expired"
-                );
+                assert!(!is_lost, "P5, KEEPALIVE-3: lease {id} was renewed in time, but expired");
                 self.responses += 1;
                 stats.responses += 1;
             }
             Some(Err(failure)) => {
-                assert!(
-                    !self.is_punctual,
-                    "KEEPALIVE-1: {failure:?} without a fault"
-                );
+                assert!(!self.is_punctual, "KEEPALIVE-1: {failure:?} without a fault");
                 assert_eq!(self.stream.next_response(), Poll::Ready(None));
                 self.has_ended = true;
                 stats.failed += 1;
             }
             None => {
-                assert!(
-                    self.is_closed && !self.is_waiting(),
-                    "KEEPALIVE-1: an early end"
-                );
+                assert!(self.is_closed && !self.is_waiting(), "KEEPALIVE-1: an early end");
                 self.has_ended = true;
             }
         }

@@ -13,31 +13,17 @@ fn run(disk: &SimDisk, config: Config, steps: &[Step]) -> Model {
     let result = (|| {
         let (mut member, found) = Member::open(disk, config)?;
         check(disk, &found, &model);
-        steps
-            .iter()
-            .try_for_each(|step| member.step(step, &mut model))
+        steps.iter().try_for_each(|step| member.step(step, &mut model))
     })();
     if let Err(error) = result {
-        assert!(
-            disk.is_without_power(),
-            "the log failed on a disk that did not: {error}"
-        );
+        assert!(disk.is_without_power(), "the log failed on a disk that did not: {error}");
     }
     model
 }
 
 fn crashes(seed: u64) -> [Crash; 5] {
-    let torn = |number, sector_bytes| Crash::Torn {
-        seed: seed * 8 + number,
-        sector_bytes,
-    };
-    [
-        Crash::Clean,
-        Crash::Lost,
-        torn(0, 512),
-        torn(1, 512),
-        torn(2, 4096),
-    ]
+    let torn = |number, sector_bytes| Crash::Torn { seed: seed * 8 + number, sector_bytes };
+    [Crash::Clean, Crash::Lost, torn(0, 512), torn(1, 512), torn(2, 4096)]
 }
 
 /// Opens and checks the disk after a crash, then continues. Also crashes the recovery at each of
@@ -57,10 +43,7 @@ fn recover(disk: &SimDisk, config: Config, crash: Crash, model: &Model, seed: u6
         let crash = crashes(seed + effect)[kind];
         let interrupted = once.survivors(Crash::Clean);
         interrupted.crash_at(effect);
-        assert!(
-            Member::open(&interrupted, config).is_err(),
-            "it was without power"
-        );
+        assert!(Member::open(&interrupted, config).is_err(), "it was without power");
         let twice = interrupted.survivors(crash);
         let (_, found) = Member::open(&twice, config).expect("the second recovery works");
         check(&twice, &found, model);
@@ -71,27 +54,16 @@ fn recover(disk: &SimDisk, config: Config, crash: Crash, model: &Model, seed: u6
 /// checks that too, and verifies the directory.
 fn advance(mut member: Member, found: &RecoveredState, config: Config, model: &Model) {
     let disk = member.disk.clone();
-    let mut model = Model {
-        possible: vec![check(&disk, found, model)],
-        ..model.clone()
-    };
+    let mut model = Model { possible: vec![check(&disk, found, model)], ..model.clone() };
     let left = disk.survivors(Crash::Lost);
     let (_, found) = Member::open(&left, config).expect("it opens again");
     assert_eq!(found.recovered.torn, None, "a torn batch is dropped once");
     check(&left, &found, &model);
     let latest = model.latest().clone();
     let term = latest.term + 1;
-    let hard = Some(HardState {
-        term,
-        vote: 9,
-        commit: 0,
-    });
+    let hard = Some(HardState { term, vote: 9, commit: 0 });
     let entries = vec![entry(latest.last_index() + 1, term, 100)];
-    let append = Step::Append {
-        hard,
-        entries,
-        commit: latest.commit,
-    };
+    let append = Step::Append { hard, entries, commit: latest.commit };
     for step in [append, Step::Sync, Step::Idle] {
         member.step(&step, &mut model).expect("the disk works");
     }
@@ -114,13 +86,7 @@ fn cut_power_everywhere(script: &Script) {
         let model = run(&disk, config, &steps);
         assert!(disk.is_without_power(), "runs are repeatable");
         for (kind, crash) in crashes(seed + effect).into_iter().enumerate() {
-            recover(
-                &disk,
-                config,
-                crash,
-                &model,
-                seed + effect * 5 + kind as u64,
-            );
+            recover(&disk, config, crash, &model, seed + effect * 5 + kind as u64);
         }
     }
 }
@@ -134,24 +100,11 @@ struct Script {
     segment_bytes: u32,
 }
 
-const ROLLS_OFTEN: Script = Script {
-    seed: 7,
-    steps: 70,
-    longest_value: 300,
-    segment_bytes: 2048,
-};
-const LONG_BATCHES: Script = Script {
-    seed: 6,
-    steps: 60,
-    longest_value: 3000,
-    segment_bytes: 16 << 10,
-};
-const FULL_SEGMENTS: Script = Script {
-    seed: 14,
-    steps: 50,
-    longest_value: 700,
-    segment_bytes: 1024,
-};
+const ROLLS_OFTEN: Script = Script { seed: 7, steps: 70, longest_value: 300, segment_bytes: 2048 };
+const LONG_BATCHES: Script =
+    Script { seed: 6, steps: 60, longest_value: 3000, segment_bytes: 16 << 10 };
+const FULL_SEGMENTS: Script =
+    Script { seed: 14, steps: 50, longest_value: 700, segment_bytes: 1024 };
 
 impl Script {
     fn steps(&self) -> Vec<Step> {
@@ -159,9 +112,7 @@ impl Script {
     }
 
     fn config(&self) -> Config {
-        Config {
-            segment_bytes: self.segment_bytes,
-        }
+        Config { segment_bytes: self.segment_bytes }
     }
 }
 
@@ -184,22 +135,12 @@ fn recovery_works_at_every_crash_point_when_one_batch_fills_a_segment() {
 /// JOURNAL-1, in segments that were only allocated.
 #[test]
 fn large_batches_get_segments_without_written_zeros_and_survive_every_crash() {
-    let config = Config {
-        segment_bytes: 4 << 20,
-    };
+    let config = Config { segment_bytes: 4 << 20 };
     let steps: Vec<_> = (1..=9)
         .flat_map(|index| {
-            let hard = Some(HardState {
-                term: 1,
-                vote: 1,
-                commit: 0,
-            });
+            let hard = Some(HardState { term: 1, vote: 1, commit: 0 });
             let (entries, commit) = (vec![entry(index, 1, 1 << 20)], 0);
-            let append = Step::Append {
-                hard,
-                entries,
-                commit,
-            };
+            let append = Step::Append { hard, entries, commit };
             [append, Step::Sync]
         })
         .collect();
@@ -240,9 +181,7 @@ fn a_disk_that_is_full_for_a_moment_breaks_no_promise() {
 /// Repeats a run with an error at each disk operation. Returns how many runs continued, and in how
 /// many the journal was closed.
 fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
-    let config = Config {
-        segment_bytes: 2048,
-    };
+    let config = Config { segment_bytes: 2048 };
     let steps = script(4, 60, 300);
     let uninterrupted = SimDisk::new();
     run(&uninterrupted, config, &steps);
@@ -257,9 +196,7 @@ fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
         let mut model = Model::default();
         let (mut member, _) = Member::open(&disk, config).expect("the disk works");
         disk.refuse_at(effect, kind);
-        let failed = steps
-            .iter()
-            .any(|step| member.step(step, &mut model).is_err());
+        let failed = steps.iter().any(|step| member.step(step, &mut model).is_err());
         assert!(disk.has_refused(), "effect {effect} was refused");
         assert!(failed || kind == DiskErrorKind::Full, "{effect} was heeded");
         survived += u64::from(!failed);
@@ -296,16 +233,8 @@ fn scripts_cover_overwrites_rollovers_checkpoints_and_freeing() {
         let files = verify(&disk).expect("the disk works").segments;
         assert!(overwrites, "seed {} overwrites", script.seed);
         assert!(files.len() > 3, "seed {} rolls", script.seed);
-        assert!(
-            files[0].file != "0000000001.segment",
-            "seed {} frees",
-            script.seed
-        );
-        assert!(
-            model.finished > Some(5),
-            "seed {} takes checkpoints",
-            script.seed
-        );
+        assert!(files[0].file != "0000000001.segment", "seed {} frees", script.seed);
+        assert!(model.finished > Some(5), "seed {} takes checkpoints", script.seed);
         assert!(steps.iter().any(|step| matches!(step, Step::Idle)));
     }
 }

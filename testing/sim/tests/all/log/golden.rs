@@ -14,9 +14,7 @@ use quorate_sim::disk::SimDisk;
 
 use super::member::{Member, Model, Step, entry};
 
-const CONFIG: Config = Config {
-    segment_bytes: 2048,
-};
+const CONFIG: Config = Config { segment_bytes: 2048 };
 
 /// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of
 /// entries, hard states, a moved value, a checkpoint, an idle mark, and an incomplete last batch.
@@ -26,38 +24,12 @@ fn write_present_version() -> SimDisk {
     let (mut member, _) = Member::open(&disk, CONFIG).expect("the disk works");
     let mut step = |step: Step| member.step(&step, &mut model).expect("the disk works");
     let append = |hard, first: u64, last: u64, term, commit| {
-        let entries = (first..=last)
-            .map(|index| entry(index, term, index * 40))
-            .collect();
-        Step::Append {
-            hard,
-            entries,
-            commit,
-        }
+        let entries = (first..=last).map(|index| entry(index, term, index * 40)).collect();
+        Step::Append { hard, entries, commit }
     };
-    step(append(
-        Some(HardState {
-            term: 1,
-            vote: 0x0102_0304_0506_0708,
-            commit: 0,
-        }),
-        1,
-        6,
-        1,
-        4,
-    ));
+    step(append(Some(HardState { term: 1, vote: 0x0102_0304_0506_0708, commit: 0 }), 1, 6, 1, 4));
     step(Step::Checkpoint);
-    step(append(
-        Some(HardState {
-            term: 3,
-            vote: 0,
-            commit: 4,
-        }),
-        5,
-        9,
-        3,
-        7,
-    ));
+    step(append(Some(HardState { term: 3, vote: 0, commit: 4 }), 5, 9, 3, 7));
     step(Step::Idle);
     step(Step::Move(CopiedValue {
         store: 0,
@@ -69,10 +41,7 @@ fn write_present_version() -> SimDisk {
     step(Step::Sync);
     let last = "0000000003.segment";
     let mut content = disk.content(last).expect("it rolled twice");
-    let end = content
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .expect("it is written");
+    let end = content.iter().rposition(|byte| *byte != 0).expect("it is written");
     content[end] ^= 1;
     disk.put_file(last, content);
     disk
@@ -85,9 +54,7 @@ fn directory() -> PathBuf {
 /// Describes what a member recovers from a directory.
 fn describe(disk: &SimDisk) -> String {
     let mut text = verify(disk).expect("the disk works").to_string();
-    let identity = Identity::load(disk)
-        .expect("it reads")
-        .expect("it is there");
+    let identity = Identity::load(disk).expect("it reads").expect("it is there");
     writeln!(text, "{identity:?}").expect("strings grow");
     let mut reader = newest_checkpoint(disk, identity.directory)
         .expect("it reads")
@@ -141,9 +108,6 @@ fn written_files_match_format_1() {
     let disk = write_present_version();
     for name in disk.list().expect("the disk works") {
         let golden = fs::read(directory().join(&name)).expect("the file is there");
-        assert!(
-            disk.content(&name) == Some(golden),
-            "{name} is written in another way now"
-        );
+        assert!(disk.content(&name) == Some(golden), "{name} is written in another way now");
     }
 }

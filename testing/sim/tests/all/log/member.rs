@@ -68,20 +68,13 @@ pub(crate) struct Model {
 impl Default for Model {
     fn default() -> Self {
         let (possible, positions) = (vec![Memory::default()], BTreeMap::new());
-        Self {
-            possible,
-            positions,
-            finished: None,
-            begun: None,
-        }
+        Self { possible, positions, finished: None, begun: None }
     }
 }
 
 impl Model {
     pub(crate) fn latest(&self) -> &Memory {
-        self.possible
-            .last()
-            .expect("there is always the promised state")
+        self.possible.last().expect("there is always the promised state")
     }
 
     fn promise(&mut self) {
@@ -147,42 +140,23 @@ impl Member {
         let bytes = config.segment_bytes;
         let reserve = Reserve::new(disk.clone(), identity.directory, bytes, 700, false);
         let checkpoints = head.into_iter().map(|head| head.position).collect();
-        let member = Self {
-            disk: disk.clone(),
-            identity,
-            journal,
-            reserve,
-            checkpoints,
-        };
-        Ok((
-            member,
-            RecoveredState {
-                recovered,
-                checkpoint,
-                rejected: newest.rejected,
-            },
-        ))
+        let member = Self { disk: disk.clone(), identity, journal, reserve, checkpoints };
+        Ok((member, RecoveredState { recovered, checkpoint, rejected: newest.rejected }))
     }
 
     /// Performs a step. Updates the model before (it may have happened) and after (it has
     /// happened).
     pub(crate) fn step(&mut self, step: &Step, model: &mut Model) -> Result<(), LogError> {
         match step {
-            Step::Append {
-                hard,
-                entries,
-                commit,
-            } => {
+            Step::Append { hard, entries, commit } => {
                 model.append(*hard, entries, *commit);
                 let mut positions = Vec::new();
-                self.journal
-                    .append(*hard, entries, *commit, &mut positions)?;
+                self.journal.append(*hard, entries, *commit, &mut positions)?;
                 model.positions.extend(positions);
             }
             Step::Move(moved) => {
                 let mut positions = Vec::new();
-                self.journal
-                    .append_copies(std::slice::from_ref(moved), &mut positions)?;
+                self.journal.append_copies(std::slice::from_ref(moved), &mut positions)?;
             }
             Step::Sync => {
                 self.journal.sync()?;
@@ -206,9 +180,8 @@ impl Member {
         self.step(&Step::Sync, model)?;
         let applied = model.latest().commit.min(model.latest().last_index());
         let mut position = self.journal.position_for(applied, 0);
-        let live: Vec<u32> = live_entries(model, applied)
-            .map(|(_, location)| location.segment)
-            .collect();
+        let live: Vec<u32> =
+            live_entries(model, applied).map(|(_, location)| location.segment).collect();
         position.retain(|segment| live.contains(&segment));
         model.begun = Some(applied);
         let disk = self.disk.clone();
@@ -240,32 +213,16 @@ fn rows(model: &Model, applied: u64) -> Vec<Bytes> {
 
 fn live_entries(model: &Model, applied: u64) -> impl Iterator<Item = (&Entry, EntryAt)> {
     let live = applied.saturating_sub(LIVE_ENTRIES) + 1..applied + 1;
-    model
-        .latest()
-        .entries
-        .range(live)
-        .map(|(index, entry)| (entry, model.positions[index]))
+    model.latest().entries.range(live).map(|(index, entry)| (entry, model.positions[index]))
 }
 
 /// Checks a recovered state against the model, and returns the possible state that it matches.
 pub(crate) fn check(disk: &SimDisk, found: &RecoveredState, model: &Model) -> Memory {
-    let Recovered {
-        hard,
-        last_index,
-        entries,
-        ..
-    } = &found.recovered;
+    let Recovered { hard, last_index, entries, .. } = &found.recovered;
     let start = check_checkpoint(disk, found, model);
     for (nth, (entry, at)) in entries.iter().enumerate() {
-        assert_eq!(
-            entry.index,
-            start + 1 + nth as u64,
-            "entries behind the checkpoint, no gap"
-        );
-        assert_eq!(
-            value(disk, *at, entry.data.len()).as_deref(),
-            Some(&entry.data[..])
-        );
+        assert_eq!(entry.index, start + 1 + nth as u64, "entries behind the checkpoint, no gap");
+        assert_eq!(value(disk, *at, entry.data.len()).as_deref(), Some(&entry.data[..]));
     }
     let matches = |memory: &&Memory| {
         let behind = memory.entries.range(start + 1..).map(|(_, entry)| entry);
@@ -275,10 +232,7 @@ pub(crate) fn check(disk: &SimDisk, found: &RecoveredState, model: &Model) -> Me
     };
     let Some(memory) = model.possible.iter().find(matches) else {
         let promised = &model.possible[0];
-        let indexes: Vec<_> = entries
-            .iter()
-            .map(|(entry, _)| (entry.index, entry.term))
-            .collect();
+        let indexes: Vec<_> = entries.iter().map(|(entry, _)| (entry.index, entry.term)).collect();
         panic!(
             "no such state: {hard:?}, last {last_index}, entries {indexes:?}; \
              promised: term {}, last {}; torn: {:?}",
@@ -288,19 +242,9 @@ pub(crate) fn check(disk: &SimDisk, found: &RecoveredState, model: &Model) -> Me
         );
     };
     let promised = &model.possible[0];
-    assert!(
-        hard.commit >= promised.recorded_commit.min(promised.last_index()),
-        "commit went back"
-    );
-    assert!(
-        hard.commit <= model.latest().commit.min(*last_index),
-        "commit was never told"
-    );
-    Memory {
-        commit: hard.commit,
-        recorded_commit: hard.commit,
-        ..memory.clone()
-    }
+    assert!(hard.commit >= promised.recorded_commit.min(promised.last_index()), "commit went back");
+    assert!(hard.commit <= model.latest().commit.min(*last_index), "commit was never told");
+    Memory { commit: hard.commit, recorded_commit: hard.commit, ..memory.clone() }
 }
 
 /// Checks the checkpoint and returns its index, after which the journal continues.
@@ -309,18 +253,11 @@ fn check_checkpoint(disk: &SimDisk, found: &RecoveredState, model: &Model) -> u6
         assert_eq!(model.finished, None, "a finished checkpoint is gone");
         return 0;
     };
-    assert!(
-        [model.finished, model.begun].contains(&Some(*index)),
-        "checkpoint {index}"
-    );
+    assert!([model.finished, model.begun].contains(&Some(*index)), "checkpoint {index}");
     assert_eq!(*found_rows, rows(model, *index));
     for (entry, location) in live_entries(model, *index) {
         let found = value(disk, location, entry.data.len());
-        assert_eq!(
-            found.as_deref(),
-            Some(&entry.data[..]),
-            "a live value is gone"
-        );
+        assert_eq!(found.as_deref(), Some(&entry.data[..]), "a live value is gone");
     }
     *index
 }
@@ -328,9 +265,7 @@ fn check_checkpoint(disk: &SimDisk, found: &RecoveredState, model: &Model) -> u6
 /// Reads an entry's data from its position, as the server does.
 fn value(disk: &SimDisk, at: EntryAt, length: usize) -> Option<Vec<u8>> {
     let mut bytes = vec![0; length];
-    let read = disk
-        .read_at(&segment_name(at.segment), u64::from(at.offset), &mut bytes)
-        .ok()?;
+    let read = disk.read_at(&segment_name(at.segment), u64::from(at.offset), &mut bytes).ok()?;
     (read == length).then_some(bytes)
 }
 
@@ -348,11 +283,7 @@ pub(crate) fn script(seed: u64, length: usize, longest_value: u64) -> Vec<Step> 
                     // A new term overwrites some uncommitted entries.
                     term += 1;
                     last -= rng.below(last - commit + 1);
-                    hard = Some(HardState {
-                        term,
-                        vote: rng.below(3),
-                        commit,
-                    });
+                    hard = Some(HardState { term, vote: rng.below(3), commit });
                 }
                 let count = rng.below(5);
                 let entries: Vec<Entry> = (0..count)
@@ -362,11 +293,7 @@ pub(crate) fn script(seed: u64, length: usize, longest_value: u64) -> Vec<Step> 
                 if rng.below(2) == 0 {
                     commit += rng.below(last - commit + 1);
                 }
-                steps.push(Step::Append {
-                    hard,
-                    entries,
-                    commit,
-                });
+                steps.push(Step::Append { hard, entries, commit });
                 if rng.below(3) > 0 {
                     steps.push(Step::Sync);
                 }
@@ -391,17 +318,8 @@ pub(crate) fn entry(index: u64, term: u64, length: u64) -> Entry {
     let mut data = format!("entry {index} of term {term} ").into_bytes();
     let length = data.len() as u64 + length;
     data.resize(usize::try_from(length).expect("values are small"), b'.');
-    let kind = if index.is_multiple_of(5) {
-        EntryKind::Conf
-    } else {
-        EntryKind::Normal
-    };
-    Entry {
-        index,
-        term,
-        kind,
-        data: data.into(),
-    }
+    let kind = if index.is_multiple_of(5) { EntryKind::Conf } else { EntryKind::Normal };
+    Entry { index, term, kind, data: data.into() }
 }
 
 /// SplitMix64.

@@ -6,9 +6,7 @@ use quorate_sim::disk::{Crash, SimDisk};
 
 use super::member::{Member, Model, Step, entry};
 
-const CONFIG: Config = Config {
-    segment_bytes: 2048,
-};
+const CONFIG: Config = Config { segment_bytes: 2048 };
 /// The last index of the old log, and that of the received snapshot.
 const LAST: u64 = 20;
 const RECEIVED: u64 = 50;
@@ -28,11 +26,7 @@ fn receiving() -> (SimDisk, CheckpointWriter<SimDisk>) {
     let mut model = Model::default();
     for index in 1..=LAST {
         let entries = vec![entry(index, 1, 40)];
-        let append = Step::Append {
-            hard: None,
-            entries,
-            commit: index,
-        };
+        let append = Step::Append { hard: None, entries, commit: index };
         for step in [append, Step::Sync] {
             member.step(&step, &mut model).expect("the disk works");
         }
@@ -41,11 +35,7 @@ fn receiving() -> (SimDisk, CheckpointWriter<SimDisk>) {
             taken.expect("the disk works");
         }
     }
-    let hard = HardState {
-        term: 1,
-        vote: 0,
-        commit: RECEIVED,
-    };
+    let hard = HardState { term: 1, vote: 0, commit: RECEIVED };
     let position = member.journal.install(RECEIVED, hard);
     let position = position.expect("the disk works");
     let directory = member.identity.directory;
@@ -81,28 +71,19 @@ fn a_crash_while_installing_a_received_state_leaves_a_usable_log() {
             let left = disk.survivors(match seed {
                 0 => Crash::Clean,
                 1 => Crash::Lost,
-                _ => Crash::Torn {
-                    seed,
-                    sector_bytes: 512,
-                },
+                _ => Crash::Torn { seed, sector_bytes: 512 },
             });
             if let [_, .., newest] = &checkpoints(&left)[..] {
                 // Nothing was logged after it yet, so an older checkpoint is sufficient.
                 let corrupt = left.survivors(Crash::Clean);
                 rot(&corrupt, newest);
                 let (_, found) = Member::open(&corrupt, CONFIG).expect("an older one leads on");
-                assert_eq!(
-                    found.recovered.last_index, LAST,
-                    "effect {effect}, seed {seed}"
-                );
+                assert_eq!(found.recovered.last_index, LAST, "effect {effect}, seed {seed}");
             }
             let (mut member, found) = Member::open(&left, CONFIG).expect("it starts");
             let last = found.recovered.last_index;
             let is_new = last == RECEIVED;
-            assert!(
-                is_new || last == LAST,
-                "effect {effect}, seed {seed}: {last}"
-            );
+            assert!(is_new || last == LAST, "effect {effect}, seed {seed}: {last}");
             append(&mut member, last + 1);
             (old, new) = (old + u64::from(!is_new), new + u64::from(is_new));
 
@@ -111,11 +92,7 @@ fn a_crash_while_installing_a_received_state_leaves_a_usable_log() {
                 rot(&later, newest);
             }
             let (_, found) = Member::open(&later, CONFIG).expect("what is left leads on");
-            assert_eq!(
-                found.recovered.last_index,
-                last + 1,
-                "effect {effect}, seed {seed}"
-            );
+            assert_eq!(found.recovered.last_index, last + 1, "effect {effect}, seed {seed}");
         }
     }
     assert!(old > 0 && new > 0, "both were met: {old}, {new}");
@@ -136,11 +113,7 @@ fn a_corrupt_received_state_is_not_treated_as_an_empty_log() {
     }
 }
 
-const VOTE: HardState = HardState {
-    term: 5,
-    vote: 3,
-    commit: 3,
-};
+const VOTE: HardState = HardState { term: 5, vote: 3, commit: 3 };
 
 /// Three entries, then ten segments of received values with a vote in the middle.
 fn with_received_values() -> (SimDisk, Member) {
@@ -184,10 +157,7 @@ fn a_crash_while_discarding_received_values_loses_no_entry_or_vote() {
             let _ = Member::open(&left, CONFIG);
             let left = left.survivors(Crash::Torn { seed, sector_bytes });
             let (mut member, found) = Member::open(&left, CONFIG).expect("it starts");
-            assert_eq!(
-                (found.recovered.last_index, found.recovered.hard),
-                (3, VOTE)
-            );
+            assert_eq!((found.recovered.last_index, found.recovered.hard), (3, VOTE));
             member.journal.discard_received().expect("the disk works");
             assert_eq!(segments(&left), 2, "effect {effect}, seed {seed}");
             append(&mut member, 4);
@@ -199,10 +169,8 @@ fn a_crash_while_discarding_received_values_loses_no_entry_or_vote() {
 
 #[test]
 fn received_values_before_an_entry_or_of_a_kept_state_are_not_discarded() {
-    let protections: [fn(&mut Member); 2] = [
-        |member| append(member, 4),
-        |member| member.journal.keep_received(u32::MAX),
-    ];
+    let protections: [fn(&mut Member); 2] =
+        [|member| append(member, 4), |member| member.journal.keep_received(u32::MAX)];
     for protect in protections {
         let (disk, mut member) = with_received_values();
         protect(&mut member);

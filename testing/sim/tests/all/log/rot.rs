@@ -11,9 +11,7 @@ use quorate_sim::disk::{BLOCK_BYTES, Crash, SimDisk};
 
 use super::member::{Member, Model, Rng, Step, check, entry};
 
-const CONFIG: Config = Config {
-    segment_bytes: 2048,
-};
+const CONFIG: Config = Config { segment_bytes: 2048 };
 const SEGMENT_HEAD: usize = 64;
 
 /// Writes three segments with batches of several sizes. The last batch has entries or an idle mark.
@@ -23,17 +21,9 @@ fn written(idle_mark: bool, checkpoints: bool) -> (SimDisk, Model) {
     let (mut member, _) = Member::open(&disk, CONFIG).expect("the disk works");
     let mut step = |step: Step| member.step(&step, &mut model).expect("the disk works");
     for index in 1..=24 {
-        let hard = (index % 7 == 1).then_some(HardState {
-            term: index,
-            vote: 1,
-            commit: 0,
-        });
+        let hard = (index % 7 == 1).then_some(HardState { term: index, vote: 1, commit: 0 });
         let entries = vec![entry(index, index, index * 7)];
-        step(Step::Append {
-            hard,
-            entries,
-            commit: index - 1,
-        });
+        step(Step::Append { hard, entries, commit: index - 1 });
         step(Step::Sync);
         if index % 8 == 0 {
             step(Step::Idle);
@@ -42,11 +32,7 @@ fn written(idle_mark: bool, checkpoints: bool) -> (SimDisk, Model) {
             }
         }
     }
-    step(Step::Append {
-        hard: None,
-        entries: vec![entry(25, 24, 300)],
-        commit: 24,
-    });
+    step(Step::Append { hard: None, entries: vec![entry(25, 24, 300)], commit: 24 });
     step(if idle_mark { Step::Idle } else { Step::Sync });
     (disk.survivors(Crash::Lost), model)
 }
@@ -106,11 +92,7 @@ fn a_flipped_bit_before_the_last_batch_is_reported_with_file_and_offset() {
         for (start, end) in batches {
             for offset in start..end {
                 let corrupted = flipped(&disk, file, offset, rng.below(8));
-                let Corrupt {
-                    file: named,
-                    offset: at,
-                    ..
-                } = corrupt(&corrupted);
+                let Corrupt { file: named, offset: at, .. } = corrupt(&corrupted);
                 assert_eq!((&named, at), (file, start as u64), "flipped at {offset}");
                 let report = verify(&corrupted).expect("the disk works");
                 let says = |error: &LogError| match error {
@@ -129,9 +111,7 @@ fn a_flipped_bit_before_the_last_batch_is_reported_with_file_and_offset() {
 #[test]
 fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
     let (disk, _) = written(true, false);
-    let directory = Identity::load(&disk)
-        .expect("it is sound")
-        .expect("it is there");
+    let directory = Identity::load(&disk).expect("it is sound").expect("it is there");
     let promised = |disk: SimDisk| {
         let opened = Journal::open_corrupt(disk, directory.directory, CONFIG, None);
         let (_, found) = opened.expect("the disk works")?;
@@ -147,14 +127,8 @@ fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
         for (start, end) in batches(&content) {
             let at = [start + 1, start + 9, start + 25, end - 9];
             let found = at.map(|offset| promised(flipped(&disk, &file, offset, 5)));
-            assert!(
-                found.iter().all(|one| *one == found[0]),
-                "{found:?} at {start}"
-            );
-            assert!(
-                found[0].is_none() || found[0] == truth,
-                "{found:?} at {start}"
-            );
+            assert!(found.iter().all(|one| *one == found[0]), "{found:?} at {start}");
+            assert!(found[0].is_none() || found[0] == truth, "{found:?} at {start}");
             salvaged.push(found[0].is_some());
         }
     }
@@ -162,10 +136,7 @@ fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
     // does.
     assert_eq!(salvaged.pop(), Some(true));
     let known = salvaged.partition_point(|salvaged| *salvaged);
-    assert!(
-        salvaged[known..].iter().all(|salvaged| !salvaged),
-        "{salvaged:?}"
-    );
+    assert!(salvaged[known..].iter().all(|salvaged| !salvaged), "{salvaged:?}");
     assert!((5..=7).contains(&(salvaged.len() - known)), "{salvaged:?}");
 }
 
@@ -179,11 +150,7 @@ fn a_flipped_bit_before_the_checkpoint_is_found_by_verify() {
             let corrupted = flipped(&disk, file, offset, rng.below(8));
             let report = verify(&corrupted).expect("the disk works");
             assert!(!report.is_sound(), "flipped at {offset}: {report}");
-            assert!(
-                report
-                    .to_string()
-                    .contains(&format!("{file} is corrupt at offset {start}"))
-            );
+            assert!(report.to_string().contains(&format!("{file} is corrupt at offset {start}")));
         }
     }
 }
@@ -227,31 +194,19 @@ fn a_corrupt_last_batch_is_discarded_and_reported_with_the_last_index() {
         let torn = flipped(&disk, &file, offset, offset as u64 % 8);
         let report = verify(&torn).expect("the disk works");
         let tail = report.torn.clone().expect("a torn tail is reported");
-        assert!(
-            report.is_sound() && report.last_index == last_index,
-            "{report}"
-        );
+        assert!(report.is_sound() && report.last_index == last_index, "{report}");
         let (mut member, found) = Member::open(&torn, CONFIG).expect("it starts");
         assert_eq!(found.recovered.torn, Some(tail.clone()));
         assert_eq!(
             (tail.file, tail.offset, tail.last_index),
             (file.clone(), start as u64, last_index)
         );
-        let mut model = Model {
-            possible: vec![check(&torn, &found, &before)],
-            ..before.clone()
-        };
+        let mut model = Model { possible: vec![check(&torn, &found, &before)], ..before.clone() };
         // The next batch is written in its place.
         let entries = vec![entry(25, 30, 7)];
-        let append = Step::Append {
-            hard: None,
-            entries,
-            commit: 24,
-        };
+        let append = Step::Append { hard: None, entries, commit: 24 };
         member.step(&append, &mut model).expect("the disk works");
-        member
-            .step(&Step::Sync, &mut model)
-            .expect("the disk works");
+        member.step(&Step::Sync, &mut model).expect("the disk works");
         let (_, found) = Member::open(&torn, CONFIG).expect("it starts");
         assert_eq!(found.recovered.torn, None);
         check(&torn, &found, &model);
@@ -261,16 +216,10 @@ fn a_corrupt_last_batch_is_discarded_and_reported_with_the_last_index() {
 #[test]
 fn a_corrupt_checkpoint_falls_back_to_the_older_one_then_to_a_full_replay() {
     let (disk, model) = written(true, true);
-    let (newer, older) = (
-        "00000000000000000023.checkpoint",
-        "00000000000000000015.checkpoint",
-    );
+    let (newer, older) = ("00000000000000000023.checkpoint", "00000000000000000015.checkpoint");
     let (_, found) = Member::open(&disk.survivors(Crash::Lost), CONFIG).expect("it starts");
     check(&disk, &found, &model);
-    let mut model = Model {
-        finished: Some(15),
-        ..model
-    };
+    let mut model = Model { finished: Some(15), ..model };
     let length = disk.content(newer).expect("it is there").len();
     for offset in 0..length {
         let corrupted = flipped(&disk, newer, offset, offset as u64 % 8);
@@ -299,10 +248,7 @@ fn a_corrupt_missing_or_foreign_identity_is_refused() {
     let (disk, _) = written(true, false);
     let length = disk.content("identity").expect("it is there").len();
     for offset in 0..length {
-        assert_eq!(
-            corrupt(&flipped(&disk, "identity", offset, 3)).file,
-            "identity"
-        );
+        assert_eq!(corrupt(&flipped(&disk, "identity", offset, 3)).file, "identity");
     }
     let missing = disk.survivors(Crash::Lost);
     missing.remove("identity").expect("it is there");
@@ -338,14 +284,10 @@ fn journal_bytes_inside_a_value_are_not_parsed_as_a_batch() {
     let mut value = entry(last + 1, 30, 0);
     // One extra byte aligns the copy to a multiple of 8, as batches are: it follows 32 bytes of the
     // batch's header and 23 of the record's.
-    value.data = [&[0], &content[SEGMENT_HEAD..SEGMENT_HEAD + 400]]
-        .concat()
-        .into();
+    value.data = [&[0], &content[SEGMENT_HEAD..SEGMENT_HEAD + 400]].concat().into();
     let mut positions = Vec::new();
     let journal = &mut member.journal;
-    journal
-        .append(None, &[value], 0, &mut positions)
-        .expect("the disk works");
+    journal.append(None, &[value], 0, &mut positions).expect("the disk works");
     journal.sync().expect("the disk works");
     // Damage the start of its batch, so that the search for a later batch scans the value.
     let (file, content) = segments(&disk).pop().expect("there are some");
@@ -353,29 +295,21 @@ fn journal_bytes_inside_a_value_are_not_parsed_as_a_batch() {
     assert_eq!(positions[0].1.offset as usize, start + 55);
     disk = flipped(&disk, &file, start + 9, 2);
     let (_, found) = Member::open(&disk, CONFIG).expect("no batch is behind it");
-    assert_eq!(
-        found.recovered.torn.map(|torn| torn.offset),
-        Some(start as u64)
-    );
+    assert_eq!(found.recovered.torn.map(|torn| torn.offset), Some(start as u64));
     assert_eq!(found.recovered.last_index, last);
 }
 
 /// Replay starts near the first entry that it needs, not at the segment's start.
 #[test]
 fn replay_of_a_large_segment_starts_at_the_checkpoint() {
-    let config = Config {
-        segment_bytes: 16 << 20,
-    };
+    let config = Config { segment_bytes: 16 << 20 };
     let disk = SimDisk::new();
     let (mut member, _) = Member::open(&disk, config).expect("the disk works");
     let entries: Vec<Entry> = (1..=100).map(|index| entry(index, 1, 100_000)).collect();
     for entry in &entries {
         let mut locations = Vec::new();
         let entry = std::slice::from_ref(entry);
-        member
-            .journal
-            .append(None, entry, 0, &mut locations)
-            .expect("the disk works");
+        member.journal.append(None, entry, 0, &mut locations).expect("the disk works");
         member.journal.sync().expect("the disk works");
     }
     let mut positions = BTreeSet::new();
@@ -390,9 +324,7 @@ fn replay_of_a_large_segment_starts_at_the_checkpoint() {
             &position,
             b"meta",
         );
-        writer
-            .and_then(quorate_log::CheckpointWriter::finish)
-            .expect("the disk works");
+        writer.and_then(quorate_log::CheckpointWriter::finish).expect("the disk works");
         let copy = disk.survivors(Crash::Clean);
         // Replay must not read corrupt data that is far before its position.
         let mut content = copy.content(&segment_name(1)).expect("it is there");
@@ -401,21 +333,15 @@ fn replay_of_a_large_segment_starts_at_the_checkpoint() {
         }
         copy.put_file(&segment_name(1), content);
         let (_, found) = Member::open(&copy, config).expect("it starts");
-        let behind: Vec<Entry> = found
-            .recovered
-            .entries
-            .into_iter()
-            .map(|(entry, _)| entry)
-            .collect();
+        let behind: Vec<Entry> =
+            found.recovered.entries.into_iter().map(|(entry, _)| entry).collect();
         assert_eq!(behind, entries[usize::try_from(applied).expect("small")..]);
         positions.insert(format!("{position:?}"));
     }
     assert!(positions.len() >= 5, "the positions move on: {positions:?}");
 }
 
-const EIGHT_BLOCKS: Config = Config {
-    segment_bytes: 8 * BLOCK_BYTES as u32,
-};
+const EIGHT_BLOCKS: Config = Config { segment_bytes: 8 * BLOCK_BYTES as u32 };
 
 /// Writes a batch with a vote and an entry for each index up to `last`, and prepares the next
 /// segment. Also returns the number of the last segment in use.
@@ -424,11 +350,7 @@ fn written_in_blocks(last: u64) -> (SimDisk, Model, u32) {
     let (mut member, _) = Member::open(&disk, EIGHT_BLOCKS).expect("the disk works");
     for index in 1..=last {
         let append = Step::Append {
-            hard: Some(HardState {
-                term: index,
-                vote: 1,
-                commit: 0,
-            }),
+            hard: Some(HardState { term: index, vote: 1, commit: 0 }),
             entries: vec![entry(index, index, 2_500)],
             commit: index - 1,
         };

@@ -10,10 +10,7 @@ fn no_seed_breaks_a_promise() {
     for seed in 0..60 {
         let (_, stats) = swarm(Plan::draw(seed), Trace::Silent);
         reclaims += stats.reclaims;
-        assert!(
-            stats.applied > 0 && stats.watched > 0,
-            "seed {seed} did nothing"
-        );
+        assert!(stats.applied > 0 && stats.watched > 0, "seed {seed} did nothing");
     }
     assert!(reclaims > 5, "segments are emptied: {reclaims}");
 }

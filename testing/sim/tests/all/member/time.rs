@@ -31,24 +31,14 @@ fn put(key: &'static str, lease: i64) -> Operation {
 }
 
 fn set(ttl_s: u64) -> Operation {
-    let write = Write {
-        value: Blob::new(Bytes::from_static(b"v")),
-        ttl_s: Some(ttl_s),
-        refresh: false,
-    };
+    let write =
+        Write { value: Blob::new(Bytes::from_static(b"v")), ttl_s: Some(ttl_s), refresh: false };
     let path = Path::parse(Bytes::from_static(KEY.as_bytes())).expect("a clean path");
-    Operation::Tree(Request {
-        path,
-        op: Op::Set { dir: false, write },
-    })
+    Operation::Tree(Request { path, op: Op::Set { dir: false, write } })
 }
 
 fn lives(world: &World) -> bool {
-    world
-        .state_machine()
-        .default_store()
-        .live_version(KEY.as_bytes())
-        .is_some()
+    world.state_machine().default_store().live_version(KEY.as_bytes()).is_some()
 }
 
 #[test]
@@ -91,10 +81,7 @@ fn a_ttl_uses_cluster_time_which_pauses_while_the_member_is_down() {
     let stamp = world.state_machine().time();
     world.kill(Crash::Lost);
     assert!(world.start() && world.settle());
-    assert!(
-        world.state_machine().time() >= stamp,
-        "cluster time does not step back"
-    );
+    assert!(world.state_machine().time() >= stamp, "cluster time does not step back");
     world.pass(4_500);
     assert!(lives(&world), "five seconds were left");
     world.pass(1_500);
@@ -115,14 +102,7 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     let before = displayed_expiry(&world);
     world.jump_wall(86_400_000);
     world.pass(3_500);
-    assert!(
-        lives(&world)
-            && world
-                .state_machine()
-                .default_store()
-                .leases()
-                .contains_key(&1)
-    );
+    assert!(lives(&world) && world.state_machine().default_store().leases().contains_key(&1));
     world.request(&set(5));
     world.pass(300);
     assert!(displayed_expiry(&world) > before + 86_400_000);
@@ -146,11 +126,7 @@ fn cluster_time_resumes_after_the_timestamp_of_an_unapplied_entry() {
     let applied = world.state_machine().applied();
     world.kill(Crash::Lost);
     assert!(world.start());
-    assert_eq!(
-        world.state_machine().applied(),
-        applied,
-        "the stamp lies behind what is applied"
-    );
+    assert_eq!(world.state_machine().applied(), applied, "the stamp lies behind what is applied");
     // A lower timestamp would panic when it is applied (CONSENSUS-2).
     assert!(world.settle() && world.put_something());
 }
@@ -185,8 +161,5 @@ fn a_restart_at_most_doubles_the_remaining_ttl() {
     world.pass(4_500);
     assert!(lives(&world), "five seconds were left");
     world.pass(6_500);
-    assert!(
-        !lives(&world),
-        "five seconds, as much again, and one second"
-    );
+    assert!(!lives(&world), "five seconds, as much again, and one second");
 }

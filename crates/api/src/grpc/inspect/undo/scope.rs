@@ -68,12 +68,7 @@ impl Scope {
             let reason = "`shown_revision` is older than the target revision";
             return Err(Status::invalid_argument(reason));
         }
-        Ok(Self {
-            undone,
-            range,
-            pinned,
-            now,
-        })
+        Ok(Self { undone, range, pinned, now })
     }
 
     /// Reads the state, as long as the earlier revision is not compacted.
@@ -106,10 +101,7 @@ impl Scope {
         let (mut keys, mut next) = (Vec::new(), Position::start_of(undone));
         let scanned = self.pinned.scan(|store| {
             let mut pace = Pace::default();
-            for change in store
-                .changes_from(next)
-                .take_while(|change| change.revision == undone)
-            {
+            for change in store.changes_from(next).take_while(|change| change.revision == undone) {
                 let key = &change.key;
                 if !pace.admit(key) {
                     return Ok(true);

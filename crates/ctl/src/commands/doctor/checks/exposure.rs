@@ -107,9 +107,7 @@ mod tests {
                 is_for_peers,
                 requires_certificate,
             });
-            let checks: Vec<_> = super::check(&cluster)
-                .map(|finding| finding.check)
-                .collect();
+            let checks: Vec<_> = super::check(&cluster).map(|finding| finding.check).collect();
             assert_eq!(checks, expected, "{settings:?}");
         }
     }

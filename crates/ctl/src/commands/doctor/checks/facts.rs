@@ -52,11 +52,7 @@ pub(crate) struct Member {
 }
 
 pub(crate) fn finding(check: &'static str, problem: String, action: impl Into<String>) -> Finding {
-    Finding {
-        check,
-        problem,
-        action: action.into(),
-    }
+    Finding { check, problem, action: action.into() }
 }
 
 impl Member {
@@ -72,7 +68,5 @@ impl Member {
 
 pub(super) fn is_local(url: &str) -> bool {
     let host = url.split_once("://").map_or(url, |(_, host)| host);
-    ["127.", "localhost", "[::1]"]
-        .iter()
-        .any(|local| host.starts_with(local))
+    ["127.", "localhost", "[::1]"].iter().any(|local| host.starts_with(local))
 }

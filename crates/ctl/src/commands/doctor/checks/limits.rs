@@ -75,37 +75,32 @@ fn refusals(cluster: &Cluster) -> Vec<Finding> {
     for (member, status) in statuses(cluster) {
         for refusals in &status.refusals {
             let key = (&refusals.tenant, &refusals.limit, refusals.value);
-            by_limit
-                .entry(key)
-                .or_default()
-                .push((member.clone(), refusals));
+            by_limit.entry(key).or_default().push((member.clone(), refusals));
         }
     }
-    let findings = by_limit
-        .into_iter()
-        .map(|((tenant, limit, value), reports)| {
-            let (limit, action) = if value == 0 {
-                let action = "reduce the tenant's load (fewer or smaller requests, less data or \
+    let findings = by_limit.into_iter().map(|((tenant, limit, value), reports)| {
+        let (limit, action) = if value == 0 {
+            let action = "reduce the tenant's load (fewer or smaller requests, less data or \
                               history), or add memory or disk space to the members";
-                (format!("the built-in limit on {limit}"), action.to_owned())
-            } else {
-                let action = format!(
-                    "unless its clients are misbehaving, raise the limit with `quoratectl tenant \
+            (format!("the built-in limit on {limit}"), action.to_owned())
+        } else {
+            let action = format!(
+                "unless its clients are misbehaving, raise the limit with `quoratectl tenant \
                      set {tenant} --{limit}`"
-                );
-                (format!("its --{limit} of {value}"), action)
-            };
-            let counts: Vec<_> = (reports.iter())
-                .map(|(member, refusals)| format!("{} on {member}", refusals.count))
-                .collect();
-            let age_ms = reports.iter().map(|(_, refusals)| refusals.age_ms).min();
-            let problem = format!(
-                "{tenant} has reached {limit}. Rejections: {}; most recently {} s ago",
-                counts.join(", "),
-                age_ms.unwrap_or(0) / 1_000
             );
-            finding("limits", problem, action)
-        });
+            (format!("its --{limit} of {value}"), action)
+        };
+        let counts: Vec<_> = (reports.iter())
+            .map(|(member, refusals)| format!("{} on {member}", refusals.count))
+            .collect();
+        let age_ms = reports.iter().map(|(_, refusals)| refusals.age_ms).min();
+        let problem = format!(
+            "{tenant} has reached {limit}. Rejections: {}; most recently {} s ago",
+            counts.join(", "),
+            age_ms.unwrap_or(0) / 1_000
+        );
+        finding("limits", problem, action)
+    });
     findings.collect()
 }
 
@@ -140,20 +135,15 @@ mod tests {
     use super::*;
 
     fn status(cluster: &mut Cluster, index: usize) -> &mut MemberStatus {
-        cluster.inspected.members[index]
-            .status
-            .as_mut()
-            .expect("a status")
+        cluster.inspected.members[index].status.as_mut().expect("a status")
     }
 
     #[test]
     fn refusals_on_all_members_are_reported_once_for_each_limit() {
         let mut cluster = healthy();
-        for (index, limit, value, count) in [
-            (0, "max-watches", 9, 1),
-            (2, "max-watches", 9, 4),
-            (2, "requests in flight", 0, 7),
-        ] {
+        for (index, limit, value, count) in
+            [(0, "max-watches", 9, 1), (2, "max-watches", 9, 4), (2, "requests in flight", 0, 7)]
+        {
             status(&mut cluster, index).refusals.push(LimitRefusals {
                 tenant: "shop".to_owned(),
                 limit: limit.to_owned(),
@@ -174,19 +164,12 @@ mod tests {
 
     #[test]
     fn overcommitment_is_a_note_until_a_member_is_half_full() {
-        for (used, limit_sum, expected) in [
-            (90, 100, (0, 0)),
-            (50, 100_000, (3, 0)),
-            (1, u64::MAX, (3, 0)),
-            (51, 101, (0, 3)),
-        ] {
+        for (used, limit_sum, expected) in
+            [(90, 100, (0, 0)), (50, 100_000, (3, 0)), (1, u64::MAX, (3, 0)), (51, 101, (0, 3))]
+        {
             let mut cluster = healthy();
             for (index, used) in [0, used, 0].into_iter().enumerate() {
-                let capacity = Some(Capacity {
-                    total: 100,
-                    used,
-                    limit_sum,
-                });
+                let capacity = Some(Capacity { total: 100, used, limit_sum });
                 let status = status(&mut cluster, index);
                 (status.memory, status.disk, status.connections) = (capacity, capacity, capacity);
             }

@@ -66,20 +66,13 @@ fn problem(change: impl FnOnce(&mut Cluster)) -> (&'static str, String) {
     change(&mut cluster);
     let mut findings = cluster.check();
     assert_eq!(findings.len(), 1, "{findings:?}");
-    let Finding {
-        check,
-        problem,
-        action,
-    } = findings.remove(0);
+    let Finding { check, problem, action } = findings.remove(0);
     assert!(!action.is_empty());
     (check, problem)
 }
 
 fn status(cluster: &mut Cluster) -> &mut MemberStatus {
-    cluster.inspected.members[1]
-        .status
-        .as_mut()
-        .expect("a status")
+    cluster.inspected.members[1].status.as_mut().expect("a status")
 }
 
 #[test]
@@ -114,11 +107,7 @@ fn each_problem_is_detected_independently() {
             "members",
             "m2 is not responding: gone",
         ),
-        (
-            |c| c.members[1].member.is_learner = true,
-            "members",
-            "2 voters",
-        ),
+        (|c| c.members[1].member.is_learner = true, "members", "2 voters"),
         (
             |c| {
                 c.members[1].member.name.clear();
@@ -128,31 +117,18 @@ fn each_problem_is_detected_independently() {
             "the member at http://10.0.0.2:2380 was added but never started",
         ),
         (
-            |c| {
-                c.members
-                    .iter_mut()
-                    .for_each(|m| m.status.as_mut().expect("ok").leader = 0)
-            },
+            |c| c.members.iter_mut().for_each(|m| m.status.as_mut().expect("ok").leader = 0),
             "members",
             "there is no leader",
         ),
-        (
-            |c| c.has_users = Some(true),
-            "configuration",
-            "cleartext to http://10.0.0.1:2379",
-        ),
+        (|c| c.has_users = Some(true), "configuration", "cleartext to http://10.0.0.1:2379"),
         (
             |c| c.members[1].member.client_ur_ls = vec!["http://localhost:2379".into()],
             "configuration",
             "m2 advertises http://localhost:2379",
         ),
         (
-            |c| {
-                c.members[1]
-                    .member
-                    .peer_ur_ls
-                    .push("http://0.0.0.0:2380".into())
-            },
+            |c| c.members[1].member.peer_ur_ls.push("http://0.0.0.0:2380".into()),
             "configuration",
             "m2 advertises http://0.0.0.0:2380",
         ),
@@ -169,21 +145,9 @@ fn each_problem_is_detected_independently() {
             "quota",
             "m2 is using 81% of its 100 B quota",
         ),
-        (
-            |c| c.inspected.members[1].clock_ahead_ms = -1_500,
-            "clocks",
-            "m2 is 1.5 s behind",
-        ),
-        (
-            |c| status(c).version = "0.2.0".into(),
-            "versions",
-            "m1: 0.1.0, m2: 0.2.0",
-        ),
-        (
-            |c| status(c).quarantine = "it differs".into(),
-            "quarantine",
-            "m2 is not serving clients",
-        ),
+        (|c| c.inspected.members[1].clock_ahead_ms = -1_500, "clocks", "m2 is 1.5 s behind"),
+        (|c| status(c).version = "0.2.0".into(), "versions", "m1: 0.1.0, m2: 0.2.0"),
+        (|c| status(c).quarantine = "it differs".into(), "quarantine", "m2 is not serving clients"),
         (
             |c| (status(c).db_size, status(c).disk_free) = (2_000_000, 1_000_000),
             "free disk space",
@@ -199,11 +163,7 @@ fn each_problem_is_detected_independently() {
             "certificates",
             "server.crt on m2 (--cert-file) expires in 29 days",
         ),
-        (
-            |c| status(c).election_timeout_ms = 2_000,
-            "timeouts",
-            "m2: 2000 ms",
-        ),
+        (|c| status(c).election_timeout_ms = 2_000, "timeouts", "m2: 2000 ms"),
     ];
     for (change, check, text) in cases {
         let (found, problem) = problem(change);
@@ -226,11 +186,7 @@ fn with_join_local_urls_are_fine_and_missing_voters_are_not() {
     assert!(cluster.check()[0].problem.ends_with("to its peers"));
     cluster.inspected.members[1].is_reachable = true;
     cluster.inspected.size = 5;
-    assert!(
-        cluster.check()[0]
-            .problem
-            .contains("its configured size is 5")
-    );
+    assert!(cluster.check()[0].problem.contains("its configured size is 5"));
 }
 
 #[test]
@@ -252,40 +208,26 @@ fn unreachable_urls_are_not_reported_as_a_missing_leader() {
 #[test]
 fn removing_a_running_member_is_not_advised_before_the_first_election() {
     let mut cluster = healthy();
-    for (member, inspected) in cluster
-        .members
-        .iter_mut()
-        .zip(&mut cluster.inspected.members)
-    {
+    for (member, inspected) in cluster.members.iter_mut().zip(&mut cluster.inspected.members) {
         member.member.name.clear();
         member.member.client_ur_ls.clear();
         member.status = Err("it has no client URL".to_owned());
         inspected.is_reachable = inspected.id == 1;
     }
     let findings = cluster.check();
-    let problems: Vec<_> = findings
-        .iter()
-        .map(|finding| &finding.problem[..])
-        .collect();
+    let problems: Vec<_> = findings.iter().map(|finding| &finding.problem[..]).collect();
     let expected = [
         "there is no leader",
         "the member at http://10.0.0.2:2380 has not started or is unreachable",
         "the member at http://10.0.0.3:2380 has not started or is unreachable",
     ];
     assert_eq!(problems, expected);
-    assert!(
-        findings
-            .iter()
-            .all(|finding| !finding.action.contains("member remove"))
-    );
+    assert!(findings.iter().all(|finding| !finding.action.contains("member remove")));
 }
 
 #[test]
 fn alarms_include_the_cause_that_the_server_reports() {
-    let raised = AlarmMember {
-        member_id: 2,
-        alarm: etcdserverpb::AlarmType::Nospace.into(),
-    };
+    let raised = AlarmMember { member_id: 2, alarm: etcdserverpb::AlarmType::Nospace.into() };
     let (_, text) = problem(|cluster| {
         cluster.alarms = Ok(vec![raised]);
         cluster.inspected.alarms.push(Alarm {

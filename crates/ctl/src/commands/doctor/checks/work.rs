@@ -48,11 +48,7 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         0 => format!("has made no progress for {} s", problem.stuck_ms / 1_000),
         failures => format!("has failed {failures} times in a row"),
     };
-    finding(
-        "background work",
-        format!("{subject} {state}: {}", problem.cause),
-        action,
-    )
+    finding("background work", format!("{subject} {state}: {}", problem.cause), action)
 }
 
 #[cfg(test)]

@@ -110,18 +110,10 @@ fn use_tenant(site: &mut Site, cycle: u32) -> Result<()> {
     site.ctl(&["tenant", "restore", name, "--from-snapshot", snapshot])?;
     site.ctl(&["--tenant", name, "put", "marker", "last write"])?;
     site.ctl(&["tenant", "delete", name, "--force"])?;
-    let restore = [
-        "tenant",
-        "restore",
-        name,
-        "--from-backup",
-        &backup.to_string_lossy(),
-    ];
+    let restore = ["tenant", "restore", name, "--from-backup", &backup.to_string_lossy()];
     // After a change of the leader, the backup may have a gap for some seconds.
-    try_wait_for("a restore", TIMEOUT, || {
-        Ok(site.ctl(&restore).ok().map(drop))
-    })
-    .or_else(|_| site.ctl(&restore).map(drop))?;
+    try_wait_for("a restore", TIMEOUT, || Ok(site.ctl(&restore).ok().map(drop)))
+        .or_else(|_| site.ctl(&restore).map(drop))?;
     let marker = site.ctl(&["--tenant", name, "get", "marker"])?;
     ensure!(marker.contains("last write"), "the restore has lost a key");
     site.ctl(&["tenant", "delete", name, "--force"])?;

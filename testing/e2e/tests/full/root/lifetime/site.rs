@@ -53,11 +53,7 @@ impl Site {
         }
         let ports = machines.iter().map(|machine| machine.member.client.number);
         let network = runtime.block_on(Namespaces::start(&ports.collect::<Vec<_>>()))?;
-        let mut site = Self {
-            machines,
-            network,
-            dir,
-        };
+        let mut site = Self { machines, network, dir };
         fs::write(site.path("secret"), "a secret for tests, and long enough")?;
         fs::create_dir(site.path("backup"))?;
         site.issue_certificate()?;
@@ -124,9 +120,7 @@ impl Site {
 
     /// Replaces `ca.pem`, and the certificate that all members and the operator use.
     pub(super) fn issue_certificate(&self) -> Result<()> {
-        let addresses: Vec<_> = (0..=REPLICA)
-            .map(|seat| self.network.address(seat))
-            .collect();
+        let addresses: Vec<_> = (0..=REPLICA).map(|seat| self.network.address(seat)).collect();
         let hosts: Vec<_> = addresses.iter().map(String::as_str).collect();
         Authority::new(self.dir.path(), "ca")?.sign("server", "server", &hosts)?;
         Ok(())

@@ -113,16 +113,9 @@ impl Clients {
     pub(super) fn stop(self) -> Result<Arc<Counts>> {
         drop(self.runtime);
         let counts = self.counts;
-        let kinds = [
-            &counts.writes,
-            &counts.listed_keys,
-            &counts.watched_events,
-            &counts.compactions,
-        ];
-        ensure!(
-            kinds.iter().all(|count| count.load(Relaxed) > 0),
-            "{counts}"
-        );
+        let kinds =
+            [&counts.writes, &counts.listed_keys, &counts.watched_events, &counts.compactions];
+        ensure!(kinds.iter().all(|count| count.load(Relaxed) > 0), "{counts}");
         Ok(counts)
     }
 }
@@ -139,12 +132,7 @@ impl Client {
             };
             let has_failed = !matches!(result, Ok(Ok(())));
             self.counts.errors.fetch_add(has_failed.into(), Relaxed);
-            sleep(Duration::from_millis(if has_failed {
-                200
-            } else {
-                pause_ms
-            }))
-            .await;
+            sleep(Duration::from_millis(if has_failed { 200 } else { pause_ms })).await;
         }
     }
 
@@ -165,10 +153,7 @@ impl Client {
         let mut put = new_object(slot, &mut self.rng);
         let mut ops = Vec::new();
         if self.rng.u8(..4) == 0 {
-            let delete = DeleteRangeRequest {
-                prev_kv: true,
-                ..grpc::delete(old.key.clone())
-            };
+            let delete = DeleteRangeRequest { prev_kv: true, ..grpc::delete(old.key.clone()) };
             ops.push(Op::RequestDeleteRange(delete));
         } else {
             put.key = old.key.clone();
@@ -187,18 +172,12 @@ impl Client {
 
     /// Writes events for a second, all with one lease.
     async fn write_events(&mut self) -> Result<()> {
-        let grant = LeaseGrantRequest {
-            ttl: EVENT_TTL_S,
-            id: 0,
-        };
+        let grant = LeaseGrantRequest { ttl: EVENT_TTL_S, id: 0 };
         let mut leases = LeaseClient::new(self.channel.clone());
         let lease = leases.lease_grant(grant).await?.into_inner().id;
         for _ in 0..20 {
             let key = format!("/registry/events/{:x}", self.rng.u64(..));
-            let put = PutRequest {
-                lease,
-                ..grpc::put(key, vec![b'e'; 600])
-            };
+            let put = PutRequest { lease, ..grpc::put(key, vec![b'e'; 600]) };
             self.kv().put(put).await?;
             self.counts.writes.fetch_add(1, Relaxed);
             sleep(Duration::from_millis(50)).await;
@@ -207,11 +186,8 @@ impl Client {
     }
 
     async fn list(&mut self) -> Result<()> {
-        let mut page = RangeRequest {
-            range_end: REGISTRY.1.into(),
-            limit: 500,
-            ..grpc::range(REGISTRY.0)
-        };
+        let mut page =
+            RangeRequest { range_end: REGISTRY.1.into(), limit: 500, ..grpc::range(REGISTRY.0) };
         loop {
             let response = self.kv().range(page.clone()).await?.into_inner();
             (self.counts.listed_keys).fetch_add(response.kvs.len() as u64, Relaxed);

@@ -56,10 +56,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
     }
     for (seat, colour) in COLOURS.iter().enumerate() {
         let x = 40 + 40 * seat;
-        let _ = writeln!(
-            svg,
-            "<text x=\"{x}\" y=\"180\" fill=\"{colour}\">q-{seat}</text>"
-        );
+        let _ = writeln!(svg, "<text x=\"{x}\" y=\"180\" fill=\"{colour}\">q-{seat}</text>");
     }
     svg + "</svg>\n"
 }
@@ -83,10 +80,7 @@ fn plot(samples: &[Sample], resource: usize) -> String {
             format!("{:.0},{y:.0} ", width * minute / end)
         };
         let points: String = samples.iter().map(point).collect();
-        let _ = writeln!(
-            plot,
-            "<polyline points=\"{points}\" fill=\"none\" stroke=\"{colour}\"/>"
-        );
+        let _ = writeln!(plot, "<polyline points=\"{points}\" fill=\"none\" stroke=\"{colour}\"/>");
     }
     plot
 }

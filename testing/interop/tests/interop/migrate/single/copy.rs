@@ -19,8 +19,7 @@ fn watches_are_cancelled_as_compacted_by_a_second_copy() {
     let watches = [watch("/gone"), watch("a")];
     let v2_watch = pair.new.v2("GET", "keys/gone?wait=true", "");
     pair.old.put("/gone", "1");
-    pair.old
-        .call("kv/deleterange", json!({"key": base64("/gone")}));
+    pair.old.call("kv/deleterange", json!({"key": base64("/gone")}));
     pair.old.put("a", "2");
     let revision = pair.old.put("a", "3");
     compact(&pair.old);
@@ -52,17 +51,9 @@ fn no_call_and_no_probe_presents_an_incomplete_copy_as_complete() {
         "inspect/history",
         "inspect/undo",
     ] {
-        assert_contains(
-            &pair.new.stream(path, "{}").unwrap().text(),
-            "does not have all keys yet",
-        );
+        assert_contains(&pair.new.stream(path, "{}").unwrap().text(), "does not have all keys yet");
     }
-    for path in [
-        "/health",
-        "/health?serializable=true",
-        "/readyz",
-        "/v2/keys/",
-    ] {
+    for path in ["/health", "/health?serializable=true", "/readyz", "/v2/keys/"] {
         let response = pair.new.http("GET", path, &[], "");
         assert!(response.status >= 500, "{path}");
         assert_contains(&response.text(), "does not have all keys yet");
@@ -78,16 +69,11 @@ fn no_call_and_no_probe_presents_an_incomplete_copy_as_complete() {
 #[test]
 fn a_round_trip_handles_a_hundred_times_each_batch_size() {
     let pair = Pair::start(&[], &["--max-txn-ops=3200"]);
-    let migrate = |flags| {
-        pair.migrate(&format!("--divide-limits=1000 {flags}"))
-            .success()
-    };
+    let migrate = |flags| pair.migrate(&format!("--divide-limits=1000 {flags}")).success();
     let txn = |ops: Vec<Value>| pair.old.call("kv/txn", json!({"success": ops}));
     let value = "x".repeat(900);
     for group in 0..100 {
-        txn((0..10)
-            .map(|key| put_op(&format!("k/{group:02}/{key}"), &value))
-            .collect::<Vec<_>>());
+        txn((0..10).map(|key| put_op(&format!("k/{group:02}/{key}"), &value)).collect::<Vec<_>>());
     }
     pair.copy("--divide-limits=1000");
     // The second copy lists all names to find the deleted keys.
@@ -99,14 +85,9 @@ fn a_round_trip_handles_a_hundred_times_each_batch_size() {
     migrate("--cut-over");
     assert_contains(&pair.new.ctl(&["doctor"]).failure(), "and 80 more");
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));
-    assert_eq!(
-        int(&pair.new.call("lease/timetolive", json!({"ID": 100}))["grantedTTL"]),
-        700
-    );
+    assert_eq!(int(&pair.new.call("lease/timetolive", json!({"ID": 100}))["grantedTTL"]), 700);
 
-    let puts: Vec<_> = (0..3_200)
-        .map(|key| put_op(&format!("n/{key}"), ""))
-        .collect();
+    let puts: Vec<_> = (0..3_200).map(|key| put_op(&format!("n/{key}"), "")).collect();
     pair.new.call("kv/txn", json!({"success": puts}));
     migrate("--back --cut-over");
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));
@@ -139,9 +120,6 @@ fn back_fails_at_a_revision_that_is_too_large_for_etcd() {
     let pair = Pair::start(&["--max-request-bytes=10000"], &[]);
     pair.migrate("--cut-over").success();
     pair.new.put("a", &"x".repeat(1_000_000));
-    assert_contains(
-        &pair.migrate("--back").failure(),
-        "etcd rejected revision 2",
-    );
+    assert_contains(&pair.migrate("--back").failure(), "etcd rejected revision 2");
     assert!(is_writable(&pair.new) && !is_writable(&pair.old));
 }

@@ -8,15 +8,8 @@ use super::{Pair, assert_contains, is_writable, put_leased, set_alarm};
 /// Waits until a new lease and a new v2 key with this TTL have expired.
 fn wait_for_expiry(member: &Member, ttl_s: i64) {
     put_leased(member, "clock", 99, ttl_s);
-    assert_eq!(
-        member
-            .v2("PUT", "keys/clock", &format!("value=1&ttl={ttl_s}"))
-            .status,
-        201
-    );
-    wait_until("expiry", || {
-        member.get("clock").is_none() && member.get("/clock").is_none()
-    });
+    assert_eq!(member.v2("PUT", "keys/clock", &format!("value=1&ttl={ttl_s}")).status, 201);
+    wait_until("expiry", || member.get("clock").is_none() && member.get("/clock").is_none());
 }
 
 /// Returns clusters whose cut-over cannot finish, because the last writes exceed the quota.
@@ -38,37 +31,21 @@ fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
     put_leased(&pair.old, "switches", 2, 8);
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     pair.old.v2("PUT", "keys/lock", "value=1&ttl=600");
-    assert_contains(
-        &pair.migrate("--confirm-switch").success(),
-        "0 copied leases",
-    );
-    assert_contains(
-        &pair.migrate("--cut-over --with-v2").success(),
-        "--confirm-switch",
-    );
+    assert_contains(&pair.migrate("--confirm-switch").success(), "0 copied leases");
+    assert_contains(&pair.migrate("--cut-over --with-v2").success(), "--confirm-switch");
     pair.new.call("lease/keepalive", json!({"ID": 2}));
-    wait_until("the end of the renewed lease", || {
-        pair.new.get("switches").is_none()
-    });
+    wait_until("the end of the renewed lease", || pair.new.get("switches").is_none());
     pair.new.stop();
     pair.new.start(&[]);
     pair.new.wait_ready();
     wait_for_expiry(&pair.new, 2);
     assert!(pair.new.get("stays").is_some());
     let report = pair.new.ctl(&["doctor"]).failure();
-    assert_contains(
-        &report,
-        "1 leases from etcd are paused and will not expire: 0000000000000001",
-    );
-    assert_contains(
-        &report,
-        "1 v2 TTLs from etcd are paused and will not expire",
-    );
+    assert_contains(&report, "1 leases from etcd are paused and will not expire: 0000000000000001");
+    assert_contains(&report, "1 v2 TTLs from etcd are paused and will not expire");
 
     pair.migrate("--confirm-switch").success();
-    wait_until("the end of the idle lease", || {
-        pair.new.get("stays").is_none()
-    });
+    wait_until("the end of the idle lease", || pair.new.get("stays").is_none());
     assert!(!pair.new.ctl(&["doctor"]).text.contains("migration:"));
 }
 
@@ -182,14 +159,8 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
         ("--cut-over", "check --to and --to-tenant"),
         ("--abort", "no cut-over from that etcd"),
         ("--abort --to-tenant=b", "no cut-over from that etcd"),
-        (
-            "--abort --to-tenant=rehearsal",
-            "no cut-over from that etcd",
-        ),
-        (
-            "--abort --to-tenant=a",
-            "To discard them, delete the tenant",
-        ),
+        ("--abort --to-tenant=rehearsal", "no cut-over from that etcd"),
+        ("--abort --to-tenant=a", "To discard them, delete the tenant"),
         ("--abort --to-tenant=c", "add --force"),
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
@@ -234,14 +205,8 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
 fn a_repeated_cut_over_reports_deleted_v2_keys() {
     let pair = Pair::start(&["--enable-v2"], &[]);
     pair.old.put("/d/v3", "1");
-    for (path, form) in [
-        ("a/key", ""),
-        ("b", ""),
-        ("d/key", ""),
-        ("d/lock", "&ttl=600"),
-    ] {
-        pair.old
-            .v2("PUT", &format!("keys/{path}"), &format!("value=1{form}"));
+    for (path, form) in [("a/key", ""), ("b", ""), ("d/key", ""), ("d/lock", "&ttl=600")] {
+        pair.old.v2("PUT", &format!("keys/{path}"), &format!("value=1{form}"));
     }
     pair.migrate("--cut-over --with-v2").success();
     pair.new.put("/d/later", "1");
@@ -250,12 +215,7 @@ fn a_repeated_cut_over_reports_deleted_v2_keys() {
     // The error names the first difference.
     for path in ["/d/lock", "/d/key", "/b", "/a"] {
         let url = format!("/v2/keys{path}?recursive=true");
-        assert_eq!(
-            pair.old
-                .http("DELETE", &url, &[("Authorization", &root)], "")
-                .status,
-            200
-        );
+        assert_eq!(pair.old.http("DELETE", &url, &[("Authorization", &root)], "").status, 200);
         let error = pair.migrate("--cut-over --with-v2").failure();
         assert_contains(&error, &format!("differ in the v2 key {path:?}"));
     }

@@ -19,17 +19,9 @@ pub(super) fn write_keys_twice(etcd: &Member, lease: i64) {
         vec![delete_op("x", "\0"), put_op("x", &long), put_op("z", &long)],
         vec![put_op("y", "1"), delete_op("y", "\0"), put_op("z", "2")],
         vec![nested(put_op("a", "1")), nested(delete_op("a", ""))],
-        vec![
-            nested(put_op("a", "2")),
-            nested(delete_op("a", "b")),
-            put_op("b", "1"),
-        ],
+        vec![nested(put_op("a", "2")), nested(delete_op("a", "b")), put_op("b", "1")],
         vec![keep_value, delete_op("zz", "\0"), put_op("zz", "1")],
-        vec![
-            delete_op("zz", "\0"),
-            put_op("zz", "2"),
-            delete_op("zz", "\0"),
-        ],
+        vec![delete_op("zz", "\0"), put_op("zz", "2"), delete_op("zz", "\0")],
     ] {
         let never = json!({"key": base64("x"), "target": "VERSION", "version": 99});
         etcd.call("kv/txn", json!({"compare": [never], "failure": ops}));
@@ -39,9 +31,7 @@ pub(super) fn write_keys_twice(etcd: &Member, lease: i64) {
 
 /// The keys at each revision.
 fn history(member: &Member, first: i64) -> Vec<(i64, Value)> {
-    (first..=member.revision())
-        .map(|revision| keys(member, revision))
-        .collect()
+    (first..=member.revision()).map(|revision| keys(member, revision)).collect()
 }
 
 /// Kills etcd, and starts a member from its data directory.
@@ -50,10 +40,7 @@ fn import(etcd: &mut Member) -> Member {
     let [mut member] = Member::group();
     let mut import = program("quorate");
     import.args(["util", "import"]).arg(etcd.data_dir());
-    assert_contains(
-        &run(import.args(member.identity_flags())).success(),
-        "replayed",
-    );
+    assert_contains(&run(import.args(member.identity_flags())).success(), "replayed");
     member.start(&[]);
     member.wait_ready();
     member
@@ -76,8 +63,7 @@ fn import_replays_the_log_as_etcd_has_applied_it() {
 fn migrate_copies_and_follows_revisions_that_write_a_key_twice() {
     let pair = Pair::start(&[], &[]);
     write_keys_twice(&pair.old, 1);
-    pair.spawn("", "the copy is complete")
-        .wait_for_log("writes \"x\" twice");
+    pair.spawn("", "the copy is complete").wait_for_log("writes \"x\" twice");
     write_keys_twice(&pair.old, 2);
     pair.migrate("--cut-over").success();
     assert_eq!(history(&pair.new, 1), history(&pair.old, 1));
@@ -97,11 +83,7 @@ fn import_replays_transactions_that_only_etcd_can_read() {
     let [mut etcd] = etcd_cluster(&["--backend-batch-interval=1h"]);
     let deep = |depth| (1..depth).fold(put_op(&format!("deep/{depth}"), "1"), |op, _| nested(op));
     let unknown_order = json!({"request_range": {"key": base64("a"), "sort_order": 7}});
-    for ops in [
-        vec![deep(60)],
-        vec![deep(128)],
-        vec![unknown_order, put_op("a", "1")],
-    ] {
+    for ops in [vec![deep(60)], vec![deep(128)], vec![unknown_order, put_op("a", "1")]] {
         // The response is too deep for `call`.
         let response = etcd.stream("kv/txn", &json!({"success": ops}).to_string());
         assert_eq!(response.unwrap().status, 200);
@@ -115,10 +97,7 @@ fn import_skips_writes_that_etcd_has_refused_for_an_outdated_login() {
     let [mut etcd] = Member::group();
     let key = etcd.path("key");
     std::fs::write(&key, "secret").unwrap();
-    let jwt = format!(
-        "--auth-token=jwt,sign-method=HS256,priv-key={}",
-        key.display()
-    );
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
     [etcd.server] = quorate_tools::needs::needs([quorate_tools::needs::ETCD]);
     etcd.start(&["--backend-batch-interval=1h", "--bcrypt-cost=4", &jwt]);
     etcd.wait_ready();

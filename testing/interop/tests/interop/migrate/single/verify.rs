@@ -68,29 +68,16 @@ fn each_kind_of_planted_difference_is_reported() {
     let (old, new) = (&pair.old, &pair.new);
     old.put("deleted", "1");
     pair.copy("");
-    plant(
-        new,
-        vec![created("value", "secret-b", old.put("value", "secret-a"))],
-    );
+    plant(new, vec![created("value", "secret-b", old.put("value", "secret-a"))]);
     plant(new, vec![created("extra", "1", old.put("missing", "1"))]);
     put_leased(old, "lease", 7, 600);
     plant(new, vec![created("lease", "", 5)]);
     for (key, value) in [("past", "wrong"), ("past", "1")] {
         let mod_revision = old.put(key, "1");
         let version = mod_revision - 5;
-        plant(
-            new,
-            vec![KeyValue {
-                mod_revision,
-                version,
-                ..created(key, value, 6)
-            }],
-        );
+        plant(new, vec![KeyValue { mod_revision, version, ..created(key, value, 6) }]);
     }
-    old.call(
-        "kv/txn",
-        json!({"success": [put_op("a", ""), put_op("b", "")]}),
-    );
+    old.call("kv/txn", json!({"success": [put_op("a", ""), put_op("b", "")]}));
     plant(new, vec![created("b", "", 8), created("a", "", 8)]);
     old.call("kv/deleterange", json!({"key": base64("deleted")}));
     plant(new, Vec::new());
@@ -147,10 +134,7 @@ fn verification_leaves_the_log_of_etcd_unchanged_and_reports_limits() {
     let before = log_index();
     let report = verify_until(&pair, "", &all_equal()).success();
     assert_eq!(log_index(), before);
-    assert_contains(
-        &report,
-        "\"large\" is 60005 bytes, but --max-request-bytes is 50000",
-    );
+    assert_contains(&report, "\"large\" is 60005 bytes, but --max-request-bytes is 50000");
     assert_contains(&report, "Not tested: client writes, leases, failover");
     assert!(!report.contains("disk unknown"), "{report}");
 
@@ -170,10 +154,7 @@ fn a_tenant_without_history_is_verified() {
 
     pair.old.put(&"k".repeat(5_000), "");
     let report = pair.migrate("--verify --to-tenant=a").failure();
-    assert_contains(
-        &report,
-        "Last error: this data cannot be stored in a tenant",
-    );
+    assert_contains(&report, "Last error: this data cannot be stored in a tenant");
 }
 
 #[test]
