@@ -17,7 +17,7 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 const GLIBC: &str = "2.28";
 /// The packages of the programs, and their sources.
 const PROGRAMS: [(&str, &str); 3] =
-    [("quorate", "crates/server"), ("quorate-ctl", "crates/ctl"), ("quorate-fleet", "apps/fleet")];
+    [("quorate", "server/quorate"), ("quorate-ctl", "tools/ctl"), ("quorate-fleet", "tools/fleet")];
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Dist {
@@ -169,7 +169,7 @@ fn list_components(dir: &Path) -> Result<()> {
     // It writes into the source directories.
     let copy = workspace::empty_dir("components")?;
     let mut copied = Command::new("cp");
-    copied.args(["-r", "Cargo.toml", "Cargo.lock", "crates", "apps", "testing", "xtask"]);
+    copied.args(["-r", "Cargo.toml", "Cargo.lock", "xtask"]).args(workspace::CRATE_FOLDERS);
     tools::run(copied.arg(&copy).current_dir(workspace::root()))?;
     let mut list = cargo(&["cyclonedx", "--quiet", "--format=json", "--spec-version=1.6"]);
     list.arg("--no-build-deps").current_dir(&copy);

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+/// The top-level folders whose subdirectories are crates. All but the last are the product.
+pub const CRATE_FOLDERS: [&str; 5] = ["core", "server", "features", "tools", "testing"];
+
 /// Returns the repository's root.
 pub fn root() -> &'static Path {
     let mut parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();

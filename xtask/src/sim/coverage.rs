@@ -28,7 +28,7 @@ pub(super) fn run(mut build: Command) -> Result<()> {
     tools::run(simulate.env("LLVM_PROFILE_FILE", &raw))?;
     let mut merge = Command::new(profdata);
     tools::run(merge.args(["merge", "-sparse", "-o"]).args([&merged, &raw]))?;
-    let sources = CRATES.map(|name| workspace::root().join("crates").join(name).join("src"));
+    let sources = CRATES.map(|name| workspace::root().join("core").join(name).join("src"));
     for source in &sources {
         let mut report = Command::new(&cov);
         report.args(["report", "--instr-profile"]);

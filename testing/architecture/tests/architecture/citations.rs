@@ -15,8 +15,10 @@ use regex::Regex;
 use quorate_tools::workspace::{has_ending, walk};
 
 /// A path in the repository, or a document.
-const CITATION: &str =
-    r"(?:^|[^\w./-])(?P<path>(?:docs|testdata|crates|apps|testing)/[\w./-]*[\w/]|[\w./-]+\.md)\b";
+const CITATION: &str = concat!(
+    r"(?:^|[^\w./-])(?P<path>(?:docs|testdata|core|server|features|tools|testing)/[\w./-]*[\w/]",
+    r"|[\w./-]+\.md)\b",
+);
 /// A link from a document to another file.
 const LINK: &str = r"\]\((?P<path>[^()#:]+)(?:#[^()]*)?\)";
 /// A section of the most recently cited document.
@@ -72,7 +74,7 @@ impl Checker<'_> {
             let path = &citation["path"];
             cited = &cited[citation.get_match().end()..];
             // An API version of Kubernetes.
-            if path.starts_with("apps/v1") {
+            if path.starts_with("core/v1") {
                 continue;
             }
             let Some(target) = self.resolve(file, path) else {

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use quorate_tools::workspace::{has_ending, root, walk};
+use quorate_tools::workspace::{CRATE_FOLDERS, has_ending, root, walk};
 use quorate_tools::{cargo, host, output};
 
 use self::syntax::Crate;
@@ -56,9 +56,6 @@ struct Target {
     src_path: PathBuf,
 }
 
-/// The directories that have crates.
-const CRATE_DIRECTORIES: [&str; 3] = ["crates", "apps", "testing"];
-
 /// Returns the crates of the workspace, and their dependencies on this system.
 fn packages() -> Result<Vec<Package>> {
     let mut command = cargo(&["metadata", "--format-version=1", "--filter-platform"]);
@@ -68,6 +65,12 @@ fn packages() -> Result<Vec<Package>> {
 
 fn ours(packages: &[Package]) -> Vec<&Package> {
     packages.iter().filter(|one| one.source.is_none()).collect()
+}
+
+/// Whether a crate's lines count. `planted` only names bugs for the simulator.
+fn is_product(package: &Package) -> bool {
+    let is_in = |folder| package.manifest_path.starts_with(root().join(folder));
+    !is_in("testing") && !is_in("xtask") && package.name != "quorate-planted"
 }
 
 fn expect_none(violations: impl IntoIterator<Item = String>) -> Result<()> {
@@ -123,12 +126,12 @@ fn the_product_does_not_grow() -> Result<()> {
     let mut total = 0;
     for package in ours(&packages()?) {
         let dir = package.manifest_path.with_file_name("");
-        if ["crates", "apps"].iter().any(|folder| dir.starts_with(root().join(folder))) {
+        if is_product(package) {
             total += size::product_lines(&dir.join("src"))?;
         }
     }
     println!("{total} product lines");
-    ensure!(total <= 108_128, "the product has {total} lines");
+    ensure!(total <= 102_005, "the product has {total} lines");
     Ok(())
 }
 
@@ -150,7 +153,7 @@ fn modules_have_no_import_cycles() -> Result<()> {
 /// Fails if `check` finds violations in any crate. It gets the path of the crate's root file.
 fn check_crates(check: impl Fn(&Path, &Crate) -> Vec<String>) -> Result<()> {
     let mut violations = Vec::new();
-    for dir in CRATE_DIRECTORIES.into_iter().chain(["xtask"]) {
+    for dir in CRATE_FOLDERS.into_iter().chain(["xtask"]) {
         let mut files = rust_files(&root().join(dir))?;
         files.retain(|file| file.ends_with("src/lib.rs") || file.ends_with("src/main.rs"));
         ensure!(!files.is_empty(), "{dir} has no crate");
@@ -165,14 +168,14 @@ fn check_crates(check: impl Fn(&Path, &Crate) -> Vec<String>) -> Result<()> {
 
 #[test]
 fn no_type_of_node_has_more_than_30_methods() -> Result<()> {
-    let node = Crate::read(&root().join("crates/node/src/lib.rs"))?;
+    let node = Crate::read(&root().join("server/node/src/lib.rs"))?;
     expect_none(modules::large_types(&node, 30))
 }
 
 #[test]
 fn no_type_of_the_product_outside_store_and_member_has_more_than_60_methods() -> Result<()> {
     check_crates(|path, code| {
-        let exceptions = ["crates/store", "crates/member", "testing"];
+        let exceptions = ["core/store", "core/member", "testing"];
         if exceptions.iter().any(|dir| path.starts_with(dir)) {
             return Vec::new();
         }
@@ -182,7 +185,7 @@ fn no_type_of_the_product_outside_store_and_member_has_more_than_60_methods() ->
 
 #[test]
 fn every_invariant_has_a_unique_label_and_a_check() -> Result<()> {
-    expect_none(invariants::check(root(), &CRATE_DIRECTORIES)?)
+    expect_none(invariants::check(root(), &CRATE_FOLDERS)?)
 }
 
 /// Dependencies between our crates that the table in ARCHITECTURE.md does not list.

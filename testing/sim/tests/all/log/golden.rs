@@ -48,7 +48,7 @@ fn write_present_version() -> SimDisk {
 }
 
 fn directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../crates/log/testdata/format-1")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../core/log/testdata/format-1")
 }
 
 /// Describes what a member recovers from a directory.

@@ -7,7 +7,7 @@ const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuratio
 
 const INTRODUCTION: &str = "\
 <!-- `UPDATE=1 cargo test -p quorate reference` writes this file from
-crates/server/src/config/table.rs. -->
+server/quorate/src/config/table.rs. -->
 
 # Configuration
 

@@ -1,7 +1,7 @@
 //! Sample objects of Kubernetes, in the protobuf that its API server stores.
 //!
-//! The numbers of the fields are those of crates/kubernetes/schema.txt. Times are in seconds since
-//! 1970.
+//! The numbers of the fields are those of features/kubernetes/schema.txt. Times are in seconds
+//! since 1970.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 

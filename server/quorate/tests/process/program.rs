@@ -251,8 +251,10 @@ fn force_new_cluster_points_to_the_flag_if_the_server_runs_without_join() {
 
 #[test]
 fn restore_and_import_announce_a_single_member_cluster() {
-    let snapshot =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-files/testdata/etcd-3.4.23.snapshot");
+    let snapshot = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../features/etcd-files/testdata/etcd-3.4.23.snapshot"
+    );
     let two = "--initial-cluster=default=http://localhost:2380,b=http://b:2380";
     for command in [["restore", "--from"], ["util", "import"]] {
         for (flag, is_single) in [("--name=default", true), (two, false)] {

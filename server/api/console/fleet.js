@@ -1,4 +1,4 @@
-// The page Fleet: the commands that quorate-fleet runs, and its machines. apps/fleet/src/fleet.rs
+// The page Fleet: the commands that quorate-fleet runs, and its machines. tools/fleet/src/fleet.rs
 // describes the keys.
 
 import { call } from "./api.js";

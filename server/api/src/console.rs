@@ -1,6 +1,6 @@
 //! The console: web pages below `/ui/` that show and change a cluster.
 //!
-//! Serves the files of `crates/api/console`, and passes JSON calls below `/ui/v3/` to the gateway
+//! Serves the files of `server/api/console`, and passes JSON calls below `/ui/v3/` to the gateway
 //! after its own checks. A user can do nothing here that the same user cannot do over gRPC.
 //!
 //! CONSOLE-1: pages of other origins cannot call anything, whatever `--cors` allows: a browser adds
