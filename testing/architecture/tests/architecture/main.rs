@@ -2,8 +2,8 @@
 //! a crate do not import each other in a cycle, invariants have unique labels and are checked, and
 //! cited files exist.
 //!
-//! Reads three things: `cargo metadata`; the table headed `| crate | may use |` in ARCHITECTURE.md;
-//! and the table headed `| crate | why | licence |` in `docs/decisions/dependencies.md`.
+//! Reads `cargo metadata`, this crate's `dependencies.txt` and `budgets.txt`, and the table headed
+//! `| crate | why | licence |` in `docs/decisions/dependencies.md`.
 
 mod citations;
 mod invariants;
@@ -47,7 +47,16 @@ struct Package {
 #[derive(Deserialize)]
 struct Dependency {
     name: String,
-    source: Option<String>,
+    /// `None` for third-party crates.
+    path: Option<PathBuf>,
+    /// `dev`, `build`, or `None` for a normal dependency.
+    kind: Option<String>,
+}
+
+impl Dependency {
+    fn is_for_tests(&self) -> bool {
+        self.kind.as_deref() == Some("dev")
+    }
 }
 
 #[derive(Deserialize)]
@@ -81,8 +90,21 @@ fn expect_none(violations: impl IntoIterator<Item = String>) -> Result<()> {
 
 #[test]
 fn crates_depend_on_each_other_as_documented() -> Result<()> {
-    let table = read_table(&root().join("ARCHITECTURE.md"), "may use")?;
-    expect_none(not_in_table(&ours(&packages()?), &table))
+    let rules = entries(include_str!("../../dependencies.txt"));
+    expect_none(forbidden_dependencies(&ours(&packages()?), &rules))
+}
+
+#[test]
+fn only_tests_use_the_crates_in_testing() -> Result<()> {
+    let packages = packages()?;
+    let mut violations = Vec::new();
+    for package in ours(&packages).into_iter().filter(|package| is_product(package)) {
+        let is_in_testing = |path: &PathBuf| path.starts_with(root().join("testing"));
+        let used = package.dependencies.iter().filter(|one| !one.is_for_tests());
+        let used = used.filter(|one| one.path.as_ref().is_some_and(is_in_testing));
+        violations.extend(used.map(|one| format!("{} uses {}", package.name, one.name)));
+    }
+    expect_none(violations)
 }
 
 #[test]
@@ -122,17 +144,27 @@ fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
 }
 
 #[test]
-fn the_product_does_not_grow() -> Result<()> {
-    let mut total = 0;
-    for package in ours(&packages()?) {
-        let dir = package.manifest_path.with_file_name("");
-        if is_product(package) {
-            total += size::product_lines(&dir.join("src"))?;
+fn each_folder_stays_within_its_line_budget() -> Result<()> {
+    let budgets = entries(include_str!("../../budgets.txt"));
+    let mut totals = BTreeMap::<_, usize>::new();
+    for package in ours(&packages()?).into_iter().filter(|package| is_product(package)) {
+        let folder = package.manifest_path.strip_prefix(root())?.iter().next();
+        let folder = folder.context("a crate is in a folder")?.display().to_string();
+        let src = package.manifest_path.with_file_name("src");
+        *totals.entry(folder).or_default() += size::product_lines(&src)?;
+    }
+    let mut violations = Vec::new();
+    for (folder, lines) in totals {
+        let budget: usize = budgets.get(&folder).map_or(Ok(0), |budget| budget.parse())?;
+        println!("{folder}: {lines} of {budget} lines");
+        if lines > budget {
+            violations.push(format!(
+                "{folder}/ has {lines} product lines, and a budget of {budget}: \
+                 see testing/architecture/budgets.txt"
+            ));
         }
     }
-    println!("{total} product lines");
-    ensure!(total <= 102_005, "the product has {total} lines");
-    Ok(())
+    expect_none(violations)
 }
 
 #[test]
@@ -188,19 +220,30 @@ fn every_invariant_has_a_unique_label_and_a_check() -> Result<()> {
     expect_none(invariants::check(root(), &CRATE_FOLDERS)?)
 }
 
-/// Dependencies between our crates that the table in ARCHITECTURE.md does not list.
-fn not_in_table(packages: &[&Package], table: &BTreeMap<String, String>) -> Vec<String> {
+/// Parses lines of the form `name: value`. An indented line continues the previous one.
+fn entries(text: &str) -> BTreeMap<String, String> {
+    let text = text.replace("\n ", " ");
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    let pairs = lines.filter_map(|line| line.split_once(':'));
+    pairs.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect()
+}
+
+/// Dependencies between our crates that `dependencies.txt` does not allow.
+fn forbidden_dependencies(packages: &[&Package], rules: &BTreeMap<String, String>) -> Vec<String> {
     let mut wrong = Vec::new();
     for package in packages {
-        let (name, row) = (&package.name, table.get(&package.name));
-        let Some(row) = row else {
-            wrong.push(format!("{name} is not in the table of ARCHITECTURE.md"));
+        let name = package.name.trim_start_matches("quorate-");
+        let Some(rule) = rules.get(name) else {
+            wrong.push(format!("{name} is not in testing/architecture/dependencies.txt"));
             continue;
         };
-        let allowed: BTreeSet<_> = row.split(',').map(str::trim).collect();
-        let ours = package.dependencies.iter().filter(|one| one.source.is_none());
-        let others = ours.filter(|one| !allowed.contains(one.name.as_str()));
-        wrong.extend(others.map(|one| format!("{name} may not use {}", one.name)));
+        for dependency in package.dependencies.iter().filter(|one| one.path.is_some()) {
+            let other = dependency.name.trim_start_matches("quorate-");
+            let lists = rule.split(';').take(if dependency.is_for_tests() { 2 } else { 1 });
+            if !lists.flat_map(str::split_whitespace).any(|allowed| allowed == other) {
+                wrong.push(format!("{name} may not use {other}"));
+            }
+        }
     }
     wrong
 }
@@ -208,7 +251,7 @@ fn not_in_table(packages: &[&Package], table: &BTreeMap<String, String>) -> Vec<
 /// Third-party crates without a reason, and reasons for crates that are not used.
 fn unexplained(packages: &[&Package], reasons: &BTreeMap<String, String>) -> Vec<String> {
     let used = packages.iter().flat_map(|package| &package.dependencies);
-    let used = used.filter(|one| one.source.is_some());
+    let used = used.filter(|one| one.path.is_none());
     let used: BTreeSet<&String> = used.map(|one| &one.name).collect();
     let has_reason = |name: &&String| reasons.get(*name).is_some_and(|reason| !reason.is_empty());
     let without = used.iter().filter(|name| !has_reason(name));
@@ -291,17 +334,18 @@ fn rust_files(dir: &Path) -> Result<Vec<PathBuf>> {
 mod tests {
     use std::path::PathBuf;
 
-    use super::{Dependency, Package, not_in_table, std_in_source, table, unexplained};
-
-    const TABLE: &str = "# Crates\n\n| crate | may use |\n|---|---|\n| `store` | |\n| server | `store`, log |\n\nrest";
+    use super::{
+        Dependency, Package, entries, forbidden_dependencies, std_in_source, table, unexplained,
+    };
 
     fn package(name: &str, ours: &[&str], others: &[&str]) -> Package {
-        let dependency = |name: &&str, source: Option<&str>| Dependency {
+        let dependency = |name: &&str, path: Option<&str>| Dependency {
             name: (*name).to_owned(),
-            source: source.map(str::to_owned),
+            path: path.map(PathBuf::from),
+            kind: None,
         };
-        let ours = ours.iter().map(|name| dependency(name, None));
-        let others = others.iter().map(|name| dependency(name, Some("registry")));
+        let ours = ours.iter().map(|name| dependency(name, Some("core")));
+        let others = others.iter().map(|name| dependency(name, None));
         Package {
             name: name.to_owned(),
             version: "1.0.0".to_owned(),
@@ -314,12 +358,14 @@ mod tests {
 
     #[test]
     fn an_undocumented_dependency_is_reported() {
-        let table = table(TABLE, "may use");
-        let server = package("server", &["store", "log"], &[]);
-        assert!(not_in_table(&[&server], &table).is_empty());
-        let (store, sim) = (package("store", &["log"], &[]), package("sim", &[], &[]));
-        let wrong = not_in_table(&[&store, &sim], &table);
+        let rules = entries("# Comment: sim\nstore: ; model\nserver: store\n    log\n");
+        let server = package("quorate-server", &["quorate-store", "log"], &[]);
+        assert!(forbidden_dependencies(&[&server], &rules).is_empty());
+        let (mut store, sim) = (package("store", &["model"], &[]), package("sim", &[], &[]));
+        let wrong = forbidden_dependencies(&[&store, &sim], &rules);
         assert_eq!(wrong.len(), 2, "{wrong:?}");
+        store.dependencies[0].kind = Some("dev".to_owned());
+        assert!(forbidden_dependencies(&[&store], &rules).is_empty());
     }
 
     #[test]
