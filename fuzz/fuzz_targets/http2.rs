@@ -5,13 +5,13 @@
 use std::io::IoSlice;
 
 use bytes::Bytes;
-use quorate_http2::{Connection, Event, Limits, PREFACE, Reason, hpack};
+use quorate_http2::{Connection, ConnectionLimits, Event, PREFACE, Reason, hpack};
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let Some((&how, input)) = bytes.split_first() else {
         return;
     };
-    let mut http2 = Connection::new(Limits {
+    let mut http2 = Connection::new(ConnectionLimits {
         streams: 8,
         stream_window: 1 << 12,
         connection_window: 1 << 16,

@@ -7,10 +7,10 @@ use quorate_proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, DowngradeRequest, LeaseGrantRequest, PutRequest,
     RangeRequest, TxnRequest, WatchRequest,
 };
-use quorate_store::command::{Limits, Operation, Proposal, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId, RequestLimits};
 use quorate_store::{ClusterTime, Command, UnixMs};
 
-const LIMITS: Limits = Limits { max_txn_ops: 128 };
+const LIMITS: RequestLimits = RequestLimits { max_txn_ops: 128 };
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let Some((pick, bytes)) = bytes.split_first() else {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_planted::planted;
 
 use crate::bucket::{Bucket, LOG_BURST_SECONDS};
-use crate::time::{FREE_REST, LONG_STEP, Pace, Step, ThreadTime};
+use crate::time::{FREE_REST, LONG_STEP, Pace, StepKind, ThreadTime};
 use crate::usage::{Counts, History, Usage};
 
 /// The approximate memory of an idle connection, in bytes.
@@ -29,7 +29,7 @@ pub struct AccountId(u64);
 
 /// What an account may use. No value is 0, and `u64::MAX` means no limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Limits {
+pub struct AccountLimits {
     /// Open connections.
     pub connections: u64,
     /// Their memory, in bytes. No account gets more than half of the pool.
@@ -44,11 +44,11 @@ pub struct Limits {
 /// Why an account cannot be charged.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Refusal {
-    /// [`Limits::connections`].
+    /// [`AccountLimits::connections`].
     Connections,
-    /// [`Limits::buffer_bytes`].
+    /// [`AccountLimits::buffer_bytes`].
     Buffers,
-    /// [`Limits::log_bytes_per_second`].
+    /// [`AccountLimits::log_bytes_per_second`].
     LogRate,
     /// Too many writes are waiting.
     Backlog,
@@ -73,7 +73,7 @@ pub struct Accounts {
 
 #[derive(Debug)]
 struct Account {
-    limits: Limits,
+    limits: AccountLimits,
     connections: BTreeMap<u64, Connection>,
     buffer_bytes: u64,
     log: Bucket,
@@ -105,7 +105,7 @@ impl Accounts {
     pub fn open(&mut self) -> AccountId {
         self.last_id += 1;
         let account = Account {
-            limits: Limits {
+            limits: AccountLimits {
                 connections: u64::MAX,
                 buffer_bytes: self.pool_bytes / 2,
                 log_bytes_per_second: u64::MAX,
@@ -134,7 +134,7 @@ impl Accounts {
     }
 
     /// Changes the limits. That closes no connection, and a new rate cancels the log's debt.
-    pub fn set_limits(&mut self, id: AccountId, mut limits: Limits) {
+    pub fn set_limits(&mut self, id: AccountId, mut limits: AccountLimits) {
         limits.buffer_bytes = limits.buffer_bytes.min(self.pool_bytes / 2);
         if let Some(account) = self.accounts.get_mut(&id) {
             if account.limits.log_bytes_per_second != limits.log_bytes_per_second {
@@ -260,12 +260,18 @@ impl Accounts {
 
     /// Charges a step that has just ended, and has taken this much CPU time (ACCOUNTS-4). If not
     /// `may_rest`, the account only takes turns.
-    pub fn charge_step(&mut self, id: AccountId, step: Step, duration: Duration, may_rest: bool) {
+    pub fn charge_step(
+        &mut self,
+        id: AccountId,
+        step: StepKind,
+        duration: Duration,
+        may_rest: bool,
+    ) {
         let (now, Some(account)) = (self.now, self.accounts.get_mut(&id)) else {
             return;
         };
         account.history.at(now).thread_time_us += duration.as_micros() as u64;
-        if step != Step::Apply {
+        if step != StepKind::Apply {
             account.time.add_slice(now, duration);
         }
         let other = self.last_steps.into_iter().flatten().find(|(other, _)| *other != id);
@@ -283,7 +289,7 @@ impl Accounts {
     }
 
     /// When a connection of an account may take its next step.
-    pub fn pace(&self, id: AccountId, step: Step) -> Pace {
+    pub fn pace(&self, id: AccountId, step: StepKind) -> Pace {
         self.accounts.get(&id).map_or(Pace::Free, |account| account.time.pace(self.now, step))
     }
 
@@ -315,7 +321,7 @@ impl Accounts {
         if delay > MAX_LOG_DELAY {
             return Err(Refusal::LogRate);
         }
-        Ok(delay.is_zero() && account.time.rest(self.now, Step::Apply).is_zero())
+        Ok(delay.is_zero() && account.time.rest(self.now, StepKind::Apply).is_zero())
     }
 
     pub(crate) fn may_write_upkeep(&self, id: AccountId) -> bool {
@@ -374,7 +380,7 @@ mod tests {
         let mut accounts = Accounts::new(1 << 30);
         let id = accounts.open();
         let limits =
-            Limits { connections: 10, is_anonymous: true, ..accounts.accounts[&id].limits };
+            AccountLimits { connections: 10, is_anonymous: true, ..accounts.accounts[&id].limits };
         accounts.set_limits(id, limits);
         for connection in 0..1_000 {
             let address = [10, 0, 0, u8::from(connection > 0)].into();
@@ -402,9 +408,9 @@ mod tests {
         let mut accounts = Accounts::new(0);
         let [id, other] = [accounts.open(), accounts.open()];
         for is_alone in [true, false] {
-            (0..100).for_each(|_| accounts.charge_step(id, Step::Apply, 100 * LONG_STEP, true));
+            (0..100).for_each(|_| accounts.charge_step(id, StepKind::Apply, 100 * LONG_STEP, true));
             assert_eq!(accounts.may_write(id), Ok(is_alone));
-            accounts.charge_step(other, Step::Connection, LONG_STEP, true);
+            accounts.charge_step(other, StepKind::Connection, LONG_STEP, true);
         }
         assert_eq!(accounts.may_write(other), Ok(true));
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use quorate_planted::planted;
 
 use crate::accounts::{AccountId, Accounts, Refusal};
-use crate::time::Step;
+use crate::time::StepKind;
 
 /// The bytes that count as much as one command.
 const UNIT_BYTES: u64 = 4_096;
@@ -187,7 +187,7 @@ impl<T> Lanes<T> {
         // A member that catches up has long steps without any fault of the tenant.
         let has_clients = self.lanes.contains_key(&LaneId { account, is_upkeep: false });
         accounts.charge_log(account, bytes);
-        accounts.charge_step(account, Step::Apply, time, has_clients);
+        accounts.charge_step(account, StepKind::Apply, time, has_clients);
     }
 
     /// What the writes of a lane will add to the memory of the state, in bytes.

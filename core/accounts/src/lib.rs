@@ -33,9 +33,9 @@ mod pool;
 mod time;
 mod usage;
 
-pub use accounts::{AccountId, Accounts, CONNECTION_BYTES, Limits, Refusal};
+pub use accounts::{AccountId, AccountLimits, Accounts, CONNECTION_BYTES, Refusal};
 pub use bucket::LOG_BURST_SECONDS;
 pub use lanes::{Decision, LaneId, Lanes, Weight};
 pub use pool::{Turns, max_holding};
-pub use time::{ConnectionTime, LONG_STEP, Pace, Step};
+pub use time::{ConnectionTime, LONG_STEP, Pace, StepKind};
 pub use usage::{Counts, Usage};

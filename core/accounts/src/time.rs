@@ -26,7 +26,7 @@ const HEAVY_TIME: Duration = Duration::from_secs(60);
 
 /// The kind of work in a step, which decides what rests after it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Step {
+pub enum StepKind {
     /// One poll of a connection. All connections of the tenant rest.
     Connection,
     /// The same, but of a connection that skips rests because it keeps leases alive. After a long
@@ -67,8 +67,12 @@ impl ConnectionTime {
     }
 
     /// The kind of its next step.
-    pub fn next_step(&self, now: Duration, has_keep_alives: bool) -> Step {
-        if has_keep_alives && !self.is_heavy(now) { Step::KeepAlive } else { Step::Connection }
+    pub fn next_step(&self, now: Duration, has_keep_alives: bool) -> StepKind {
+        if has_keep_alives && !self.is_heavy(now) {
+            StepKind::KeepAlive
+        } else {
+            StepKind::Connection
+        }
     }
 }
 
@@ -82,7 +86,7 @@ pub(crate) struct ThreadTime {
     distrust_end: Duration,
 }
 
-impl Step {
+impl StepKind {
     /// Connections also carry keep-alives, and writes must not reach their timeout.
     fn max_rest(self) -> Duration {
         match self {
@@ -103,29 +107,29 @@ impl ThreadTime {
     pub(crate) fn add_rest(
         &mut self,
         now: Duration,
-        step: Step,
+        step: StepKind,
         duration: Duration,
         tenants: usize,
     ) -> Duration {
         let factor = duration.div_duration_f64(LONG_STEP).powi(2) * tenants as f64;
         let max_rest = step.max_rest().max(duration);
         let rest = duration.mul_f64(factor.min(1e6)).min(max_rest);
-        if step == Step::KeepAlive {
+        if step == StepKind::KeepAlive {
             self.distrust_end = self.distrust_end.max(now + 4 * rest);
         }
-        let end = &mut self.rest_ends[usize::from(step == Step::Apply)];
+        let end = &mut self.rest_ends[usize::from(step == StepKind::Apply)];
         *end = ((*end).max(now) + rest).min(now + FREE_REST + max_rest);
         *end
     }
 
-    pub(crate) fn rest(&self, now: Duration, step: Step) -> Duration {
-        if step == Step::KeepAlive && now >= self.distrust_end || planted!(SkipsRest) {
+    pub(crate) fn rest(&self, now: Duration, step: StepKind) -> Duration {
+        if step == StepKind::KeepAlive && now >= self.distrust_end || planted!(SkipsRest) {
             return Duration::ZERO;
         }
-        self.rest_ends[usize::from(step == Step::Apply)].saturating_sub(now + FREE_REST)
+        self.rest_ends[usize::from(step == StepKind::Apply)].saturating_sub(now + FREE_REST)
     }
 
-    pub(crate) fn pace(&self, now: Duration, step: Step) -> Pace {
+    pub(crate) fn pace(&self, now: Duration, step: StepKind) -> Pace {
         match self.rest(now, step) {
             Duration::ZERO if self.busy_end > now + BUSY_AFTER => Pace::InTurn,
             Duration::ZERO => Pace::Free,
@@ -145,32 +149,34 @@ mod tests {
         for (percent, expected) in [(12, Pace::Free), (13, Pace::InTurn), (100, Pace::InTurn)] {
             let mut time = ThreadTime::default();
             (1..=100_000).for_each(|number| time.add_slice(number * MS, MS * percent / 100));
-            assert_eq!(time.pace(100_000 * MS, Step::Connection), expected, "{percent} %");
-            assert_eq!(time.pace(100_000 * MS + MAX_BUSY_TIME, Step::Connection), Pace::Free);
+            assert_eq!(time.pace(100_000 * MS, StepKind::Connection), expected, "{percent} %");
+            assert_eq!(time.pace(100_000 * MS + MAX_BUSY_TIME, StepKind::Connection), Pace::Free);
         }
     }
 
     #[test]
     fn keep_alives_skip_rests_unless_their_connections_take_long_steps() {
         let mut time = ThreadTime::default();
-        for (step, expected) in [(Step::Connection, Duration::ZERO), (Step::KeepAlive, 500 * MS)] {
+        for (step, expected) in
+            [(StepKind::Connection, Duration::ZERO), (StepKind::KeepAlive, 500 * MS)]
+        {
             (0..100).for_each(|_| _ = time.add_rest(MS, step, 10 * MS, 1));
-            assert_eq!(time.rest(MS, Step::Connection), 500 * MS);
-            assert_eq!(time.rest(MS, Step::KeepAlive), expected);
+            assert_eq!(time.rest(MS, StepKind::Connection), 500 * MS);
+            assert_eq!(time.rest(MS, StepKind::KeepAlive), expected);
         }
-        time.add_rest(MS, Step::KeepAlive, 2 * MS, 1);
-        assert_eq!(time.rest(101 * MS, Step::KeepAlive), 400 * MS);
+        time.add_rest(MS, StepKind::KeepAlive, 2 * MS, 1);
+        assert_eq!(time.rest(101 * MS, StepKind::KeepAlive), 400 * MS);
     }
 
     #[test]
     fn a_heavy_connection_rests_despite_its_keep_alives_until_it_is_light_again() {
         let mut time = ConnectionTime::default();
         time.add(MS, HEAVY_STEP);
-        assert_eq!(time.next_step(MS, true), Step::KeepAlive);
-        assert_eq!(time.next_step(MS, false), Step::Connection);
+        assert_eq!(time.next_step(MS, true), StepKind::KeepAlive);
+        assert_eq!(time.next_step(MS, false), StepKind::Connection);
         time.add(MS, 1_000 * HEAVY_STEP);
-        assert_eq!(time.next_step(HEAVY_TIME, true), Step::Connection);
-        assert_eq!(time.next_step(HEAVY_TIME + MS, true), Step::KeepAlive);
+        assert_eq!(time.next_step(HEAVY_TIME, true), StepKind::Connection);
+        assert_eq!(time.next_step(HEAVY_TIME + MS, true), StepKind::KeepAlive);
     }
 
     #[test]
@@ -178,11 +184,15 @@ mod tests {
         let mut time = ThreadTime::default();
         let rests: Vec<_> = (0..1_000)
             .map(|_| {
-                time.add_rest(MS, Step::Apply, 5 * MS, 2);
-                time.rest(MS, Step::Apply).as_millis()
+                time.add_rest(MS, StepKind::Apply, 5 * MS, 2);
+                time.rest(MS, StepKind::Apply).as_millis()
             })
             .collect();
         assert_eq!((&rests[3..6], rests[999]), (&[0, 250, 500][..], 2_000));
-        assert_eq!(time.pace(MS, Step::Connection), Pace::Free, "keep-alives and reads continue");
+        assert_eq!(
+            time.pace(MS, StepKind::Connection),
+            Pace::Free,
+            "keep-alives and reads continue"
+        );
     }
 }

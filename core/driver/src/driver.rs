@@ -13,7 +13,7 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, StoreId};
 
 use crate::connections::Connections;
 use crate::host::{Event, Host, Turn};
-use crate::job::{Finished, Job, Kind, Outcome, ReclaimJob, SaveJob};
+use crate::job::{BackgroundJob, Finished, Kind, Outcome, ReclaimJob, SaveJob};
 use crate::joins::Joins;
 use crate::links::Links;
 use crate::network::{ConnectionId, NetworkInput, Peer, Purpose};
@@ -485,7 +485,7 @@ impl Driver {
                 host.log(LogRequest::PositionFor { applied: walk.index(), recent_bytes, response });
                 let handle = self.checkpoint.insert(JobHandle::with_hold(walk.revoker()));
                 let job = Kind::Checkpoint(SaveJob::new(settings, walk, position));
-                host.spawn(Job::new(handle, job));
+                host.spawn(BackgroundJob::new(handle, job));
             }
             Task::Reclaim { value_segments, min_bytes } => {
                 let (segments, size) = (value_segments.into_iter(), settings.segment_bytes);
@@ -493,7 +493,7 @@ impl Driver {
                     Some(round) => {
                         let handle = self.reclaim.insert(JobHandle::default());
                         let job = Kind::Reclaim(ReclaimJob::new(round, settings.chunks));
-                        host.spawn(Job::new(handle, job));
+                        host.spawn(BackgroundJob::new(handle, job));
                     }
                     None => self.done.push(Done::Reclaim(Reclaimed::Nothing)),
                 }
@@ -509,7 +509,7 @@ impl Driver {
                 host.log(LogRequest::Install { index: walk.index(), hard, response });
                 incoming.handle = JobHandle::default();
                 let job = Kind::SaveState(SaveJob::new(settings, walk, position), state);
-                host.spawn(Job::new(&incoming.handle, job));
+                host.spawn(BackgroundJob::new(&incoming.handle, job));
             }
         }
     }

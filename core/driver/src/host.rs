@@ -12,7 +12,7 @@ use quorate_member::{
 use quorate_store::command::Proposal;
 use quorate_store::{Operation, ReplicatedState, StoreId, ValueAt};
 
-use crate::job::{Finished, Job};
+use crate::job::{BackgroundJob, Finished};
 use crate::network::{ConnectionId, NetworkInput, Purpose, Traffic};
 use crate::work::{Problem, Work};
 use crate::worker::Shared;
@@ -76,7 +76,7 @@ pub trait Host: Shared {
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>);
 
     /// Runs a job to its end, drops it, and then reports the result in [`Turn::finished`].
-    fn spawn(&mut self, job: Job<Self::Disk>);
+    fn spawn(&mut self, job: BackgroundJob<Self::Disk>);
 
     /// Connects to a member, and reports [`NetworkInput::Connected`] or [`NetworkInput::Closed`].
     /// The timeout is [`crate::CONNECT_TIMEOUT_MS`]. `url` is empty if none is known.

@@ -21,9 +21,9 @@ pub use reclaim::Relocation;
 pub(crate) use save::SaveJob;
 pub(crate) use send::SendJob;
 
-/// Work that the host runs beside the driver, by calling [`Job::step`] until it is done.
+/// Work that the host runs beside the driver, by calling [`BackgroundJob::step`] until it is done.
 #[derive(Debug)]
-pub struct Job<D: Disk> {
+pub struct BackgroundJob<D: Disk> {
     progress: Arc<Progress>,
     kind: Box<Kind<D>>,
 }
@@ -40,7 +40,7 @@ pub(crate) enum Kind<D: Disk> {
 
 /// The result of one step.
 #[derive(Debug)]
-pub enum Step {
+pub enum JobPoll {
     /// The job has made progress. The host may pause, to leave the machine to clients.
     Progress,
     /// The job waits for the log, its connection or another job.
@@ -63,7 +63,7 @@ pub(crate) enum Outcome {
     Receive(Result<Option<Box<StateMachine>>, TransferError>, u64),
 }
 
-impl<D: Disk> Job<D> {
+impl<D: Disk> BackgroundJob<D> {
     pub(crate) fn new(handle: &JobHandle, kind: Kind<D>) -> Self {
         Self { progress: handle.progress.clone(), kind: Box::new(kind) }
     }
@@ -86,15 +86,15 @@ impl<D: Disk> Job<D> {
         }
     }
 
-    /// Does the next piece of work. Must not be called again after [`Step::Done`].
-    pub fn step(&mut self, worker: &mut impl Worker<Disk = D>) -> Step {
+    /// Does the next piece of work. Must not be called again after [`JobPoll::Done`].
+    pub fn step(&mut self, worker: &mut impl Worker<Disk = D>) -> JobPoll {
         match self.advance(worker) {
             Continue(true) => {
                 self.progress.steps.fetch_add(1, Relaxed);
-                Step::Progress
+                JobPoll::Progress
             }
-            Continue(false) => Step::Wait,
-            Break(outcome) => Step::Done(Finished(outcome)),
+            Continue(false) => JobPoll::Wait,
+            Break(outcome) => JobPoll::Done(Finished(outcome)),
         }
     }
 

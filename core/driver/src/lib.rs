@@ -24,7 +24,7 @@
 //!
 //! # Background work
 //!
-//! Long work is a [`Job`], which the host runs one step at a time: on a thread of its own, or
+//! Long work is a [`BackgroundJob`], which the host runs one step at a time: on a thread of its own, or
 //! between the other events of a simulation. All [`Work`] has the same shape:
 //!
 //! 1. It counts its progress, and the driver reads the counter at each tick.
@@ -58,7 +58,7 @@ mod worker;
 
 pub use driver::Driver;
 pub use host::{Event, Host, Turn};
-pub use job::{Finished, Job, Relocation, Step};
+pub use job::{BackgroundJob, Finished, JobPoll, Relocation};
 pub use network::{CONNECT_TIMEOUT_MS, ConnectionId, NetworkInput, Peer, Purpose, Traffic};
 pub use settings::{Chunks, Settings};
 pub use work::{Problem, Work};

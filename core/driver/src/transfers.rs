@@ -12,7 +12,7 @@ use quorate_planted::planted;
 
 use crate::connections::Connections;
 use crate::host::{Event, Host};
-use crate::job::{Job, Kind, ReceiveJob, SendJob};
+use crate::job::{BackgroundJob, Kind, ReceiveJob, SendJob};
 use crate::network::{CONNECT_TIMEOUT_MS, ConnectionId, Purpose};
 use crate::settings::Settings;
 use crate::work::{Failures, JobHandle, Work};
@@ -114,7 +114,7 @@ impl Outgoing {
         attempt.stage = Stage::Connected(id);
         attempt.handle = JobHandle::with_hold(sending.revoker());
         let job = Kind::Send(SendJob::new(sending, context.settings.chunks), id);
-        context.host.spawn(Job::new(&attempt.handle, job));
+        context.host.spawn(BackgroundJob::new(&attempt.handle, job));
         context.host.report(Event::Sending { peer, index });
     }
 
@@ -236,7 +236,7 @@ impl Incoming {
     pub(crate) fn begin(context: &mut Context<impl Host>, id: ConnectionId, peer: u64) -> Self {
         let handle = JobHandle::default();
         let job = ReceiveJob::new(context.settings.chunks.unsynced_bytes);
-        let job = Job::new(&handle, Kind::Receive(Box::new(job), id));
+        let job = BackgroundJob::new(&handle, Kind::Receive(Box::new(job), id));
         context.host.spawn(job);
         Self {
             connection: id,

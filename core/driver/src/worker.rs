@@ -29,7 +29,7 @@ pub trait Shared {
     fn log(&mut self, request: LogRequest);
 }
 
-/// The surroundings of one [`crate::Job`]. Its methods may block for a short time.
+/// The surroundings of one [`crate::BackgroundJob`]. Its methods may block for a short time.
 pub trait Worker: Shared {
     /// The data directory.
     fn disk(&self) -> Self::Disk;

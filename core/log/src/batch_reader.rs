@@ -57,7 +57,7 @@ impl Batch {
 }
 
 /// What was found at the offset of the next batch.
-pub(crate) enum Step {
+pub(crate) enum NextBatch {
     Batch(Batch),
     /// Only zeros up to the segment's end, except for these bad blocks further on (LOG-6).
     End(Vec<Range<u32>>),
@@ -102,7 +102,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     /// # Errors
     /// [`LogError::Corrupt`] for an invalid batch with a valid one after it, a batch that does
     /// not follow the previous one, or a bad block that may hide a batch.
-    pub(crate) fn step(&mut self) -> Result<Step, LogError> {
+    pub(crate) fn step(&mut self) -> Result<NextBatch, LogError> {
         let offset = self.link.at.offset;
         let batch = self.batch_at(offset);
         let Some(batch) = batch.map_err(|error| LogError::of_read(error, offset.into()))? else {
@@ -116,7 +116,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
             return Err(self.corrupt("the batch does not continue the previous one"));
         }
         self.link.advance(batch.bytes.len(), batch.head.crc);
-        Ok(Step::Batch(batch))
+        Ok(NextBatch::Batch(batch))
     }
 
     /// Checksum and end of the previous batch, as the header of the batch at the current offset
@@ -153,7 +153,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     }
 
     /// Decides whether the journal ends here, has a torn batch, or is corrupt.
-    fn tail(&mut self) -> Result<Step, LogError> {
+    fn tail(&mut self) -> Result<NextBatch, LogError> {
         // A batch is written only after the previous one is durable. So a valid batch further on
         // proves that this one was complete once, and may have been acknowledged (LOG-3).
         let found = self.scan(self.link.at.offset)?;
@@ -176,8 +176,8 @@ impl<'a, D: Disk> BatchReader<'a, D> {
             return Err(Corrupt::unreadable(self.name, offset.into()).into());
         }
         Ok(match found.nonzero_end {
-            Some(nonzero_end) => Step::Torn { nonzero_end },
-            None => Step::End(found.bad_blocks),
+            Some(nonzero_end) => NextBatch::Torn { nonzero_end },
+            None => NextBatch::End(found.bad_blocks),
         })
     }
 

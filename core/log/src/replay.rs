@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use quorate_planted::planted;
 
-use crate::batch_reader::{Batch, BatchReader, Step};
+use crate::batch_reader::{Batch, BatchReader, NextBatch};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskErrorKind};
 use crate::error::{Corrupt, LogError};
@@ -265,7 +265,7 @@ impl ReplayState {
             // Capture the state before the batch: a later replay may start here.
             let point = ReplayPoint::new(batches.link, (self.last_index, self.hard));
             match batches.step()? {
-                Step::Batch(batch) => {
+                NextBatch::Batch(batch) => {
                     self.points.offer(point);
                     let sealed = self.read_batch(&batch, segment, &name)?;
                     *link = batches.link;
@@ -276,11 +276,11 @@ impl ReplayState {
                         return Ok(SegmentEnd::Sealed);
                     }
                 }
-                Step::End(blocks) => {
+                NextBatch::End(blocks) => {
                     self.bad_blocks = blocks.into_iter().map(|block| (segment, block)).collect();
                     return Ok(SegmentEnd::Open);
                 }
-                Step::Torn { nonzero_end } => return Ok(SegmentEnd::Torn { nonzero_end }),
+                NextBatch::Torn { nonzero_end } => return Ok(SegmentEnd::Torn { nonzero_end }),
             }
         }
     }

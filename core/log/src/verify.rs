@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::batch_reader::{BatchReader, Step};
+use crate::batch_reader::{BatchReader, NextBatch};
 use crate::checkpoint::{checkpoint_name, list_checkpoints};
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
@@ -171,7 +171,7 @@ fn count_segment<D: Disk>(
     found: &mut SegmentReport,
 ) -> Result<(), LogError> {
     let mut batches = BatchReader::new(disk, &found.file, directory, segment_bytes, *link);
-    while let Step::Batch(batch) = batches.step()? {
+    while let NextBatch::Batch(batch) = batches.step()? {
         found.batches += 1;
         *link = batches.link;
         for record in batch.records() {

@@ -46,7 +46,7 @@ mod reason;
 mod recovery;
 
 pub use self::forming::{AGREEMENT_FILE, Agreement, Forming, RestorePoint};
-pub use self::joiner::{Backup, BackupPolicy, Directory, JoinSettings, Joiner, Probe, Step};
+pub use self::joiner::{Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe};
 pub use self::member::{consider, is_searching, member_status, note_status};
 pub use self::messages::{Application, ServerStatus, Standing, Verdict};
 pub use self::reason::WaitReason;

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// What follows the checks of a command.
-enum Step {
+enum Execution {
     Done(Reply),
     Run(Remainder),
 }
@@ -70,8 +70,10 @@ impl Store {
             },
         };
         let result = match step {
-            Ok(Step::Run(remainder)) => return self.run(remainder, batch, totals, values, budget),
-            Ok(Step::Done(reply)) => Ok(reply),
+            Ok(Execution::Run(remainder)) => {
+                return self.run(remainder, batch, totals, values, budget);
+            }
+            Ok(Execution::Done(reply)) => Ok(reply),
             Err(refusal) => Err(refusal),
         };
         self.finish(&batch);
@@ -94,7 +96,7 @@ impl Store {
         operation: Operation,
         batch: &mut WriteBatch,
         values: &dyn Values,
-    ) -> Result<Result<Step, Refusal>, ValueError> {
+    ) -> Result<Result<Execution, Refusal>, ValueError> {
         // In this function, the outer error stops the member, and the inner one is the client's
         // response.
         if let Err(refusal) = self.check_alarms(&operation, Self::is_raised) {
@@ -103,7 +105,7 @@ impl Store {
         if let Err(refusal) = self.check_mirror(&operation) {
             return Ok(Err(refusal.into()));
         }
-        let run = |remainder: Result<Remainder, Refusal>| Ok(remainder.map(Step::Run));
+        let run = |remainder: Result<Remainder, Refusal>| Ok(remainder.map(Execution::Run));
         let reply = match operation {
             Operation::Put(put) => match self.check_put(&put) {
                 Ok(()) => Ok(self.put(put, batch, values)?),
@@ -163,7 +165,7 @@ impl Store {
                 Err(crate::tenant::Refusal::OperatorOnly.into())
             }
         };
-        Ok(reply.map(Step::Done))
+        Ok(reply.map(Execution::Done))
     }
 
     /// Checks a put against the state.

@@ -13,8 +13,8 @@ mod wire;
 mod writes;
 
 pub use blob::Blob;
-pub use check::Limits;
 pub(crate) use check::MAX_TTL_S;
+pub use check::RequestLimits;
 pub use wire::{COMPRESSION_FORMAT, DecodeError, FORMAT, JOIN_FORMAT, Proposal, TENANT_FORMAT};
 
 use alloc::boxed::Box;

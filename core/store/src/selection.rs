@@ -15,7 +15,7 @@
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 
-use crate::job::{Action, JobId, Kind, MAX_JOBS, Plan, Step};
+use crate::job::{Action, JobId, JobStep, Kind, MAX_JOBS, Plan};
 use crate::tenant::{Change, MAX_TENANTS, Tenant};
 use crate::{Command, Operation, ReplicatedState, Store, mirror};
 
@@ -154,7 +154,7 @@ impl Selection {
             for job in state.jobs() {
                 self.drift.job_ids.insert(job.id);
                 self.drift.max_unfinished_jobs +=
-                    usize::from(!matches!(job.step, Step::Finished(_)));
+                    usize::from(!matches!(job.step, JobStep::Finished(_)));
             }
         }
         let reads_data = match action {

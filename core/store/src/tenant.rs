@@ -30,7 +30,7 @@ use identity::{decode_limits, encode_limits};
 use job::{Action, JobId, Kind};
 
 pub use identity::{Phase, StoreId, Tenant};
-pub use limits::{Limit, Limits};
+pub use limits::{Limit, TenantLimits};
 
 /// Maximum number of tenants in a cluster.
 pub const MAX_TENANTS: usize = 10_000;

@@ -25,5 +25,5 @@ pub use crate::refusal::TreeRefusal as Refusal;
 pub use apply::Reply;
 pub(crate) use apply::{apply, end_deletion, expire, import, recursive_deletion, repeat};
 pub use event::{Event, EventNode, Scan, Watch, removes_directory};
-pub use list::{Lister, Step, Walk};
+pub use list::{Lister, Walk, WalkStep};
 pub use view::{DirImage, FileOrDir, View};

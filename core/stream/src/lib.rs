@@ -27,7 +27,7 @@
 //!    there, past all changes of other keys. That is why compaction never cancels an idle watcher.
 //! 2. **Reading.** A [`WatchStream`] has many watchers, and queues those that were notified or
 //!    start in the past. A step serves them in turn, until a chunk of output is full or it has
-//!    examined enough changes ([`Limits`]). It sends only complete revisions, so the events of a
+//!    examined enough changes ([`WatchLimits`]). It sends only complete revisions, so the events of a
 //!    transaction arrive together.
 //! 3. **Headers.** A client resumes after the revision in the last header that it received. So a
 //!    header is a promise that all events up to it were sent, and a long replay must not put the
@@ -85,7 +85,7 @@
 //! # }
 //!
 //! let (mut store, hubs) = (Store::default(), Arc::new(Hubs::default()));
-//! let mut stream = WatchStream::new(hubs.clone(), Limits::new(1 << 20), 0);
+//! let mut stream = WatchStream::new(hubs.clone(), WatchLimits::new(1 << 20), 0);
 //! let (mut output, waker) = (Lines(Vec::new()), Waker::noop());
 //!
 //! // The client watches one key from now on.
@@ -122,7 +122,7 @@ mod watcher;
 pub use hub::{Hub, Inbox, Notification, OpenWatch, Registration, Target};
 pub use hubs::{Hubs, Mark};
 pub use keep_alive::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
-pub use limits::{Limits, Next};
+pub use limits::{Next, WatchLimits};
 pub use messages::{
     Content, Create, CreateError, Event, EventSource, NO_WATCHER, Output, Request, Response,
 };

@@ -2,7 +2,7 @@
 
 /// Sizes at which a watch splits its work. None may be 0.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct WatchLimits {
     /// A watch stops adding responses once this many bytes are ready to send.
     pub chunk_bytes: usize,
     /// Changes examined before the task yields. Bounds how long the store is locked.
@@ -13,7 +13,7 @@ pub struct Limits {
     pub fragment_bytes: usize,
 }
 
-impl Limits {
+impl WatchLimits {
     /// The server's [`Self::chunk_bytes`] for v3.
     pub const CHUNK_BYTES: usize = 32 << 10;
 

@@ -17,7 +17,7 @@ use quorate_store::tree::{Event, Path, Refusal, Scan, Watch};
 use quorate_store::{Position, Requester, Revision, Store, ValueError, Values};
 
 use crate::hubs::Hubs;
-use crate::limits::{Limits, Next};
+use crate::limits::{Next, WatchLimits};
 use crate::tree_hub::TreeRegistration;
 
 /// The request of a v2 watch.
@@ -96,7 +96,7 @@ pub trait TreeOutput {
 /// A v2 watch in progress.
 pub struct TreeWatch {
     hubs: Arc<Hubs>,
-    limits: Limits,
+    limits: WatchLimits,
     registration: TreeRegistration,
     watch: Watch,
     mode: TreeMode,
@@ -118,7 +118,7 @@ impl TreeWatch {
     /// [`Refusal::Outdated`] if the index was compacted.
     pub fn new(
         hubs: Arc<Hubs>,
-        limits: Limits,
+        limits: WatchLimits,
         store: &Store,
         request: TreeRequest,
     ) -> Result<Self, Refusal> {

@@ -26,17 +26,17 @@ use quorate_store::{Requester, Revision, Store, ValueError, Values};
 
 use crate::hub::{Inbox, Notification};
 use crate::hubs::Hubs;
-use crate::limits::{Limits, Next};
+use crate::limits::{Next, WatchLimits};
 use crate::messages::{Content, Create, CreateError, NO_WATCHER, Output, Request, Response};
 use crate::watcher::{Position, Reading, Watcher};
 
-/// A step uses up at least as much of [`Limits::changes`] as this many changes.
+/// A step uses up at least as much of [`WatchLimits::changes`] as this many changes.
 const STEP_COST: usize = 64;
 
 /// The server's side of a Watch call.
 pub struct WatchStream {
     hubs: Arc<Hubs>,
-    limits: Limits,
+    limits: WatchLimits,
     /// Changes that may be examined before the task yields.
     budget: usize,
     inbox: Arc<Inbox>,
@@ -71,7 +71,7 @@ struct Queue {
 
 impl WatchStream {
     /// Creates a stream without watchers, on the connection with the id `client`.
-    pub fn new(hubs: Arc<Hubs>, limits: Limits, client: u64) -> Self {
+    pub fn new(hubs: Arc<Hubs>, limits: WatchLimits, client: u64) -> Self {
         Self {
             inbox: Inbox::new(&hubs.keys, client),
             hubs,

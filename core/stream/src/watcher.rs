@@ -12,7 +12,7 @@ use quorate_planted::planted;
 use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values};
 
 use crate::hub::Registration;
-use crate::limits::Limits;
+use crate::limits::WatchLimits;
 use crate::messages::{Content, Create, Event, EventSource, Output, Response};
 
 /// The approximate memory of a watcher without its keys, in bytes.
@@ -59,7 +59,7 @@ pub(crate) struct Reading<'a, O> {
     pub(crate) store: &'a Store,
     pub(crate) values: &'a dyn Values,
     pub(crate) output: &'a mut O,
-    pub(crate) limits: Limits,
+    pub(crate) limits: WatchLimits,
     /// Number of changes that may still be examined.
     pub(crate) budget: usize,
 }

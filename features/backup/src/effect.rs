@@ -9,7 +9,7 @@ use crate::catalog::Point;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
 use crate::generation::Generation;
-use crate::job::Job;
+use crate::job::BackupJob;
 use crate::object::{Request, StoreResult};
 
 /// What the driver must do next. Each variant names the [`Input`] that follows it.
@@ -24,9 +24,9 @@ pub enum Effect {
     /// In the background, commit an empty command, and pass the state after it to a
     /// [`crate::CopyUpload`] for this generation. Then `Tick` at once, and `CopyEnded` during a
     /// later `Wait`.
-    TakeFullCopy(Job, Generation),
+    TakeFullCopy(BackupJob, Generation),
     /// Run this in the background. Then `Tick` at once, and `ExpiryEnded` during a later `Wait`.
-    Expire(Job, Expiry),
+    Expire(BackupJob, Expiry),
     /// Wait for any input other than `Response`. After this time, `Tick`.
     Wait(Duration),
     /// The writer has stopped.
@@ -41,9 +41,9 @@ pub enum Input {
     /// Time has passed. Also the first input.
     Tick,
     /// The log index of a full copy, or its error. Abandoned jobs report their end, too.
-    CopyEnded(Job, Result<u64, BackupError>),
+    CopyEnded(BackupJob, Result<u64, BackupError>),
     /// The outcome of an expiry.
-    ExpiryEnded(Job, Result<(), BackupError>),
+    ExpiryEnded(BackupJob, Result<(), BackupError>),
     /// A verification has found corrupt objects.
     Damaged,
     /// The member shuts down.

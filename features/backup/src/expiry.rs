@@ -18,7 +18,7 @@ use crate::copy::cluster_time_of;
 use crate::error::BackupError;
 use crate::generation::Generation;
 use crate::job::Leftovers;
-use crate::object::{FULL, LOG, PARTS, Request, Step, StoreResult, if_readable, name};
+use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable, name};
 
 /// One pass over the repository. If it fails, the next one deletes the rest.
 #[derive(Debug, Default)]
@@ -68,35 +68,35 @@ impl Expiry {
         Self { generation, ..self }
     }
 
-    /// Takes the outcome of the previous request to the whole location; see [`Step`].
+    /// Takes the outcome of the previous request to the whole location; see [`Exchange`].
     ///
     /// # Errors
     /// [`BackupError::Store`].
-    pub fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
+    pub fn step(&mut self, response: StoreResult) -> Result<Exchange<()>, BackupError> {
         if !self.leftovers.parts.is_empty() {
             let parts = std::mem::take(&mut self.leftovers.parts);
-            return Ok(Step::Send(Request::Delete(parts)));
+            return Ok(Exchange::Send(Request::Delete(parts)));
         }
         let generation = self.generation;
         Ok(match self.advance(generation.strip_prefix(response))? {
-            Step::Send(request) => Step::Send(generation.add_prefix(request)),
-            Step::Done(()) => {
+            Exchange::Send(request) => Exchange::Send(generation.add_prefix(request)),
+            Exchange::Done(()) => {
                 self.state = ExpiryState::PutListing;
-                self.leftovers.listing.take().map_or(Step::Done(()), Step::Send)
+                self.leftovers.listing.take().map_or(Exchange::Done(()), Exchange::Send)
             }
         })
     }
 
-    fn advance(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
+    fn advance(&mut self, response: StoreResult) -> Result<Exchange<()>, BackupError> {
         let request;
         (self.state, request) = match (self.state, response) {
             (ExpiryState::GetFirstPart(position), response) => {
                 return self.examine_copy(position, response);
             }
             // Parts that could not be deleted expire with the next copy.
-            (ExpiryState::Start, _) if self.oldest.is_none() => return Ok(Step::Done(())),
+            (ExpiryState::Start, _) if self.oldest.is_none() => return Ok(Exchange::Done(())),
             (ExpiryState::Start, _) => (ExpiryState::ListCopies, Request::list(FULL, 0)),
-            (ExpiryState::PutListing, _) => return Ok(Step::Done(())),
+            (ExpiryState::PutListing, _) => return Ok(Exchange::Done(())),
             (_, Err(error)) => return Err(error),
             (ExpiryState::ListCopies, Ok(response)) => {
                 self.copies = FullCopy::listed(response);
@@ -128,13 +128,13 @@ impl Expiry {
                 let names = log.iter().map(LogChunk::name).collect();
                 (ExpiryState::DeleteLog, Request::Delete(names))
             }
-            (ExpiryState::DeleteLog, _) => return Ok(Step::Done(())),
+            (ExpiryState::DeleteLog, _) => return Ok(Exchange::Done(())),
         };
-        Ok(Step::Send(request))
+        Ok(Exchange::Send(request))
     }
 
     /// Reads the age of the first complete copy from a position on.
-    fn get_copy(&mut self, from: usize) -> Step<()> {
+    fn get_copy(&mut self, from: usize) -> Exchange<()> {
         let is_complete = |position: &usize| self.copies[*position].is_complete(&self.parts);
         let mut candidates = (from..self.copies.len()).filter(is_complete);
         if self.distrusts_newest {
@@ -144,14 +144,14 @@ impl Expiry {
             return self.delete_copies();
         };
         self.state = ExpiryState::GetFirstPart(position);
-        Step::Send(Request::Get(self.copies[position].part_name(0)))
+        Exchange::Send(Request::Get(self.copies[position].part_name(0)))
     }
 
     fn examine_copy(
         &mut self,
         position: usize,
         response: StoreResult,
-    ) -> Result<Step<()>, BackupError> {
+    ) -> Result<Exchange<()>, BackupError> {
         // BACKUP-6: the time in the name of the copy is from a wall clock, so it is not used.
         let name = self.copies[position].part_name(0);
         let time = response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
@@ -168,12 +168,12 @@ impl Expiry {
     }
 
     /// The copies go first, so that none is listed without its parts.
-    fn delete_copies(&mut self) -> Step<()> {
+    fn delete_copies(&mut self) -> Exchange<()> {
         let Some(base) = self.base else {
-            return Step::Done(());
+            return Exchange::Done(());
         };
         self.state = ExpiryState::DeleteCopies(self.copies[base].point.index);
         let names = self.copies[..base].iter().map(FullCopy::name);
-        Step::Send(Request::Delete(names.collect()))
+        Exchange::Send(Request::Delete(names.collect()))
     }
 }

@@ -16,7 +16,7 @@ use crate::repository::Repository;
 
 /// A handle to one attempt at a full copy or an expiry. Its clones are equal.
 #[derive(Clone, Debug, Default)]
-pub struct Job(Arc<Mutex<JobState>>);
+pub struct BackupJob(Arc<Mutex<JobState>>);
 
 #[derive(Debug, Default)]
 struct JobState {
@@ -36,7 +36,7 @@ pub(crate) struct Leftovers {
     pub(crate) listing: Option<Request>,
 }
 
-impl Job {
+impl BackupJob {
     pub(crate) fn new(timeout: Duration) -> Self {
         let job = Self::default();
         job.lock().timeout = timeout;
@@ -99,14 +99,14 @@ impl Job {
     }
 }
 
-impl PartialEq for Job {
+impl PartialEq for BackupJob {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
 /// Downloads one object at a time, so that a copy needs little memory.
-struct JobStore(Repository, Job);
+struct JobStore(Repository, BackupJob);
 
 impl ObjectStore for JobStore {
     fn execute(&self, request: Request) -> StoreResult {

@@ -62,9 +62,9 @@ pub use generation::{GENERATION_FOLDERS, Generation};
 pub use history::{
     HistoryError, HistoryEvent, HistoryReader, LoggedVersions, LoggedWrite, WriteQuery,
 };
-pub use job::Job;
+pub use job::BackupJob;
 pub use key::KeyFile;
-pub use object::{FOLDERS, ObjectStore, Request, Response, Step, StoreResult};
+pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use one_store::{LastState, last_state, restore_store};
 pub use registry::{Founding, REVISION_BUMP};
 pub use repository::Repository;

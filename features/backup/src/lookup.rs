@@ -4,7 +4,7 @@
 use crate::catalog::FullCopy;
 use crate::error::BackupError;
 use crate::generation::{Generation, REGISTRY};
-use crate::object::{FULL, Request, Response, Step, StoreResult, if_readable};
+use crate::object::{Exchange, FULL, Request, Response, StoreResult, if_readable};
 use crate::owner::{self, Owner};
 use crate::registry::Registration;
 
@@ -43,10 +43,13 @@ impl Lookup {
 
     /// # Errors
     /// [`BackupError::OtherCluster`], [`BackupError::Store`].
-    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<Placement>, BackupError> {
+    pub(crate) fn step(
+        &mut self,
+        response: StoreResult,
+    ) -> Result<Exchange<Placement>, BackupError> {
         use LookupState::*;
         let newer = self.newer;
-        let done = |current| Ok(Step::Done(Placement { current, newer }));
+        let done = |current| Ok(Exchange::Done(Placement { current, newer }));
         let request;
         (self.state, request) = match self.state {
             Start => (ListRegistry, Request::list(REGISTRY, 0)),
@@ -86,7 +89,7 @@ impl Lookup {
                 _ => return done(Generation::FIRST),
             },
         };
-        Ok(Step::Send(request))
+        Ok(Exchange::Send(request))
     }
 
     fn examine_next(&mut self) -> (LookupState, Request) {

@@ -72,7 +72,7 @@ pub trait ObjectStore {
 /// Its method `step` takes the outcome of the previous request, at first [`Response::Done`]. Each
 /// of its states is named after the request that is in flight.
 #[derive(Debug)]
-pub enum Step<T, R = Request> {
+pub enum Exchange<T, R = Request> {
     /// Execute this, and pass the outcome to the next step.
     Send(R),
     /// The state machine has finished, with this result.

@@ -12,7 +12,7 @@ use quorate_planted::planted;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::BackupError;
-use crate::object::{Request, Response, Step, StoreResult, if_readable, name};
+use crate::object::{Exchange, Request, Response, StoreResult, if_readable, name};
 
 pub(crate) const NAME: &str = "owner";
 const PROBE: &str = "probe";
@@ -85,9 +85,9 @@ impl Probe {
     pub(crate) fn step(
         &mut self,
         response: StoreResult,
-    ) -> Result<Step<ConditionalWrites>, BackupError> {
+    ) -> Result<Exchange<ConditionalWrites>, BackupError> {
         let create = Request::PutIfAbsent(PROBE.into(), Vec::new());
-        let done = |writes| Ok(Step::Done(writes));
+        let done = |writes| Ok(Exchange::Done(writes));
         let request;
         (*self, request) = match (*self, response) {
             (Self::Start, _) => (Self::FirstCreate, create),
@@ -102,7 +102,7 @@ impl Probe {
                 return Err(BackupError::NoConditionalWrites(error.to_string()));
             }
         };
-        Ok(Step::Send(request))
+        Ok(Exchange::Send(request))
     }
 }
 
@@ -154,7 +154,7 @@ impl Claim {
     /// [`BackupError::OtherCluster`] if the owner has another id, or no member of this cluster;
     /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`];
     /// [`BackupError::NoCopy`] if there is no owner, and the probe has failed.
-    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
+    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<()>, BackupError> {
         use ClaimState::*;
         let (content, get_owner) = (self.local.0.clone(), Request::Get(NAME.into()));
         let request;
@@ -178,11 +178,11 @@ impl Claim {
             (CreateOwner, _) => (GetWinner, get_owner),
             (GetOwner | GetWinner, Ok(response)) => match response.content(NAME)? {
                 owner if !self.local.matches(&owner) => return Err(BackupError::OtherCluster),
-                owner if owner == content => return Ok(Step::Done(())),
+                owner if owner == content => return Ok(Exchange::Done(())),
                 // The members have changed.
                 _ => (UpdateOwner, Request::Put(NAME.into(), content)),
             },
-            (UpdateOwner, _) => return Ok(Step::Done(())),
+            (UpdateOwner, _) => return Ok(Exchange::Done(())),
             (PutClaim, _) => (ListClaims, Request::list(CLAIMS, 0)),
             (ListClaims, Ok(response)) => {
                 self.unread_claims = response.numbers(CLAIMS).into_iter().rev().collect();
@@ -197,7 +197,7 @@ impl Claim {
                 (DeleteClaim, Request::Delete(names))
             }
         };
-        Ok(Step::Send(request))
+        Ok(Exchange::Send(request))
     }
 
     /// Whether this cluster is the owner, and the request in flight only updates its members.

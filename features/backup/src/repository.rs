@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::catalog::{Catalog, FullCopy, LogChunk};
 use crate::error::BackupError;
-use crate::object::{FULL, LOG, ObjectStore, Request, Response, Step, StoreResult};
+use crate::object::{Exchange, FULL, LOG, ObjectStore, Request, Response, StoreResult};
 
 /// The objects of one backup. Its methods block, and must not be called from an async task.
 #[derive(Clone)]
@@ -29,13 +29,13 @@ impl Repository {
     /// Those of `step`.
     pub fn run<T>(
         &self,
-        mut step: impl FnMut(StoreResult) -> Result<Step<T>, BackupError>,
+        mut step: impl FnMut(StoreResult) -> Result<Exchange<T>, BackupError>,
     ) -> Result<T, BackupError> {
         let mut response = Ok(Response::Done);
         loop {
             match step(response)? {
-                Step::Send(request) => response = self.0.execute(request),
-                Step::Done(result) => return Ok(result),
+                Exchange::Send(request) => response = self.0.execute(request),
+                Exchange::Done(result) => return Ok(result),
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::backlog::Backlog;
 use crate::catalog::{Catalog, FullCopy, LogChunk, Point};
 use crate::error::BackupError;
 use crate::log::LogEntries;
-use crate::object::{FULL, LOG, PARTS, Request, Step, StoreResult, if_readable};
+use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable};
 
 const CONFLICT: &str = "conflict";
 
@@ -49,7 +49,7 @@ enum ListingState {
 }
 
 impl TailListing {
-    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<Catalog>, BackupError> {
+    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<Catalog>, BackupError> {
         let Catalog { copies, log } = &mut self.catalog;
         let request;
         (self.state, request) = match self.state {
@@ -72,16 +72,16 @@ impl TailListing {
                 } else if let Some(copy) = copies.first() {
                     (ListingState::GetCopy, Request::Get(copy.name()))
                 } else {
-                    return Ok(Step::Done(mem::take(&mut self.catalog)));
+                    return Ok(Exchange::Done(mem::take(&mut self.catalog)));
                 }
             }
             ListingState::GetCopy => {
                 let content = if_readable(response)?.and_then(|response| response.object());
                 copies.retain(|_| content.is_some());
-                return Ok(Step::Done(mem::take(&mut self.catalog)));
+                return Ok(Exchange::Done(mem::take(&mut self.catalog)));
             }
         };
-        Ok(Step::Send(request))
+        Ok(Exchange::Send(request))
     }
 }
 
@@ -109,7 +109,7 @@ enum ComparisonState {
 }
 
 /// The catalog, and the state after which the log continues.
-type ComparisonStep = Result<Step<(Catalog, Point)>, BackupError>;
+type ComparisonStep = Result<Exchange<(Catalog, Point)>, BackupError>;
 
 impl Comparison {
     pub(crate) fn new(catalog: Catalog, applied: Point) -> Self {
@@ -149,7 +149,7 @@ impl Comparison {
                 }
                 if is_proven {
                     self.state = ComparisonState::PutConflict;
-                    return Ok(Step::Send(Request::Put(CONFLICT.into(), content)));
+                    return Ok(Exchange::Send(Request::Put(CONFLICT.into(), content)));
                 }
                 let after_revision = self.catalog.log.last().map(|chunk| chunk.end.revision);
                 tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
@@ -164,7 +164,7 @@ impl Comparison {
         while let Some(chunk) = self.pending.pop() {
             if backlog.get(chunk.end.index).is_some() {
                 self.state = ComparisonState::GetChunk(chunk);
-                return Ok(Step::Send(Request::Get(chunk.name())));
+                return Ok(Exchange::Send(Request::Get(chunk.name())));
             }
         }
         // The last chunk could not be compared.
@@ -174,7 +174,7 @@ impl Comparison {
     fn get_conflict(&mut self, is_proven: bool) -> ComparisonStep {
         self.distrusts_log |= is_proven;
         self.state = ComparisonState::GetConflict { is_proven };
-        Ok(Step::Send(Request::Get(CONFLICT.into())))
+        Ok(Exchange::Send(Request::Get(CONFLICT.into())))
     }
 
     fn start_new_log(&mut self) -> ComparisonStep {
@@ -186,7 +186,7 @@ impl Comparison {
     }
 
     fn continue_after(&mut self, end: Point) -> ComparisonStep {
-        Ok(Step::Done((mem::take(&mut self.catalog), end)))
+        Ok(Exchange::Done((mem::take(&mut self.catalog), end)))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::catalog::Point;
 use crate::config::WriterConfig;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
-use crate::job::{Job, Leftovers};
+use crate::job::{BackupJob, Leftovers};
 
 /// A job is retried after this multiple of the time that it has worked, so that failures cost
 /// little CPU.
@@ -63,7 +63,7 @@ pub(crate) enum JobKind {
 }
 
 struct RunningJob {
-    job: Job,
+    job: BackupJob,
     kind: JobKind,
     began: Duration,
     steps: u64,
@@ -120,7 +120,7 @@ impl Schedule {
         is_copy_due: bool,
         is_expiry_due: bool,
         now: Duration,
-    ) -> Option<(JobKind, Job)> {
+    ) -> Option<(JobKind, BackupJob)> {
         let kind = match (is_copy_due, is_expiry_due, self.last_kind) {
             _ if self.running.is_some() || self.hung_jobs >= MAX_HUNG_JOBS => return None,
             (false, false, _) => return None,
@@ -128,7 +128,7 @@ impl Schedule {
             (false, true, _) | (true, true, Some(JobKind::Copy)) => JobKind::Expiry,
             (true, ..) => JobKind::Copy,
         };
-        let job = Job::new(self.config.stall_timeout * (ABANDON_FACTOR << self.doublings));
+        let job = BackupJob::new(self.config.stall_timeout * (ABANDON_FACTOR << self.doublings));
         self.last_kind = Some(kind);
         self.running =
             Some(RunningJob { job: job.clone(), kind, began: now, steps: 0, advanced: now });
@@ -176,7 +176,7 @@ impl Schedule {
     /// Records the log index of a copy, or its error.
     pub(crate) fn copy_ended(
         &mut self,
-        job: &Job,
+        job: &BackupJob,
         result: Result<u64, BackupError>,
         now: Duration,
     ) {
@@ -194,7 +194,7 @@ impl Schedule {
 
     pub(crate) fn expiry_ended(
         &mut self,
-        job: &Job,
+        job: &BackupJob,
         result: Result<(), BackupError>,
         now: Duration,
     ) {
@@ -231,7 +231,7 @@ impl Schedule {
     }
 
     /// Returns `None` if the job was abandoned.
-    fn end(&mut self, job: &Job) -> Option<RunningJob> {
+    fn end(&mut self, job: &BackupJob) -> Option<RunningJob> {
         let running = self.running.take_if(|running| running.job == *job);
         self.hung_jobs -= usize::from(running.is_none());
         running
@@ -303,7 +303,7 @@ mod tests {
     }
 
     /// One round of a leader that has no usable copy.
-    fn round(schedule: &mut Schedule, second: u64) -> Option<(JobKind, Job)> {
+    fn round(schedule: &mut Schedule, second: u64) -> Option<(JobKind, BackupJob)> {
         let now = seconds(second);
         schedule.watch(now);
         let is_copy_due = schedule.is_copy_due(None, now, UnixMs(0));

@@ -257,7 +257,7 @@ fn backup_2_a_copy_that_fails_its_trial_is_deleted() {
 #[test]
 fn backup_12_an_abandoned_copy_is_never_listed_and_a_listed_one_has_no_leftovers() {
     for is_abandoned_first in [true, false] {
-        let (mut source, job) = (Source::new(), Job::default());
+        let (mut source, job) = (Source::new(), BackupJob::default());
         source.write_up_to(3, 0);
         source.repository = job.attach(source.repository);
         let upload = source.copy(0);

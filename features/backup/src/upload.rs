@@ -21,7 +21,7 @@ use crate::generation::Generation;
 use crate::heartbeat::Heartbeat;
 use crate::log::LogEntries;
 use crate::lookup::{Lookup, Placement};
-use crate::object::{Response, Step, StoreResult};
+use crate::object::{Exchange, Response, StoreResult};
 use crate::owner::{Claim, ConditionalWrites, Owner, Probe};
 use crate::resume::{Comparison, TailListing};
 
@@ -134,7 +134,7 @@ impl Uploader {
         &mut self,
         response: StoreResult,
         member: &MemberView<'_>,
-    ) -> Result<Step<Upload, Effect>, BackupError> {
+    ) -> Result<Exchange<Upload, Effect>, BackupError> {
         let step = self.advance(response, member);
         step.map_err(|error| self.write_error.take().unwrap_or(error))
     }
@@ -143,19 +143,19 @@ impl Uploader {
         &mut self,
         response: StoreResult,
         member: &MemberView<'_>,
-    ) -> Result<Step<Upload, Effect>, BackupError> {
+    ) -> Result<Exchange<Upload, Effect>, BackupError> {
         let generation = match self.phase {
             // The root of the location.
             Phase::Probing(_) | Phase::LookingUp(_) => Generation::FIRST,
             _ => self.placement.current,
         };
         let response = generation.strip_prefix(response);
-        let send = |request| Ok(Step::Send(Effect::Store(generation.add_prefix(request))));
+        let send = |request| Ok(Exchange::Send(Effect::Store(generation.add_prefix(request))));
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
             Phase::Probing(probe) => match probe.step(response) {
-                Ok(Step::Send(request)) => return send(request),
-                Ok(Step::Done(writes)) => self.end_probe(writes, member)?,
+                Ok(Exchange::Send(request)) => return send(request),
+                Ok(Exchange::Done(writes)) => self.end_probe(writes, member)?,
                 Err(error @ BackupError::Store(_)) => {
                     self.write_error = Some(error);
                     begin_lookup(member)?
@@ -163,26 +163,26 @@ impl Uploader {
                 Err(error) => return Err(error),
             },
             Phase::LookingUp(lookup) => match lookup.step(response)? {
-                Step::Send(request) => return send(request),
-                Step::Done(placement) => self.end_lookup(placement, member)?,
+                Exchange::Send(request) => return send(request),
+                Exchange::Done(placement) => self.end_lookup(placement, member)?,
             },
             Phase::Claiming(claim) if claim.is_updating() && response.is_err() => {
                 self.write_error = response.err();
                 Phase::Listing(TailListing::default())
             }
             Phase::Claiming(claim) => match claim.step(response)? {
-                Step::Send(request) => return send(request),
-                Step::Done(()) => Phase::Listing(TailListing::default()),
+                Exchange::Send(request) => return send(request),
+                Exchange::Done(()) => Phase::Listing(TailListing::default()),
             },
             Phase::Listing(listing) => match listing.step(response)? {
-                Step::Send(request) => return send(request),
-                Step::Done(catalog) if planted!(ComparesBackupWhileBehind) => {
+                Exchange::Send(request) => return send(request),
+                Exchange::Done(catalog) if planted!(ComparesBackupWhileBehind) => {
                     Phase::CatchingUp(catalog)
                 }
                 // Afterwards, this member has applied all that other leaders had uploaded.
-                Step::Done(catalog) => {
+                Exchange::Done(catalog) => {
                     self.phase = Phase::CatchingUp(catalog);
-                    return Ok(Step::Send(Effect::ReadIndex));
+                    return Ok(Exchange::Send(Effect::ReadIndex));
                 }
             },
             Phase::CatchingUp(catalog) => {
@@ -195,8 +195,8 @@ impl Uploader {
                     self.damaged_index = member.applied.index;
                 }
                 match step? {
-                    Step::Send(request) => return send(request),
-                    Step::Done((catalog, end)) => self.end_check(&catalog, end, member)?,
+                    Exchange::Send(request) => return send(request),
+                    Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member)?,
                 }
             }
             &mut Phase::Uploading(upload) => {
@@ -290,16 +290,16 @@ impl Uploader {
         &mut self,
         upload: Upload,
         member: &MemberView<'_>,
-    ) -> Result<Step<Upload, Effect>, BackupError> {
+    ) -> Result<Exchange<Upload, Effect>, BackupError> {
         if let Some(request) = self.heartbeat.request(member) {
             self.phase = Phase::Heartbeat(upload);
-            return Ok(Step::Send(Effect::Store(request)));
+            return Ok(Exchange::Send(Effect::Store(request)));
         }
         let position = self.position.as_mut().expect("a check has succeeded");
         let (first, mut end, mut content) = (position.end.index + 1, position.end, Vec::new());
         if end.index >= upload.end.index {
             self.phase = Phase::Idle;
-            return Ok(Step::Done(upload));
+            return Ok(Exchange::Done(upload));
         }
         while end.index < upload.end.index && content.len() < self.config.object_bytes {
             end.index += 1;
@@ -315,7 +315,7 @@ impl Uploader {
         position.end = end;
         let request = LogEntries::put(&chunk, content, is_last.then_some(upload.digest));
         let request = self.placement.current.add_prefix(request);
-        Ok(Step::Send(Effect::Store(request)))
+        Ok(Exchange::Send(Effect::Store(request)))
     }
 }
 

@@ -32,7 +32,7 @@ use quorate_store::ClusterTime;
 use crate::config::WriterConfig;
 use crate::effect::{Effect, Input, MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::object::{Response, Step, StoreResult};
+use crate::object::{Exchange, Response, StoreResult};
 use crate::schedule::{JobKind, Schedule};
 use crate::status::Progress;
 use crate::upload::Uploader;
@@ -145,8 +145,8 @@ impl BackupWriter {
             return self.end_round(upload_error, response.err(), member);
         }
         let error = match self.uploader.step(response, member) {
-            Ok(Step::Send(effect)) => return effect,
-            Ok(Step::Done(upload)) => {
+            Ok(Exchange::Send(effect)) => return effect,
+            Ok(Exchange::Done(upload)) => {
                 // BACKUP-8: a log is worth nothing without a full copy that it continues.
                 self.progress.restorable = self.uploader.base_copy().map(|copy| (copy, upload));
                 None

@@ -7,7 +7,7 @@ mod txn;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_store::command::{Limits, Op, Proposal, RequestId, Txn};
+use quorate_store::command::{Op, Proposal, RequestId, RequestLimits, Txn};
 use quorate_store::mirror::{Batch, Change};
 use quorate_store::{
     AlarmKind, BytesError, ClusterTime, Command, InlineValue, KeyKind, KeyVersion, LogPosition,
@@ -21,7 +21,7 @@ use super::wal::Entry;
 
 /// Segments from this number on are not files: each is one command in memory.
 const IN_MEMORY: u32 = 1 << 31;
-const NO_LIMIT: Limits = Limits { max_txn_ops: usize::MAX };
+const NO_LIMIT: RequestLimits = RequestLimits { max_txn_ops: usize::MAX };
 
 /// A store with its values.
 #[derive(Default)]

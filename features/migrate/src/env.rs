@@ -11,7 +11,7 @@ use quorate_proto::inspect::JobProgress;
 
 use crate::command::Migrate;
 use crate::host::Host;
-use crate::limits::Limits;
+use crate::limits::CopyLimits;
 use crate::stop::Stop;
 use crate::watchdog::Watchdog;
 
@@ -22,14 +22,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Env {
     pub(crate) host: Rc<dyn Host>,
-    pub(crate) limits: Limits,
+    pub(crate) limits: CopyLimits,
     pub(crate) watchdog: Rc<Watchdog>,
     /// The current activity, and its units that are done and in total.
     progress: Rc<Cell<(&'static str, i64, i64)>>,
 }
 
 impl Env {
-    pub(crate) fn new(host: Rc<dyn Host>, limits: Limits) -> Self {
+    pub(crate) fn new(host: Rc<dyn Host>, limits: CopyLimits) -> Self {
         let watchdog = Rc::new(Watchdog::new(host.clone()));
         Self { host, limits, watchdog, progress: Rc::default() }
     }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::command::Migrate;
 use crate::env::race;
 use crate::host::{Cluster, Host, Side, Snapshot};
-use crate::limits::Limits;
+use crate::limits::CopyLimits;
 use crate::migration::migrate;
 use crate::restore::{Destination, RestoreError, restore};
 use crate::stop::Stop;
@@ -34,7 +34,7 @@ use crate::stop::Stop;
 /// An error that does not pass by itself.
 pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let runtime = quorate_cli::runtime().map_err(|failure| failure.text)?;
-    let limits = Limits::divided_by(command.divide_limits);
+    let limits = CopyLimits::divided_by(command.divide_limits);
     let host = Process::new("quorate", [command.source(), command.target()]);
     runtime.block_on(async {
         if let Some(address) = command.listen_metrics {
@@ -63,7 +63,7 @@ pub async fn run_restore(
     let snapshot = race(data.open(client), interrupted).await;
     let snapshot = snapshot.map_err(|stop| RestoreError::RolledBack(stop.into_text()))?;
     let host = Process::new("note", [(); 2].map(|()| client.settings().clone()));
-    let limits = Limits::divided_by(1);
+    let limits = CopyLimits::divided_by(1);
     restore(host, limits, client, &snapshot, destination, shutdown).await
 }
 

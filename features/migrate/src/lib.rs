@@ -84,7 +84,7 @@ pub use command::Migrate;
 pub use host::{Chunk, Cluster, Host, Side, Snapshot, Watch};
 #[cfg(feature = "io")]
 pub use io::{Data, run, run_restore};
-pub use limits::Limits;
+pub use limits::CopyLimits;
 pub use migration::migrate;
 pub use request::{Request, Response};
 pub use restore::{Destination, RestoreError, restore};

@@ -4,7 +4,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 /// Sizes of the requests of a migration.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct CopyLimits {
     /// Size of the writes in a request, in bytes, unless a single revision has more.
     pub batch_bytes: usize,
     /// Size of the batches in flight, in bytes: the target receives some while it syncs others. It
@@ -27,7 +27,7 @@ pub struct Limits {
     pub sample: i64,
 }
 
-impl Limits {
+impl CopyLimits {
     /// The default limits, divided by `divisor`, but at least 1.
     pub fn divided_by(divisor: u32) -> Self {
         let limit = |default: u32| (default / divisor).max(1);

@@ -16,7 +16,7 @@ use crate::cut_over;
 use crate::env::{Env, race};
 use crate::host::{Host, Side};
 use crate::jobs::Jobs;
-use crate::limits::Limits;
+use crate::limits::CopyLimits;
 use crate::pair::Pair;
 use crate::release::StoppedBy;
 use crate::source::Source;
@@ -29,7 +29,7 @@ use crate::{alarm, back, copy, follow, moving, release, users, v2};
 /// Dropping the future is like killing the process. Its error is one that does not pass by itself.
 pub fn migrate<'a>(
     mut command: Migrate,
-    limits: Limits,
+    limits: CopyLimits,
     host: Rc<dyn Host>,
     shutdown: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), String>> {

@@ -22,7 +22,7 @@ use quorate_store::Revision;
 use crate::env::{Env, race};
 use crate::host::{Cluster, Host, Snapshot};
 use crate::jobs::{Jobs, request};
-use crate::limits::Limits;
+use crate::limits::CopyLimits;
 use crate::release::RELEASE_TIMEOUT;
 use crate::stop::Stop;
 use crate::target::Target;
@@ -74,7 +74,7 @@ pub enum RestoreError {
 /// [`RestoreError`], also if `shutdown` resolves.
 pub async fn restore(
     host: Rc<dyn Host>,
-    limits: Limits,
+    limits: CopyLimits,
     cluster: &dyn Cluster,
     snapshot: &Snapshot,
     destination: &Destination,

@@ -3,7 +3,7 @@
 //! [`Connection::read`] decodes bytes into events. Responses that the protocol itself requires are
 //! added to the output immediately. `sending` handles responses to requests.
 //!
-//! HTTP2-1: the client's flow-control windows never exceed [`Limits`]. Received data counts until
+//! HTTP2-1: the client's flow-control windows never exceed [`ConnectionLimits`]. Received data counts until
 //! it is released or its stream ends.
 //! HTTP2-2: after a [`Fault`] nothing more is read, and the last frame sent contains the reason.
 
@@ -23,7 +23,7 @@ use sending::Sending;
 
 /// Limits for a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ConnectionLimits {
     /// Maximum number of concurrent requests. Further ones are refused and may be retried.
     pub streams: u32,
     /// Flow-control window of one request, in bytes.
@@ -94,7 +94,7 @@ impl std::error::Error for Fault {}
 /// A connection with one client. Pass received bytes to [`Self::read`], and send [`Self::output`].
 #[derive(Debug)]
 pub struct Connection {
-    limits: Limits,
+    limits: ConnectionLimits,
     stage: Stage,
     blocks: Blocks,
     pub(crate) streams: BTreeMap<u32, Stream>,
@@ -138,7 +138,7 @@ const PING: [u8; 8] = *b"stopping";
 
 impl Connection {
     /// A new connection. Its first output is this side's SETTINGS frame.
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: ConnectionLimits) -> Self {
         let mut connection = Self {
             limits,
             stage: Stage::Preface,

@@ -13,7 +13,7 @@ mod output;
 mod request;
 mod stream;
 
-pub use connection::{Connection, Event, Fault, Limits};
+pub use connection::{Connection, ConnectionLimits, Event, Fault};
 pub use frame::Reason;
 pub use output::Output;
 pub use request::Request;

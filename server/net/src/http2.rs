@@ -32,7 +32,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
-use quorate_http2::{Connection, Event, Limits, Reason, Request};
+use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
@@ -128,7 +128,7 @@ impl<H: Handler> Serving<H> {
     ) -> Self {
         let mut wakers = Wakers::default();
         let shutdown: Shutdown = Box::pin(shutdown);
-        let limits = Limits {
+        let limits = ConnectionLimits {
             streams: port.max_streams,
             stream_window: STREAM_WINDOW,
             connection_window: CONNECTION_WINDOW,

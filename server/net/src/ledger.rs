@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_accounts::{AccountId, Accounts, Refusal, Step};
+use quorate_accounts::{AccountId, Accounts, Refusal, StepKind};
 use tokio::task::AbortHandle;
 
 /// The accounts of a member.
@@ -80,7 +80,7 @@ impl Ledger {
         result
     }
 
-    pub(crate) fn charge_slice(&self, id: AccountId, step: Step, duration: Duration) {
+    pub(crate) fn charge_slice(&self, id: AccountId, step: StepKind, duration: Duration) {
         self.with(|accounts| accounts.charge_step(id, step, duration, id != self.operator));
     }
 

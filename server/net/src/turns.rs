@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
-use quorate_accounts::{AccountId, ConnectionTime, LONG_STEP, Pace, Step};
+use quorate_accounts::{AccountId, ConnectionTime, LONG_STEP, Pace, StepKind};
 use quorate_os::thread_cpu_time;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::coop::consume_budget;
@@ -175,7 +175,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
 /// until the result is dropped.
 async fn await_slice(
     account: Option<Arc<Account>>,
-    step: Step,
+    step: StepKind,
     is_heavy: bool,
 ) -> Vec<OwnedMutexGuard<()>> {
     thread_turn().await;
@@ -200,7 +200,7 @@ async fn await_slice(
 /// new connection for each request, a tenant would otherwise never rest. A client that
 /// reconnects to renew a lease skips the rest, as it did on its previous connection.
 pub async fn await_rest(is_keep_alive: bool) {
-    let step = if is_keep_alive { Step::KeepAlive } else { Step::Connection };
+    let step = if is_keep_alive { StepKind::KeepAlive } else { StepKind::Connection };
     let pace = |account: Arc<Account>| account.with(|accounts, id| accounts.pace(id, step));
     if !matches!(current_account().map(pace), Some(Pace::Resting(_))) {
         return;
@@ -378,8 +378,8 @@ mod tests {
         let (ledger, hour) = (Ledger::new(1 << 30), Duration::from_secs(3_600));
         let [quiet, resting] = [(); 2].map(|()| ledger.open());
         ledger.with(|accounts| {
-            accounts.charge_step(quiet.id, Step::Connection, Duration::ZERO, true);
-            accounts.charge_step(resting.id, Step::Connection, hour, true);
+            accounts.charge_step(quiet.id, StepKind::Connection, Duration::ZERO, true);
+            accounts.charge_step(resting.id, StepKind::Connection, hour, true);
         });
         for (account, is_keep_alive, is_served) in
             [(&quiet, false, true), (&resting, false, false), (&resting, true, true)]

@@ -12,7 +12,7 @@ pub mod tenant;
 
 use bytes::Bytes;
 use quorate_store::auth::Access;
-use quorate_store::command::{self, Blob, Limits, Op, Operand, Relation, Sort};
+use quorate_store::command::{self, Blob, Op, Operand, Relation, RequestLimits, Sort};
 use quorate_store::{Alarm, AlarmKind, KeyEnd, KeyRange, KeyValue, Refusal};
 
 use crate::authpb::{Permission, permission::Type};
@@ -86,7 +86,7 @@ pub fn delete(request: DeleteRangeRequest) -> Result<command::DeleteRange, Refus
 /// # Errors
 /// [`Refusal`] for the first operation that is invalid, for more operations than `limits` allows,
 /// and for two writes to one key.
-pub fn txn(request: TxnRequest, limits: Limits) -> Result<command::Txn, Refusal> {
+pub fn txn(request: TxnRequest, limits: RequestLimits) -> Result<command::Txn, Refusal> {
     let txn = level(request, limits.max_txn_ops)?;
     txn.check(limits)?;
     Ok(txn)

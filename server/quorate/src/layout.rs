@@ -22,13 +22,13 @@ use quorate_node::disk::{DirLock, FsDisk};
 use crate::config::Config;
 use error::Cause;
 pub use error::LayoutError;
-use plan::{Data, Step};
+use plan::{Data, SwapStep};
 use steps::LockedDir;
 
 /// The data directory of a server that does not serve yet. Dropping it undoes an import.
 pub(crate) struct Takeover {
     dir: LockedDir,
-    before_serving: Vec<Step>,
+    before_serving: Vec<SwapStep>,
     is_import: bool,
 }
 
@@ -60,7 +60,7 @@ impl Takeover {
             let mut takeover = Self {
                 dir,
                 before_serving: start.before_serving,
-                is_import: start.before_opening.contains(&Step::Import),
+                is_import: start.before_opening.contains(&SwapStep::Import),
             };
             takeover.dir.run(&start.before_opening)?;
             takeover.dir.create_dir(takeover.files())?;
@@ -163,7 +163,7 @@ pub(crate) fn create<T, E: From<CreateError> + From<LayoutError>>(
     in_dir("use", root, || {
         let mut dir = LockedDir::lock(root)?;
         dir.files = files;
-        dir.run(&[Step::Mark])?;
+        dir.run(&[SwapStep::Mark])?;
         // The parents of the nested directory may be new too, and must survive a power failure.
         if dir.files != root {
             for path in [root, &root.join("..")] {

@@ -42,7 +42,7 @@ pub enum RootPasswordError {
 }
 
 /// A command that is still missing.
-enum Step {
+enum MissingCommand {
     AddRole,
     AddUser,
     GrantRole,
@@ -115,16 +115,18 @@ impl RootPassword {
         node.reader().read_index().await?;
         let change = match next_step(node).await {
             None => return Ok(Ok(())),
-            Some(Step::AddRole) => Change::AddRole { name: ROOT.into() },
-            Some(Step::AddUser) => {
+            Some(MissingCommand::AddRole) => Change::AddRole { name: ROOT.into() },
+            Some(MissingCommand::AddUser) => {
                 let hash = node.logins().identities().passwords.hash(ROOT, &self.0);
                 Change::AddUser {
                     name: ROOT.into(),
                     password: Some(hash.await.expect("its length was checked")),
                 }
             }
-            Some(Step::GrantRole) => Change::GrantRole { user: ROOT.into(), role: ROOT.into() },
-            Some(Step::Enable) => Change::Enable,
+            Some(MissingCommand::GrantRole) => {
+                Change::GrantRole { user: ROOT.into(), role: ROOT.into() }
+            }
+            Some(MissingCommand::Enable) => Change::Enable,
         };
         let is_last = change == Change::Enable;
         let operation = Operation::Auth(change);
@@ -186,16 +188,20 @@ async fn stored_hash(node: &Node) -> Option<String> {
     node.reader().view(|store| store.auth().users().get(ROOT)?.password.clone()).await
 }
 
-async fn next_step(node: &Node) -> Option<Step> {
+async fn next_step(node: &Node) -> Option<MissingCommand> {
     node.reader().view(|store| step_after(store.auth())).await
 }
 
-fn step_after(auth: &Auth) -> Option<Step> {
+fn step_after(auth: &Auth) -> Option<MissingCommand> {
     if auth.is_enabled() {
         return None;
     }
     if auth.users().is_empty() {
-        return Some(if auth.roles().contains_key(ROOT) { Step::AddUser } else { Step::AddRole });
+        return Some(if auth.roles().contains_key(ROOT) {
+            MissingCommand::AddUser
+        } else {
+            MissingCommand::AddRole
+        });
     }
     // ROOT-2. The work is half done only if root is the only user, and nothing but its role has
     // followed its creation. Each change increases the auth revision, and disabling authentication
@@ -204,7 +210,11 @@ fn step_after(auth: &Auth) -> Option<Step> {
     let (created, has_role) = (root.password_revision(), root.roles.contains(ROOT));
     let is_half_done =
         auth.revision() == created + u64::from(has_role) && auth.is_logged_in(ROOT, created);
-    is_half_done.then_some(if has_role { Step::Enable } else { Step::GrantRole })
+    is_half_done.then_some(if has_role {
+        MissingCommand::Enable
+    } else {
+        MissingCommand::GrantRole
+    })
 }
 
 #[cfg(test)]

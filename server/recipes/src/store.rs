@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::convert;
-use quorate_store::command::{self, Limits};
+use quorate_store::command::{self, RequestLimits};
 use quorate_store::{KeyRange, KeyValue, Refusal, Reply, TxnReply};
 
 use crate::prefix_end;
@@ -15,7 +15,7 @@ impl Txn {
     /// [`Refusal::EmptyKey`].
     pub fn command(&self) -> Result<command::Txn, Refusal> {
         let max_txn_ops = usize::MAX;
-        convert::txn(self.into(), Limits { max_txn_ops })
+        convert::txn(self.into(), RequestLimits { max_txn_ops })
     }
 }
 

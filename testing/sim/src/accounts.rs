@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_accounts::{
-    AccountId, Accounts, CONNECTION_BYTES, Decision, LOG_BURST_SECONDS, LaneId, Lanes, Limits,
-    Pace, Step, Weight,
+    AccountId, AccountLimits, Accounts, CONNECTION_BYTES, Decision, LOG_BURST_SECONDS, LaneId,
+    Lanes, Pace, StepKind, Weight,
 };
 
 use crate::rng::Rng;
@@ -49,7 +49,7 @@ struct World {
     trace: Trace,
     now_ms: u64,
     pool_bytes: u64,
-    limits: Limits,
+    limits: AccountLimits,
     members: Vec<Member>,
     /// The writes that are proposed, but not applied.
     log: VecDeque<Write>,
@@ -103,7 +103,7 @@ impl Member {
 impl World {
     fn new(mut rng: Rng, trace: Trace) -> Self {
         let (tenants, pool_bytes) = (*rng.pick(&[2, 3, 9]), 32 << 20);
-        let limits = Limits {
+        let limits = AccountLimits {
             connections: 4 + rng.below(12),
             buffer_bytes: pool_bytes >> (1 + rng.below(3)),
             log_bytes_per_second: 1 << (10 + rng.below(8)),
@@ -140,8 +140,8 @@ impl World {
         for member in &mut self.members {
             let (accounts, quiet) = (&mut member.accounts, member.ids[QUIET]);
             accounts.advance(Duration::from_millis(self.now_ms));
-            assert_eq!(accounts.pace(quiet, Step::Connection), Pace::Free, "ACCOUNTS-4");
-            accounts.charge_step(quiet, Step::Connection, SHORT_STEP, true);
+            assert_eq!(accounts.pace(quiet, StepKind::Connection), Pace::Free, "ACCOUNTS-4");
+            accounts.charge_step(quiet, StepKind::Connection, SHORT_STEP, true);
             while let Some((lane, weight, write, result)) = member.lanes.next(accounts, false) {
                 match result {
                     Ok(()) => self.log.push_back(write),
@@ -211,9 +211,9 @@ impl World {
         let member = &mut self.members[member];
         let id = member.ids[tenant];
         if tenant != QUIET
-            && !matches!(member.accounts.pace(id, Step::Connection), Pace::Resting(_))
+            && !matches!(member.accounts.pace(id, StepKind::Connection), Pace::Resting(_))
         {
-            member.accounts.charge_step(id, Step::Connection, LONG_STEP, true);
+            member.accounts.charge_step(id, StepKind::Connection, LONG_STEP, true);
             member.long_steps[tenant][0] += 1;
         }
     }
@@ -293,7 +293,7 @@ impl World {
                 let decision =
                     member.lanes.submit(&mut member.accounts, lane, Weight::new(0, 0, 0, 0), true);
                 assert_eq!(
-                    (decision, member.accounts.pace(lane.account, Step::Connection)),
+                    (decision, member.accounts.pace(lane.account, StepKind::Connection)),
                     (Ok(Decision::Propose), Pace::Free)
                 );
             }

@@ -12,7 +12,9 @@ mod sockets;
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_backup::Backlog;
-use quorate_driver::{Driver, Event, Job, NetworkInput, Peer, Purpose, Relocation, Turn, Work};
+use quorate_driver::{
+    BackgroundJob, Driver, Event, NetworkInput, Peer, Purpose, Relocation, Turn, Work,
+};
 use quorate_log::LogError;
 use quorate_member::handshake::{ForceError, PeerUrls};
 use quorate_member::{
@@ -120,7 +122,7 @@ pub(crate) struct SimMember {
     sockets: Sockets,
     /// Its frames are lost, although its connections stay open.
     pub(crate) is_muted: bool,
-    jobs: Vec<Job<SimDisk>>,
+    jobs: Vec<BackgroundJob<SimDisk>>,
     /// The jobs of this work take no steps.
     pub(crate) hung_work: Option<Work>,
     /// Linearizable reads whose threads have not looked at `Consensus::reads_at_once` yet.

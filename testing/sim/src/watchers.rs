@@ -11,8 +11,8 @@ use quorate_model::{Model, is_below};
 use quorate_store::tree::{self, Path, Watch};
 use quorate_store::{Action, Auth, KeyRange, Requester, Store, ValueError, Values};
 use quorate_stream::{
-    Content, Create, Event, EventSource, Limits, Next, Output, Request, Response, TreeMode,
-    TreeOutput, TreeRequest, TreeWatch, WatchStream,
+    Content, Create, Event, EventSource, Next, Output, Request, Response, TreeMode, TreeOutput,
+    TreeRequest, TreeWatch, WatchLimits, WatchStream,
 };
 
 /// A v3 client.
@@ -177,8 +177,8 @@ impl TreeOutput for TreeEvents {
     }
 }
 
-fn limits(changes: usize) -> Limits {
-    Limits { changes, ..Limits::new(usize::MAX) }
+fn limits(changes: usize) -> WatchLimits {
+    WatchLimits { changes, ..WatchLimits::new(usize::MAX) }
 }
 
 /// Whether a v2 watch reports an event: of its path, of a path below it, or the deletion of a

@@ -92,7 +92,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Tenant(tenant::Tenant),
     #[command(subcommand)]
-    Job(job::Job),
+    Job(job::JobCommand),
     /// Check cluster health and suggest next steps.
     ///
     /// Exits with 1 if a voter is down, an alarm is active, or any other action is needed. For a

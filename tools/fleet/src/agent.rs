@@ -71,7 +71,7 @@ pub(crate) struct Agent {
 }
 
 /// An instance that this machine runs until the sender of `stopped` is dropped.
-struct Job {
+struct RunningInstance {
     instance: Instance,
     token: i64,
     work: Work,
@@ -167,8 +167,12 @@ impl Agent {
                     let (stop, stopped) = watch::channel(());
                     let token = fleet.tokens[instance];
                     jobs.insert(instance.clone(), (token, Some(stop)));
-                    let job =
-                        Job { instance: instance.clone(), token, work: work.clone(), stopped };
+                    let job = RunningInstance {
+                        instance: instance.clone(),
+                        token,
+                        work: work.clone(),
+                        stopped,
+                    };
                     running.push(self.work(session, job));
                 }
             }
@@ -195,7 +199,7 @@ impl Agent {
     }
 
     /// Runs an instance until it is stopped, and returns it.
-    async fn work(&self, session: &Session, mut job: Job) -> Instance {
+    async fn work(&self, session: &Session, mut job: RunningInstance) -> Instance {
         let name = key("runs", &job.instance);
         let contender = || Contender::lock(&name, session.lease());
         let lock = session.acquire_with_retries(contender, pause).await;
@@ -206,7 +210,7 @@ impl Agent {
     }
 
     /// Runs an instance's command, and restarts it if the unit requires that.
-    async fn keep(&self, session: &Session, lock: &LockGuard, job: &mut Job) {
+    async fn keep(&self, session: &Session, lock: &LockGuard, job: &mut RunningInstance) {
         let mut run = Run {
             machine: self.id.clone(),
             token: job.token,
@@ -267,7 +271,7 @@ impl Agent {
     async fn command(
         &self,
         lock: &LockGuard,
-        job: &mut Job,
+        job: &mut RunningInstance,
         on_running: impl AsyncFnOnce(),
     ) -> io::Result<u8> {
         let (path, output) = (self.output(&job.instance), self.open_output(&job.instance)?);

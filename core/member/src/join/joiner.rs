@@ -94,7 +94,7 @@ pub struct Probe {
 
 /// What the owner of a [`Joiner`] does next.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Step {
+pub enum JoinStep {
     /// Pause, and begin another round.
     Wait(WaitReason),
     /// Look at the backup location, and call [`Joiner::surveyed`].
@@ -235,7 +235,7 @@ impl Joiner {
     }
 
     /// Takes the responses of a round, which began after the previous step had ended.
-    pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> Step {
+    pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> JoinStep {
         self.met.retain(|_, at| now.0 < at.0 + MEMORY_MS);
         probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
@@ -246,52 +246,52 @@ impl Joiner {
         let leaderless_since = self.leaderless_since.take().unwrap_or(now);
         match self.approach_members(probes) {
             // An election is no reason to advise a recovery.
-            Some(Step::Wait(WaitReason::NoQuorum(name))) => {
+            Some(JoinStep::Wait(WaitReason::NoQuorum(name))) => {
                 self.leaderless_since = Some(leaderless_since);
-                return Step::Wait(if now.0 < leaderless_since.0 + ELECTION_MS {
+                return JoinStep::Wait(if now.0 < leaderless_since.0 + ELECTION_MS {
                     WaitReason::Electing
                 } else {
                     WaitReason::NoQuorum(name)
                 });
             }
             Some(step) => return step,
-            None if self.settings.is_replica => return Step::Wait(WaitReason::NoCluster),
+            None if self.settings.is_replica => return JoinStep::Wait(WaitReason::NoCluster),
             None => {}
         }
         let agreement = match &self.directory {
             Directory::Retired { cluster, .. } => {
-                return Step::Wait(WaitReason::NoMember(*cluster));
+                return JoinStep::Wait(WaitReason::NoMember(*cluster));
             }
             Directory::Agreed(agreement) => Some(agreement),
             Directory::Empty => None,
         };
         if let Some(agreement) = agreement.filter(|one| self.have_all_agreed(one, probes)) {
-            return Step::Found(agreement.clone());
+            return JoinStep::Found(agreement.clone());
         }
         let founders = match self.founders(probes) {
             Ok(founders) => founders,
-            Err(reason) => return Step::Wait(reason),
+            Err(reason) => return JoinStep::Wait(reason),
         };
         if is_listening && !planted!(FormsWithoutListening) {
-            return Step::Wait(WaitReason::Starting);
+            return JoinStep::Wait(WaitReason::Starting);
         }
         if self.settings.backup == BackupPolicy::Unused {
             return self.agree(now, &founders, None, outdated_since);
         }
         (self.survey, self.outdated_since) = (Some((founders, now)), outdated_since);
-        Step::Survey
+        JoinStep::Survey
     }
 
-    /// Takes the result of [`Step::Survey`]: `None` if the location has no data.
+    /// Takes the result of [`JoinStep::Survey`]: `None` if the location has no data.
     ///
     /// # Panics
     /// If that was not the last step.
-    pub fn surveyed(&mut self, now: Monotonic, result: Result<Option<Backup>, String>) -> Step {
+    pub fn surveyed(&mut self, now: Monotonic, result: Result<Option<Backup>, String>) -> JoinStep {
         let (founders, began) = self.survey.take().expect("a survey was requested");
         let (previous, outdated_since) = (self.backup.take(), self.outdated_since.take());
         let restore = match (result, self.settings.backup) {
             // JOIN-6: a location that cannot be read is not an empty one.
-            (Err(error), _) => return Step::Wait(WaitReason::BackupUnreadable(error)),
+            (Err(error), _) => return JoinStep::Wait(WaitReason::BackupUnreadable(error)),
             (Ok(None), _) => None,
             (Ok(Some(backup)), BackupPolicy::RestoreAfter(quiet_ms)) => {
                 // From the end of the first survey to the start of this one, nothing was written.
@@ -299,16 +299,16 @@ impl Joiner {
                 let since = same.map_or(now, |(_, since)| since);
                 self.backup = Some((backup, since));
                 if began.0 < since.0 + quiet_ms && !planted!(RestoresBesideWriter) {
-                    return Step::Wait(WaitReason::BackupInUse(quiet_ms / 1000));
+                    return JoinStep::Wait(WaitReason::BackupInUse(quiet_ms / 1000));
                 }
                 Some(backup.end)
             }
-            (Ok(Some(_)), _) => return Step::Wait(WaitReason::RestoreNotAllowed),
+            (Ok(Some(_)), _) => return JoinStep::Wait(WaitReason::RestoreNotAllowed),
         };
         self.agree(now, &founders, restore, outdated_since)
     }
 
-    /// Notes that [`Step::Record`] is durable. Only now may other servers learn of it.
+    /// Notes that [`JoinStep::Record`] is durable. Only now may other servers learn of it.
     pub fn recorded(&mut self, agreement: Option<Agreement>) {
         if agreement.is_none() {
             self.renew_token();
@@ -316,20 +316,20 @@ impl Joiner {
         self.directory = agreement.map_or(Directory::Empty, Directory::Agreed);
     }
 
-    /// Takes the response to [`Step::Apply`].
-    pub fn applied(&mut self, application: &Application, verdict: Verdict) -> Step {
+    /// Takes the response to [`JoinStep::Apply`].
+    pub fn applied(&mut self, application: &Application, verdict: Verdict) -> JoinStep {
         let cluster = application.cluster;
         match verdict {
-            Verdict::Admitted { member, members } => Step::Join { cluster, member, members },
-            Verdict::Refused(reason) => Step::Wait(WaitReason::Refused(reason)),
-            Verdict::Removed(advice) => Step::Wait(WaitReason::Removed(advice)),
+            Verdict::Admitted { member, members } => JoinStep::Join { cluster, member, members },
+            Verdict::Refused(reason) => JoinStep::Wait(WaitReason::Refused(reason)),
+            Verdict::Removed(advice) => JoinStep::Wait(WaitReason::Removed(advice)),
             // The agreement belongs to the old token.
             Verdict::UsedToken if matches!(self.directory, Directory::Agreed(_)) => {
-                Step::Record(None)
+                JoinStep::Record(None)
             }
             Verdict::UsedToken => {
                 self.renew_token();
-                Step::Wait(WaitReason::Starting)
+                JoinStep::Wait(WaitReason::Starting)
             }
         }
     }
@@ -350,7 +350,7 @@ impl Joiner {
     }
 
     /// The next step, if any member has responded.
-    fn approach_members(&mut self, probes: &[Probe]) -> Option<Step> {
+    fn approach_members(&mut self, probes: &[Probe]) -> Option<JoinStep> {
         let (mut reason, mut candidates) = (None, Vec::new());
         for Probe { url, status, .. } in probes {
             let Standing::Member { cluster, members, has_leader, .. } = &status.standing else {
@@ -359,7 +359,7 @@ impl Joiner {
             match &self.directory {
                 // A founder has seen that all have agreed.
                 Directory::Agreed(agreement) if members.contains(&agreement.member_id()) => {
-                    return Some(Step::Found(agreement.clone()));
+                    return Some(JoinStep::Found(agreement.clone()));
                 }
                 Directory::Retired { cluster: ours, .. } if !self.may_join(*cluster) => {
                     let (ours, theirs) = (*ours, *cluster);
@@ -373,7 +373,7 @@ impl Joiner {
         self.applications += 1;
         let next = self.applications.checked_rem(candidates.len());
         let Some((url, cluster)) = next.map(|next| candidates.swap_remove(next)) else {
-            return reason.map(Step::Wait);
+            return reason.map(JoinStep::Wait);
         };
         let application = Application {
             cluster,
@@ -382,7 +382,7 @@ impl Joiner {
             peer_urls: self.settings.peer_urls.clone(),
             is_replica: self.settings.is_replica,
         };
-        Some(Step::Apply(url, application))
+        Some(JoinStep::Apply(url, application))
     }
 
     fn have_all_agreed(&self, agreement: &Agreement, probes: &[Probe]) -> bool {
@@ -470,7 +470,7 @@ impl Joiner {
         founders: &[ServerStatus],
         restore: Option<RestorePoint>,
         outdated_since: Option<Monotonic>,
-    ) -> Step {
+    ) -> JoinStep {
         let member = |status: &ServerStatus| MemberInfo {
             id: token(status).expect("founders are empty"),
             name: status.name.clone(),
@@ -484,21 +484,21 @@ impl Joiner {
             // Another founder must first give up its agreement, and will then have a new token.
             let token = self.token;
             return if is_open(&forming, founders) {
-                Step::Record(Some(Agreement { token, forming }))
+                JoinStep::Record(Some(Agreement { token, forming }))
             } else {
-                Step::Wait(WaitReason::Agreeing)
+                JoinStep::Wait(WaitReason::Agreeing)
             };
         };
         if agreement.forming.restore == restore && is_open(&agreement.forming, founders) {
-            return Step::Wait(WaitReason::Agreeing);
+            return JoinStep::Wait(WaitReason::Agreeing);
         }
         // Giving up is always safe. But another founder may be about to complete the forming with
         // the responses of its current round, and would then lack a quorum.
         let since = *self.outdated_since.insert(outdated_since.unwrap_or(now));
         if now.0 >= since.0 + 2 * self.settings.round_ms {
-            Step::Record(None)
+            JoinStep::Record(None)
         } else {
-            Step::Wait(WaitReason::Agreeing)
+            JoinStep::Wait(WaitReason::Agreeing)
         }
     }
 }

@@ -3,7 +3,8 @@
 use quorate_log::MemoryDisk;
 use quorate_member::Monotonic;
 use quorate_member::join::{
-    Agreement, BackupPolicy, Directory, JoinSettings, Joiner, Probe, ServerStatus, Step, WaitReason,
+    Agreement, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe, ServerStatus,
+    WaitReason,
 };
 
 const ROUND_MS: u64 = 1_000;
@@ -28,14 +29,14 @@ fn server_with(name: &str, seed: u64, size: u32, listen_ms: u64) -> Joiner {
 
 /// Lets a server decide with these responses, which pass through their encoding, and records what
 /// it agrees to.
-fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> Step {
+fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> JoinStep {
     let probes = statuses.iter().map(|status| Probe {
         entry: Some(0),
         url: status.peer_urls[0].clone(),
         status: ServerStatus::decode(status.encode().into()).expect("a valid status"),
     });
     let step = server.decide(Monotonic(now_ms), &probes.collect::<Vec<_>>());
-    if let Step::Record(agreement) = &step {
+    if let JoinStep::Record(agreement) = &step {
         server.recorded(agreement.clone());
     }
     step
@@ -51,12 +52,12 @@ fn two_servers_of_one_name_cannot_complete_two_formings() {
         [(&mut a, [2, 3]), (&mut b, [0, 3]), (&mut twin, [2, 3]), (&mut c, [1, 2])]
     {
         let step = round(server, 0, &others.map(|index| &first[index]));
-        assert!(matches!(step, Step::Record(Some(_))), "{step:?}");
+        assert!(matches!(step, JoinStep::Record(Some(_))), "{step:?}");
     }
     let agreed = [&a, &twin, &b, &c].map(Joiner::status);
     for server in [&mut a, &mut b, &mut c] {
         let step = round(server, 1, &[&agreed[0], &agreed[2], &agreed[3]]);
-        assert_eq!(step, Step::Wait(WaitReason::Agreeing));
+        assert_eq!(step, JoinStep::Wait(WaitReason::Agreeing));
     }
 
     // Without the twin, all give up after two rounds, and agree again with new tokens.
@@ -69,7 +70,7 @@ fn two_servers_of_one_name_cannot_complete_two_formings() {
             .map(|server| round(server, now_ms, &statuses.each_ref()))
             .collect::<Vec<_>>();
     }
-    let [Step::Found(one), Step::Found(other), Step::Found(_)] = &steps[..] else {
+    let [JoinStep::Found(one), JoinStep::Found(other), JoinStep::Found(_)] = &steps[..] else {
         panic!("{steps:?}");
     };
     assert_eq!(one.forming, other.forming);
@@ -84,11 +85,11 @@ fn only_the_first_ordinals_form_a_cluster() {
         [("q-0", 1), ("q-1", 2), ("q-2", 3)].map(|(name, seed)| server(name, seed).status());
     for name in ["q-3", "q-10"] {
         let step = round(&mut server(name, 9), 0, &founders.each_ref());
-        assert_eq!(step, Step::Wait(WaitReason::NotFounder { size: 3 }));
+        assert_eq!(step, JoinStep::Wait(WaitReason::NotFounder { size: 3 }));
     }
     let (size, missing) = (3, "q-1".to_owned());
     let step = round(&mut server("q-0", 9), 0, &[&founders[2], &server("q-3", 8).status()]);
-    assert_eq!(step, Step::Wait(WaitReason::SilentFounders { size, missing }));
+    assert_eq!(step, JoinStep::Wait(WaitReason::SilentFounders { size, missing }));
 }
 
 #[test]
@@ -109,9 +110,9 @@ fn a_server_probes_a_bounded_number_of_learned_addresses_and_forgets_them() {
 fn a_founder_listens_for_members_before_it_agrees() {
     let mut founder = server_with("q-0", 1, 1, 3_000);
     for now_ms in [500, 3_499] {
-        assert_eq!(round(&mut founder, now_ms, &[]), Step::Wait(WaitReason::Starting));
+        assert_eq!(round(&mut founder, now_ms, &[]), JoinStep::Wait(WaitReason::Starting));
     }
-    assert!(matches!(round(&mut founder, 3_500, &[]), Step::Record(Some(_))));
+    assert!(matches!(round(&mut founder, 3_500, &[]), JoinStep::Record(Some(_))));
 }
 
 #[test]
@@ -119,6 +120,6 @@ fn one_of_several_servers_without_ordinals_does_not_form_a_cluster_of_one() {
     let [mut alpha, beta] =
         [("alpha", 1), ("beta", 2)].map(|(name, seed)| server_with(name, seed, 1, 0));
     let alpha_status = alpha.status();
-    assert!(matches!(round(&mut alpha, 0, &[&alpha_status, &beta.status()]), Step::Wait(_)));
-    assert!(matches!(round(&mut alpha, 1, &[&alpha_status]), Step::Record(Some(_))));
+    assert!(matches!(round(&mut alpha, 0, &[&alpha_status, &beta.status()]), JoinStep::Wait(_)));
+    assert!(matches!(round(&mut alpha, 1, &[&alpha_status]), JoinStep::Record(Some(_))));
 }

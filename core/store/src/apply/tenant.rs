@@ -8,7 +8,7 @@ mod users;
 use quorate_planted::planted;
 
 use crate::command::{Operation, Txn};
-use crate::tenant::{Limit, Limits, MAX_ALARMS, MAX_KEY_BYTES, Phase, Refusal, Tenant};
+use crate::tenant::{Limit, MAX_ALARMS, MAX_KEY_BYTES, Phase, Refusal, Tenant, TenantLimits};
 use crate::{Command, Cost, CostLimits, Requester, Store, job, mirror};
 
 /// Checks whether the phase and the suspension of `tenant` allow a command (PHASE-2).
@@ -65,8 +65,8 @@ fn check_phase(
 impl Store {
     /// The limits of this store's tenant. The default store has none.
     #[inline]
-    pub fn limits(&self) -> &Limits {
-        self.tenant().map_or(&Limits::NONE, |tenant| &tenant.limits)
+    pub fn limits(&self) -> &TenantLimits {
+        self.tenant().map_or(&TenantLimits::NONE, |tenant| &tenant.limits)
     }
 
     /// Checks a command against the phase and the limits of this store's tenant, and returns its

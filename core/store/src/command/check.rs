@@ -16,7 +16,7 @@ pub(super) const MAX_DEPTH: usize = 128;
 
 /// Configured limits on a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Maximum operations in one txn: `--max-txn-ops`.
     pub max_txn_ops: usize,
 }
@@ -26,7 +26,7 @@ impl Operation {
     ///
     /// # Errors
     /// The first error that etcd's API layer would return.
-    pub fn check(&self, limits: Limits) -> Result<(), Refusal> {
+    pub fn check(&self, limits: RequestLimits) -> Result<(), Refusal> {
         match self {
             Self::Put(put) => put.check(),
             Self::Txn(txn) => txn.check(limits),
@@ -76,7 +76,7 @@ impl Txn {
     ///
     /// # Errors
     /// As [`Operation::check`].
-    pub fn check(&self, limits: Limits) -> Result<(), Refusal> {
+    pub fn check(&self, limits: RequestLimits) -> Result<(), Refusal> {
         // The order decides which error a txn with several faults gets, and is the same as in etcd.
         self.check_ops(limits.max_txn_ops, MAX_DEPTH)?;
         // Only one branch runs, so the two may write the same key.

@@ -18,8 +18,8 @@ use crate::{
 
 use super::check::MAX_DEPTH;
 use super::{
-    Blob, Command, Compare, DeleteRange, Limits, Op, Operand, Operation, Put, Range, Relation,
-    RequestId, Sort, SortTarget, Txn, mirror, tree,
+    Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
+    RequestLimits, Sort, SortTarget, Txn, mirror, tree,
 };
 
 /// The newest format that this program reads. A command is written in the oldest format that
@@ -254,7 +254,7 @@ impl Command {
         // Members propose only valid commands, but these bytes may come from elsewhere.
         // The configured limit does not apply: members may differ in it, but must all apply the
         // entry.
-        let limits = Limits { max_txn_ops: usize::MAX };
+        let limits = RequestLimits { max_txn_ops: usize::MAX };
         operation.check(limits).map_err(|_| DecodeError::Bad("request"))?;
         Ok(Self { id, time, wall, store, requester, operation })
     }

@@ -8,8 +8,8 @@ use quorate_planted::planted;
 use super::{ReplicatedState, Tenants};
 use crate::codec::DecodeError;
 use crate::job::{
-    Action, Job, JobId, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES, MIN_COPY_QUOTA_BYTES,
-    Outcome, Plan, Progress, Refusal, Step, TTL_MS,
+    Action, Job, JobId, JobStep, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES,
+    MIN_COPY_QUOTA_BYTES, Outcome, Plan, Progress, Refusal, TTL_MS,
 };
 use crate::tenant::{self, Limit, Phase, Tenant};
 use crate::{ClusterTime, Revision, Store, StoreId, UnixMs};
@@ -36,7 +36,7 @@ impl Jobs {
         self.remove(id);
         if job.is_running() {
             self.running.insert(tenant, id);
-        } else if matches!(job.step, Step::Finished(_)) {
+        } else if matches!(job.step, JobStep::Finished(_)) {
             self.finished.push_back(id);
         }
         self.digest = self.digest.wrapping_add(digest(&job));
@@ -126,12 +126,14 @@ impl Tenants {
         let is_done = outcome == Some(Outcome::Done);
         let is_move_in = kind == Kind::MoveIn;
         let step = match (&action, job.step) {
-            (Action::Commit { .. }, Step::Delivering(_)) if planted!(CommitsWithoutHold) => {
-                Step::Holding
+            (Action::Commit { .. }, JobStep::Delivering(_)) if planted!(CommitsWithoutHold) => {
+                JobStep::Holding
             }
-            (Action::Cancel, Step::Prepared) if planted!(CancelsPreparedCopy) => Step::Copying,
-            (Action::Prepare { .. }, Step::Aborted) if planted!(PreparesAbortedCopy) => {
-                Step::Copying
+            (Action::Cancel, JobStep::Prepared) if planted!(CancelsPreparedCopy) => {
+                JobStep::Copying
+            }
+            (Action::Prepare { .. }, JobStep::Aborted) if planted!(PreparesAbortedCopy) => {
+                JobStep::Copying
             }
             _ => job.step,
         };
@@ -147,27 +149,27 @@ impl Tenants {
                 job.progress = progress;
                 step
             }
-            (Action::Prepare { revision, tenant }, Step::Copying) if is_move_in => {
+            (Action::Prepare { revision, tenant }, JobStep::Copying) if is_move_in => {
                 self.prepare(&mut job, revision, &tenant)?
             }
-            (Action::Prepare { .. }, Step::Prepared) => return Ok(None),
-            (Action::Commit { revision, bump_revision }, Step::Copying) if !is_move_in => {
+            (Action::Prepare { .. }, JobStep::Prepared) => return Ok(None),
+            (Action::Commit { revision, bump_revision }, JobStep::Copying) if !is_move_in => {
                 self.check_copy(&job, revision)?;
                 self.serve(&job, bump_revision)?
             }
-            (Action::Commit { revision, .. }, Step::Holding) => {
+            (Action::Commit { revision, .. }, JobStep::Holding) => {
                 // Only a restore of the cluster can have changed it.
                 if self.store(job.store).revision != revision {
                     return Err(Refusal::Unverified(job.id).into());
                 }
                 self.set_phase(job.store, Phase::Moved(job.id));
-                Step::Delivering(Outcome::Done)
+                JobStep::Delivering(Outcome::Done)
             }
             (Action::Commit { .. }, _) if is_done && !is_move_in => return Ok(None),
-            (Action::Cancel, Step::Copying | Step::Aborted | Step::Holding) => {
+            (Action::Cancel, JobStep::Copying | JobStep::Aborted | JobStep::Holding) => {
                 self.roll_back(&job, Outcome::Cancelled)
             }
-            (Action::Cancel, Step::Delivering(_) | Step::Finished(_)) if !is_done => {
+            (Action::Cancel, JobStep::Delivering(_) | JobStep::Finished(_)) if !is_done => {
                 return Ok(None);
             }
             (Action::Expire, _) => match job.deadline {
@@ -177,15 +179,17 @@ impl Tenants {
                 // A renewal or a commit was logged first.
                 Some(_) | None => return Ok(None),
             },
-            (Action::Serve, Step::Prepared) => self.serve(&job, 0)?,
+            (Action::Serve, JobStep::Prepared) => self.serve(&job, 0)?,
             (Action::Serve, _) if is_move_in && is_done => return Ok(None),
-            (Action::Abort, Step::Copying | Step::Prepared) if is_move_in => {
+            (Action::Abort, JobStep::Copying | JobStep::Prepared) if is_move_in => {
                 self.set_phase(job.store, Phase::Filling(job.id));
-                Step::Aborted
+                JobStep::Aborted
             }
             (Action::Abort, _) if is_move_in && !is_done => return Ok(None),
-            (Action::Acknowledge, Step::Delivering(outcome)) => Step::Finished(outcome),
-            (Action::Acknowledge, Step::Finished(_)) if kind == Kind::MoveOut => return Ok(None),
+            (Action::Acknowledge, JobStep::Delivering(outcome)) => JobStep::Finished(outcome),
+            (Action::Acknowledge, JobStep::Finished(_)) if kind == Kind::MoveOut => {
+                return Ok(None);
+            }
             (
                 Action::Renew(_)
                 | Action::Prepare { .. }
@@ -212,7 +216,7 @@ impl Tenants {
         let predecessor = self.jobs.of_tenant(plan.tenant.id).filter(|other| {
             [other.plan.kind, plan.kind] == [Kind::MoveIn; 2]
                 && other.plan.tenant.name == plan.tenant.name
-                && (other.step != Step::Prepared || planted!(TakesOverPreparedCopy))
+                && (other.step != JobStep::Prepared || planted!(TakesOverPreparedCopy))
         });
         let store = match predecessor.cloned() {
             Some(predecessor) => self.take_over(predecessor, (id, &plan), wall),
@@ -223,7 +227,7 @@ impl Tenants {
             id,
             plan,
             store,
-            step: if is_move_out { Step::Holding } else { Step::Copying },
+            step: if is_move_out { JobStep::Holding } else { JobStep::Copying },
             deadline: None,
             progress: Progress::default(),
             started_at: wall,
@@ -269,7 +273,11 @@ impl Tenants {
         // v2 nodes take revisions that the source does not have.
         let can_follow = old.plan.tenant.instance == plan.tenant.instance
             && !self.store(store).mirror.is_some_and(|mirror| mirror.is_v2);
-        self.jobs.put(Job { step: Step::Finished(Outcome::Superseded), updated_at: wall, ..old });
+        self.jobs.put(Job {
+            step: JobStep::Finished(Outcome::Superseded),
+            updated_at: wall,
+            ..old
+        });
         if !can_follow {
             self.delete(store);
             return self.add_store(copy);
@@ -292,7 +300,7 @@ impl Tenants {
         job: &mut Job,
         revision: Revision,
         source: &Tenant,
-    ) -> Result<Step, Refusal> {
+    ) -> Result<JobStep, Refusal> {
         let tenant = &mut job.plan.tenant;
         if (source.id, source.instance) != (tenant.id, tenant.instance) {
             return Err(Refusal::OtherInstance(tenant.name.clone()));
@@ -301,11 +309,11 @@ impl Tenants {
         tenant.limits = source.limits;
         self.check_copy(job, revision)?;
         self.set_phase(job.store, Phase::Prepared(job.id));
-        Ok(Step::Prepared)
+        Ok(JobStep::Prepared)
     }
 
     /// Makes the complete store of a job that of its tenant (PHASE-1).
-    fn serve(&mut self, job: &Job, bump_revision: u64) -> Result<Step, crate::Refusal> {
+    fn serve(&mut self, job: &Job, bump_revision: u64) -> Result<JobStep, crate::Refusal> {
         let copy = self.store(job.store);
         let mut revision = copy.revision.get().saturating_add(bump_revision);
         let (replaced, tenant) = if job.plan.creates_tenant() {
@@ -332,28 +340,28 @@ impl Tenants {
             store.compacted = store.revision.to_wire();
         }
         self.insert(job.store, store).expect("PHASE-3");
-        Ok(Step::Finished(Outcome::Done))
+        Ok(JobStep::Finished(Outcome::Done))
     }
 
-    fn roll_back(&mut self, job: &Job, outcome: Outcome) -> Step {
-        if job.step == Step::Holding {
+    fn roll_back(&mut self, job: &Job, outcome: Outcome) -> JobStep {
+        if job.step == JobStep::Holding {
             if !planted!(RollbackKeepsHold) {
                 self.set_phase(job.store, Phase::Serving);
             }
             if planted!(ForgetsVerdict) {
-                return Step::Finished(outcome);
+                return JobStep::Finished(outcome);
             }
             // PHASE-4: the target may be prepared.
-            return Step::Delivering(outcome);
+            return JobStep::Delivering(outcome);
         }
         self.delete(job.store);
-        Step::Finished(outcome)
+        JobStep::Finished(outcome)
     }
 
     /// Suspends the held tenants, because the cluster has lost entries. One of those may have
     /// committed a move, so the expiry of its hold must not let the tenant serve.
     pub(crate) fn suspend_held(&mut self) {
-        let holds = self.jobs.running().filter(|job| job.step == Step::Holding);
+        let holds = self.jobs.running().filter(|job| job.step == JobStep::Holding);
         let stores: Vec<_> = holds.map(|job| job.store).collect();
         for store in stores {
             self.update_tenant(store, |tenant| tenant.is_suspended = true);
@@ -372,10 +380,10 @@ impl Tenants {
             |tenant: &&Tenant| !matches!(tenant.phase, Phase::Serving | Phase::Moved(_));
         let agrees = |job: &Job| {
             let phase = match (job.plan.kind, job.step) {
-                (Kind::MoveOut, Step::Holding) => Phase::Held(job.id),
-                (Kind::MoveIn, Step::Prepared) => Phase::Prepared(job.id),
-                (Kind::MoveIn, Step::Aborted)
-                | (Kind::Restore | Kind::Clone | Kind::MoveIn, Step::Copying) => {
+                (Kind::MoveOut, JobStep::Holding) => Phase::Held(job.id),
+                (Kind::MoveIn, JobStep::Prepared) => Phase::Prepared(job.id),
+                (Kind::MoveIn, JobStep::Aborted)
+                | (Kind::Restore | Kind::Clone | Kind::MoveIn, JobStep::Copying) => {
                     Phase::Filling(job.id)
                 }
                 _ => return false,
@@ -446,7 +454,8 @@ impl ReplicatedState {
     /// All jobs: first the unfinished ones, then the others in the order of their ends.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         let jobs = &self.tenants.jobs;
-        let unfinished = (jobs.by_id.values()).filter(|job| !matches!(job.step, Step::Finished(_)));
+        let unfinished =
+            (jobs.by_id.values()).filter(|job| !matches!(job.step, JobStep::Finished(_)));
         unfinished.chain(jobs.finished.iter().map(|id| &jobs.by_id[id]))
     }
 

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::limits::{Limit, Limits};
+use super::limits::{Limit, TenantLimits};
 use crate::codec::{DecodeError, Read, Write};
 
 /// Identifies a job. The worker chooses it at random; it is not 0.
@@ -48,7 +48,7 @@ pub struct Tenant {
     /// What jobs have done to its store.
     pub phase: Phase,
     /// What it may use.
-    pub limits: Limits,
+    pub limits: TenantLimits,
 }
 
 /// The phase of a store in the life of its tenant. Each but [`Self::Serving`] names a job.
@@ -76,7 +76,7 @@ impl Tenant {
             is_open: false,
             is_suspended: false,
             phase: Phase::Serving,
-            limits: Limits::default(),
+            limits: TenantLimits::default(),
         }
     }
 

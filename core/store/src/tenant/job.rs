@@ -53,7 +53,7 @@ pub struct Job {
     /// The store that it fills or holds, or did.
     pub store: StoreId,
     /// How far it is.
-    pub step: Step,
+    pub step: JobStep,
     /// When it may expire; `None` for a move in, and once it has an outcome.
     pub deadline: Option<ClusterTime>,
     /// What its worker has last reported.
@@ -91,7 +91,7 @@ pub enum Kind {
 
 /// How far a job is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Step {
+pub enum JobStep {
     /// Its store is being filled.
     Copying,
     /// A move in whose copy is complete, and waits for the verdict.
@@ -190,7 +190,7 @@ impl Plan {
     }
 }
 
-impl Step {
+impl JobStep {
     /// All steps, in the order of their codes.
     const ALL: [Self; 11] = [
         Self::Copying,
@@ -237,7 +237,7 @@ impl Job {
         out.u64(self.id.0);
         self.plan.encode(out);
         out.u64(self.store.0);
-        let code = Step::ALL.iter().position(|step| *step == self.step);
+        let code = JobStep::ALL.iter().position(|step| *step == self.step);
         out.u8(code.expect("no move out is superseded") as u8);
         out.u64(self.deadline.map_or(0, |deadline| deadline.0));
         self.progress.encode(out);
@@ -250,7 +250,7 @@ impl Job {
             id: JobId(read.u64()?),
             plan: Plan::decode(read)?,
             store: StoreId(read.u64()?),
-            step: *(Step::ALL.get(usize::from(read.u8()?))).ok_or(DecodeError::Bad("step"))?,
+            step: *(JobStep::ALL.get(usize::from(read.u8()?))).ok_or(DecodeError::Bad("step"))?,
             deadline: Some(ClusterTime(read.u64()?)).filter(|deadline| deadline.0 > 0),
             progress: Progress::decode(read)?,
             started_at: UnixMs(read.u64()?),
@@ -307,7 +307,7 @@ impl Action {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for JobStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Copying => f.write_str("is copying"),
@@ -341,7 +341,7 @@ pub enum Refusal {
     Ended(JobId, Outcome),
     /// The job is running, but its kind or step does not allow the action.
     #[error("job {0} {1}, so this request is not allowed: see `quoratectl job list`")]
-    WrongStep(JobId, Step),
+    WrongStep(JobId, JobStep),
     /// The job of the command does not fill its store (PHASE-2).
     #[error("job {0} is not currently allowed to change this store: see `quoratectl job list`")]
     Fenced(JobId),

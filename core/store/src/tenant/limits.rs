@@ -89,15 +89,15 @@ impl Limit {
 
 /// A value for each [`Limit`]; 0 means no limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Limits([u64; Limit::ALL.len()]);
+pub struct TenantLimits([u64; Limit::ALL.len()]);
 
-impl Default for Limits {
+impl Default for TenantLimits {
     fn default() -> Self {
         Self(Limit::ALL.map(|limit| limit.properties().1))
     }
 }
 
-impl Limits {
+impl TenantLimits {
     /// No limits at all.
     pub const NONE: Self = Self([0; Limit::ALL.len()]);
 
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn memory_and_log_follow_the_quota_until_they_are_set() {
-        let mut limits = Limits::default();
+        let mut limits = TenantLimits::default();
         for (values, expected) in [
             (&[(QuotaBytes, 8 << 30)][..], [2 << 30, 8 << 20]),
             (&[(QuotaBytes, 0)], [0, 0]),

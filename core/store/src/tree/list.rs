@@ -46,7 +46,7 @@ struct Open {
 
 /// A step of a walk.
 #[derive(Debug)]
-pub enum Step<'a> {
+pub enum WalkStep<'a> {
     /// The start of a child of the current directory.
     Open {
         /// Its path.
@@ -115,17 +115,17 @@ impl<'a> Walk<'_, 'a> {
     }
 
     /// The next step.
-    pub fn step(&mut self) -> Step<'a> {
+    pub fn step(&mut self) -> WalkStep<'a> {
         // The child that the last step opened is closed at once, or entered. A file is entered,
         // too, because v3 can write keys below it.
         if let Some(path) = self.lister.entered.take() {
             if !self.lister.recursive {
-                return Step::Close;
+                return WalkStep::Close;
             }
             self.lister.open.push(Open::new(&path));
         }
         let Some(mut open) = self.lister.open.pop() else {
-            return Step::End;
+            return WalkStep::End;
         };
         if let Some((name, found)) = self.next_child(&open) {
             let child = [&open.prefix[..], &name].concat();
@@ -135,13 +135,13 @@ impl<'a> Walk<'_, 'a> {
             self.lister.open.push(open);
             // Skipping a child also skips everything below it.
             if hidden || !path::is_path(&child) {
-                return Step::Skip(child.len());
+                return WalkStep::Skip(child.len());
             }
             self.lister.entered = Some(child.clone());
-            return Step::Open { path: child, found };
+            return WalkStep::Open { path: child, found };
         }
         // The top directory was not opened by a step, so it is not closed by one.
-        if self.lister.open.is_empty() { Step::End } else { Step::Close }
+        if self.lister.open.is_empty() { WalkStep::End } else { WalkStep::Close }
     }
 
     /// The next child of a directory. Its name may be invalid in a path.
@@ -282,13 +282,13 @@ mod tests {
         let mut depth = 0;
         loop {
             match walk.step() {
-                Step::Open { path, .. } => {
+                WalkStep::Open { path, .. } => {
                     depth += 1;
                     paths.push(String::from_utf8(path).unwrap());
                 }
-                Step::Skip(_) => {}
-                Step::Close => depth -= 1,
-                Step::End => break,
+                WalkStep::Skip(_) => {}
+                WalkStep::Close => depth -= 1,
+                WalkStep::End => break,
             }
         }
         assert_eq!(depth, 0, "every child that opens closes");
@@ -318,7 +318,7 @@ mod tests {
         let mut lister = Lister::new(b"/d", store.revision(), false);
         lister.pass(&Path::parse(longest.into()).unwrap());
         let step = lister.resume(&store).step();
-        assert!(matches!(step, Step::Skip(bytes) if bytes == too_long.len()));
+        assert!(matches!(step, WalkStep::Skip(bytes) if bytes == too_long.len()));
     }
 
     #[test]

@@ -135,7 +135,7 @@ fn a_listing_passes_each_deleted_key_once() {
     apply_at(&mut store, 0, Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let mut lister = Lister::new(b"/d", store.revision(), true);
     let (mut walk, mut steps) = (lister.resume(&store), 0);
-    while !matches!(walk.step(), Step::End) {
+    while !matches!(walk.step(), WalkStep::End) {
         steps += 1;
     }
     assert_eq!((steps, walk.examined()), (200, 1_000));
@@ -211,7 +211,7 @@ fn image(store: &Store, at: Revision) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
         match walk.step() {
-            Step::Open { path, found } => {
+            WalkStep::Open { path, found } => {
                 let name = path.escape_ascii();
                 lines.push(match found {
                     FileOrDir::File(file) => {
@@ -222,8 +222,8 @@ fn image(store: &Store, at: Revision) -> Vec<String> {
                     FileOrDir::Dir(dir) => format!("{name}/ {} {}", dir.modified, dir.created),
                 });
             }
-            Step::Skip(_) | Step::Close => {}
-            Step::End => return lines,
+            WalkStep::Skip(_) | WalkStep::Close => {}
+            WalkStep::End => return lines,
         }
     }
 }

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Compare, DecodeError, DeleteRange, FORMAT, Limits, Op, Operand, Operation, Proposal, Put,
-    Range, Relation, RequestId, SortTarget, Txn,
+    Blob, Compare, DecodeError, DeleteRange, FORMAT, Op, Operand, Operation, Proposal, Put, Range,
+    Relation, RequestId, RequestLimits, SortTarget, Txn,
 };
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, Loader, ReadError, Refusal, ReplicatedState,
@@ -39,7 +39,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
         let rng = &mut rng;
         let revision = world.store().revision().to_wire();
         let operation = Generator { rng, revision }.operation();
-        if operation.check(Limits { max_txn_ops: 128 }).is_ok() {
+        if operation.check(RequestLimits { max_txn_ops: 128 }).is_ok() {
             let entry = world.append(&operation);
             crate::support::apply(&mut world.state, &entry, &world.log);
             entries.push(entry.1);
@@ -312,7 +312,7 @@ fn corrupt_values_are_never_returned() {
 fn deepest_txn_fits_a_thread_and_deeper_ones_are_refused() {
     let mut world = World::default();
     let deepest = nested(128);
-    let limits = Limits { max_txn_ops: 2000 };
+    let limits = RequestLimits { max_txn_ops: 2000 };
     assert_eq!(deepest.check(limits), Ok(()));
     let outcome = world.apply(&deepest);
     assert_eq!(outcome.revision.get(), 2);

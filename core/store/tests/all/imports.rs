@@ -10,7 +10,7 @@ use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Wri
 use quorate_store::tenant::import::{
     HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal,
 };
-use quorate_store::tenant::{self, Limit, Limits, MAX_AUTH_BYTES, MAX_KEY_BYTES, Tenant};
+use quorate_store::tenant::{self, Limit, MAX_AUTH_BYTES, MAX_KEY_BYTES, Tenant, TenantLimits};
 use quorate_store::tree::Path;
 use quorate_store::{
     Auth, ClusterTime, Command, CostLimits, KeyRange, ReplicatedState, Requester, Revision, Store,
@@ -145,7 +145,7 @@ fn dir(path: impl Into<String>, ttl_s: Option<u64>) -> V2Node {
 
 /// The most that a copy may have with the default limits.
 fn bound(limit: Limit) -> u64 {
-    HEADROOM * Limits::default().get(limit)
+    HEADROOM * TenantLimits::default().get(limit)
 }
 
 fn exceeded(item: &str, limit: Limit, count: u64) -> Result<(), Refusal> {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_model::{Model, Times};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::job::{
-    Action, JobId, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES, Outcome, Plan, Progress,
-    Refusal, Step, TTL_MS,
+    Action, JobId, JobStep, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES, Outcome, Plan,
+    Progress, Refusal, TTL_MS,
 };
 use quorate_store::tenant::{self, Change, Limit, Phase, Tenant};
 use quorate_store::{
@@ -160,7 +160,7 @@ impl Cluster {
         }
     }
 
-    fn step(&self, job: u64) -> Step {
+    fn step(&self, job: u64) -> JobStep {
         self.state.job(JobId(job)).expect("a job").step
     }
 
@@ -314,12 +314,12 @@ fn job_expires_only_at_the_deadline_of_its_last_renewal() {
     cluster.act(ONE, renew()).unwrap();
     let deadline = ClusterTime(11 * TTL_MS);
     assert_eq!(cluster.state.job_deadlines(), [(JobId(ONE), deadline)].into());
-    let expired = Step::Finished(Outcome::Expired);
-    for (time, step) in [(deadline.0 - 1, Step::Copying), (deadline.0, expired)] {
+    let expired = JobStep::Finished(Outcome::Expired);
+    for (time, step) in [(deadline.0 - 1, JobStep::Copying), (deadline.0, expired)] {
         cluster.time = time;
         cluster.act(ONE, Action::Expire).unwrap();
         cluster.act(TWO, Action::Expire).unwrap();
-        assert_eq!([cluster.step(ONE), cluster.step(TWO)], [step, Step::Copying]);
+        assert_eq!([cluster.step(ONE), cluster.step(TWO)], [step, JobStep::Copying]);
     }
     assert!(cluster.state.get(StoreId(2)).is_none());
     assert!(cluster.store_of(1).live_version(b"old").is_some());
@@ -360,7 +360,7 @@ fn suspension_of_a_held_tenant_cancels_its_move() {
     let mut cluster = Cluster::new();
     cluster.act(ONE, start(Kind::MoveOut, tenant(1))).unwrap();
     cluster.change(set(1, Some(true), &[])).unwrap();
-    assert_eq!(cluster.step(ONE), Step::Delivering(Outcome::Cancelled));
+    assert_eq!(cluster.step(ONE), JobStep::Delivering(Outcome::Cancelled));
     assert!(cluster.tenant(1).is_suspended);
     // Repeating the setting does not disturb the move of a suspended tenant.
     cluster.act(TWO, start(Kind::MoveOut, tenant(1))).unwrap();
@@ -400,7 +400,7 @@ fn moved_tenant_never_returns_and_its_verdict_outlives_it() {
     assert_eq!(cluster.operate(1, &begin(1)), refused(tenant::Refusal::Closed));
     cluster.change(Change::Delete { id: 1 }).unwrap();
     cluster.reload();
-    assert_eq!(cluster.step(ONE), Step::Delivering(Outcome::Done));
+    assert_eq!(cluster.step(ONE), JobStep::Delivering(Outcome::Done));
 }
 
 /// PHASE-4
@@ -440,7 +440,7 @@ fn later_move_takes_over_a_copy_that_can_follow_and_fences_its_worker() {
         let source = Tenant { instance, ..tenant(2) };
         cluster.act(TWO, start(Kind::MoveIn, source)).unwrap();
         cluster.reload();
-        assert_eq!(cluster.step(ONE), Step::Finished(Outcome::Superseded));
+        assert_eq!(cluster.step(ONE), JobStep::Finished(Outcome::Superseded));
         assert!(cluster.work(ONE, &begin(3)).is_err());
         assert_eq!(cluster.work(TWO, &begin(3)), Ok(()));
         let store = cluster.state.job_store(JobId(TWO)).unwrap();
@@ -501,8 +501,8 @@ fn each_step_accepts_only_its_own_actions() {
             match cluster.step(ONE) {
                 _ if result.is_err() => "-".to_owned(),
                 step if step == before => "=".to_owned(),
-                Step::Delivering(outcome) => format!("{outcome:?}?").to_lowercase(),
-                Step::Finished(outcome) => format!("{outcome:?}").to_lowercase(),
+                JobStep::Delivering(outcome) => format!("{outcome:?}?").to_lowercase(),
+                JobStep::Finished(outcome) => format!("{outcome:?}").to_lowercase(),
                 step => format!("{step:?}").to_lowercase(),
             }
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use quorate_store::command::{Blob, Limits, Operation, Range};
+use quorate_store::command::{Blob, Operation, Range, RequestLimits};
 use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 use quorate_store::tree::{Path, View, ancestors};
 use quorate_store::{Key, KeyRange, KeyVersion, Revision, Store, key_versions};
@@ -98,7 +98,7 @@ fn change(source: &mut World, rng: &mut Rng) {
         | Operation::LeaseRevoke { .. } => operation,
         _ => return,
     };
-    let limits = Limits { max_txn_ops: 99 };
+    let limits = RequestLimits { max_txn_ops: 99 };
     if operation.check(limits).is_ok() {
         // It may be refused.
         let _ = source.apply(&operation);

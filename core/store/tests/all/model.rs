@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_model::{Model, Times};
-use quorate_store::command::{Command, Limits, Operation};
+use quorate_store::command::{Command, Operation, RequestLimits};
 use quorate_store::{ClusterTime, Cursor, Outcome, Reply};
 
 use crate::support::generate::Generator;
@@ -21,7 +21,7 @@ use crate::support::{Entry, Rng, World, apply, load};
 const SEEDS: u64 = 200;
 const COMMANDS: usize = 300;
 /// Few, so that some txns have too many.
-const LIMITS: Limits = Limits { max_txn_ops: 6 };
+const LIMITS: RequestLimits = RequestLimits { max_txn_ops: 6 };
 
 #[test]
 fn store_matches_the_model() {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Compare, DeleteRange, Limits, Op, Operand, Operation, Proposal, Put, Range, Relation,
-    RequestId, Txn,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Proposal, Put, Range, Relation, RequestId,
+    RequestLimits, Txn,
 };
 use quorate_store::tenant::{
     Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_KEY_BYTES, MAX_TENANTS, Refusal, Tenant,
@@ -118,7 +118,7 @@ fn each_store_behaves_as_if_it_were_alone() {
             let id = rng.below(4);
             let revision = cluster.store(id).revision().to_wire();
             let operation = Generator { rng: &mut rng, revision }.operation();
-            let is_valid = operation.check(Limits { max_txn_ops: 128 }).is_ok();
+            let is_valid = operation.check(RequestLimits { max_txn_ops: 128 }).is_ok();
             if !is_valid || matches!(operation, Operation::Member { .. }) {
                 continue;
             }

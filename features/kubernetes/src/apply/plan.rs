@@ -21,12 +21,12 @@ const MAX_UPDATES: usize = 10;
 /// What a recovery does with each object. It is displayed with a line for each.
 #[derive(Debug)]
 pub struct Plan {
-    steps: Vec<Step>,
+    steps: Vec<PlannedObject>,
     warnings: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Step {
+struct PlannedObject {
     object: Blueprint,
     action: Action,
     /// A warning, or the last error.
@@ -62,7 +62,7 @@ impl Plan {
             if action == Action::Create {
                 target.planned.insert(object.path());
             }
-            steps.push(Step { object, action, note });
+            steps.push(PlannedObject { object, action, note });
         }
         // A workload that exists has a rollout history of its own, and needs no second set of pods.
         let existing = steps.iter().filter(|step| step.action != Action::Create);
@@ -125,7 +125,7 @@ impl Plan {
             let step = &mut self.steps[index];
             (step.action, step.note) = create(&step.object, server)?;
         }
-        let Step { object, action: Action::Finish(uid), .. } = &self.steps[index] else {
+        let PlannedObject { object, action: Action::Finish(uid), .. } = &self.steps[index] else {
             return Ok(());
         };
         let (owners, mut notes) = self.owners(object, server)?;
@@ -146,7 +146,7 @@ impl Plan {
     }
 
     /// Returns a step without which it would do harm to create the object.
-    fn prerequisite(&self, object: &Blueprint) -> Option<&Step> {
+    fn prerequisite(&self, object: &Blueprint) -> Option<&PlannedObject> {
         let mut steps = self.steps.iter();
         if object.controls_admission() {
             // A webhook refuses requests until its server runs.
@@ -203,7 +203,7 @@ impl fmt::Display for Plan {
     }
 }
 
-impl Step {
+impl PlannedObject {
     fn is_pending(&self) -> bool {
         matches!(self.action, Action::Create | Action::Finish(_))
     }
@@ -218,7 +218,7 @@ impl Step {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for PlannedObject {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.line(match self.action {
             Action::Create => "create",

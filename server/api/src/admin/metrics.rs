@@ -14,7 +14,7 @@ use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use quorate_metrics::{Bounds, Text};
-use quorate_stream::Limits;
+use quorate_stream::WatchLimits;
 
 use super::process;
 use crate::Config;
@@ -325,7 +325,7 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_request_bytes_bound", config.max_request_bytes);
     out.gauge("quorate_txn_operations_bound", config.max_txn_ops);
     out.gauge("quorate_connection_streams_bound", streams);
-    out.gauge("quorate_watch_stream_bytes_bound", Limits::CHUNK_BYTES);
+    out.gauge("quorate_watch_stream_bytes_bound", WatchLimits::CHUNK_BYTES);
     out.gauge("quorate_client_connections", network.connections.count());
     out.gauge("quorate_client_connections_bound", connections_bound);
     let evicted = network.connections_evicted.get();

@@ -21,8 +21,10 @@ pub(super) fn receive_bytes(config: &Config) -> usize {
 }
 
 /// Limits for the store's checks.
-pub(super) fn commands(config: &Config) -> command::Limits {
-    command::Limits { max_txn_ops: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX) }
+pub(super) fn commands(config: &Config) -> command::RequestLimits {
+    command::RequestLimits {
+        max_txn_ops: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
+    }
 }
 
 /// Checks that a write of `bytes` bytes may be appended to the log.

@@ -14,7 +14,7 @@ use axum_core::body::Body;
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode};
 use quorate_store::Store;
-use quorate_store::tree::{Lister, Step};
+use quorate_store::tree::{Lister, WalkStep};
 
 use super::keys::{self, KeysRequest};
 use super::request::{BodyKind, parameters, read_form};
@@ -109,9 +109,9 @@ fn has_room(store: &Store) -> bool {
     let mut tokens = 0;
     while tokens < MAX_TOKENS {
         match walk.step() {
-            Step::Open { .. } => tokens += 1,
-            Step::Skip(_) | Step::Close => {}
-            Step::End => return true,
+            WalkStep::Open { .. } => tokens += 1,
+            WalkStep::Skip(_) | WalkStep::Close => {}
+            WalkStep::End => return true,
         }
     }
     false

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use futures_util::{StreamExt, stream};
 use quorate_store::auth::Rights;
-use quorate_store::tree::{FileOrDir, Lister, Path, Step, View};
+use quorate_store::tree::{FileOrDir, Lister, Path, View, WalkStep};
 use quorate_store::{ClusterTime, ReadError, Revision, Store, ValueError, Values};
 
 use axum_core::body::Body;
@@ -34,12 +34,12 @@ const FIRST_IN: u64 = 8;
 pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Path> {
     let mut lister = Lister::new(path.as_bytes(), at, true);
     let mut walk = lister.resume(store);
-    let Step::Open { path: oldest, .. } = walk.step() else {
+    let WalkStep::Open { path: oldest, .. } = walk.step() else {
         return None;
     };
     let name = oldest.rsplit(|byte| *byte == b'/').next()?;
     // An entry has a numeric name and no children.
-    let is_entry = name.iter().all(u8::is_ascii_digit) && matches!(walk.step(), Step::Close);
+    let is_entry = name.iter().all(u8::is_ascii_digit) && matches!(walk.step(), WalkStep::Close);
     // The revision is hashed, because a client that makes the same number of changes between two
     // listings could otherwise always get the same order.
     let drawn = BuildHasherDefault::<DefaultHasher>::default().hash_one(at.get());
@@ -90,10 +90,10 @@ impl Listing {
         // Skipped keys count too, so that a step without output also releases the lock in time.
         while !self.done && out.len() + skipped_bytes + walk.examined() < PIECE_BYTES {
             match walk.step() {
-                Step::Open { path, found } => self.nodes.open(out, &path, found, values)?,
-                Step::Skip(bytes) => skipped_bytes += bytes,
-                Step::Close => self.nodes.close(out),
-                Step::End => {
+                WalkStep::Open { path, found } => self.nodes.open(out, &path, found, values)?,
+                WalkStep::Skip(bytes) => skipped_bytes += bytes,
+                WalkStep::Close => self.nodes.close(out),
+                WalkStep::End => {
                     if let Some(last) = self.last.take()
                         && let Ok(found) = View::new(store, self.at).find(&last)
                     {

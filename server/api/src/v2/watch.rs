@@ -10,7 +10,7 @@ use quorate_node::StoreHandle;
 use quorate_store::tree::{Event, Path};
 use quorate_store::{Requester, Store, ValueError, Values};
 use quorate_stream::{
-    Limits, Next, TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch,
+    Next, TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch, WatchLimits,
 };
 use tokio::time::timeout;
 
@@ -52,7 +52,7 @@ pub(super) async fn begin(
         by.may_read(store, params.recursive)?;
         node.scope().admit_watch().map_err(unavailable)?;
         node.metrics().tree.watched();
-        let watch = TreeWatch::new(node.watches().clone(), Limits::TREE, store, request);
+        let watch = TreeWatch::new(node.watches().clone(), WatchLimits::TREE, store, request);
         let watch = watch.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;
         Ok::<_, Error>((watch, store.revision()))
     };

@@ -3,9 +3,9 @@
 use std::io::IoSlice;
 
 use bytes::Bytes;
-use quorate_http2::{Connection, Event, Limits, PREFACE, hpack};
+use quorate_http2::{Connection, ConnectionLimits, Event, PREFACE, hpack};
 
-pub(crate) const LIMITS: Limits = Limits {
+pub(crate) const LIMITS: ConnectionLimits = ConnectionLimits {
     streams: 10,
     stream_window: 1 << 20,
     connection_window: 2 << 20,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_backup::{BackupError, CopyUpload, Job, MemberRole, Point, Repository};
+use quorate_backup::{BackupError, BackupJob, CopyUpload, MemberRole, Point, Repository};
 use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_store::{Operation, Requester};
@@ -31,7 +31,7 @@ pub(super) fn member_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> Ba
 pub(super) fn take_full_copy(
     backups: &Arc<Backups>,
     repository: Repository,
-    (job, part_bytes): (&Job, usize),
+    (job, part_bytes): (&BackupJob, usize),
     runtime: &Handle,
     unlocked: &mut Unlocked,
 ) -> Result<u64, BackupError> {

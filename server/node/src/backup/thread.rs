@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, BackupWriter, Effect, Expiry, Generation, Input, Job, MemberView, Point,
+    BackupError, BackupJob, BackupWriter, Effect, Expiry, Generation, Input, MemberView, Point,
     Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::{KeyCheck, Location};
@@ -170,7 +170,7 @@ impl BackupDriver {
         Input::Tick
     }
 
-    fn copy(&self, job: Job, generation: Generation, unlocked: &mut Unlocked) -> Input {
+    fn copy(&self, job: BackupJob, generation: Generation, unlocked: &mut Unlocked) -> Input {
         let index = self.with_repository(&job, |repository| {
             take_full_copy(
                 &self.backups,
@@ -184,7 +184,7 @@ impl BackupDriver {
         Input::CopyEnded(job, index)
     }
 
-    fn expire(&self, job: Job, mut expiry: Expiry) -> Input {
+    fn expire(&self, job: BackupJob, mut expiry: Expiry) -> Input {
         let run = |repository: Repository| repository.run(|response| expiry.step(response));
         let result = self.with_repository(&job, run);
         Input::ExpiryEnded(job, result)
@@ -193,7 +193,7 @@ impl BackupDriver {
     /// Turns a panic into an error, because the writer waits for the end of each job.
     fn with_repository<T>(
         &self,
-        job: &Job,
+        job: &BackupJob,
         run: impl FnOnce(Repository) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
         let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.open()?))));

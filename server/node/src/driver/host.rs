@@ -5,7 +5,9 @@ use std::panic::RefUnwindSafe;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate_driver::{ConnectionId, Driver, Event, Host, Job, Purpose, Shared, Traffic, Turn};
+use quorate_driver::{
+    BackgroundJob, ConnectionId, Driver, Event, Host, Purpose, Shared, Traffic, Turn,
+};
 use quorate_log::ReserveState;
 use quorate_member::{
     Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
@@ -128,7 +130,7 @@ impl Host for Server<'_> {
         });
     }
 
-    fn spawn(&mut self, job: Job<FsDisk>) {
+    fn spawn(&mut self, job: BackgroundJob<FsDisk>) {
         let pipe = job.connection().map(|id| self.parts.sockets.pipe(id));
         self.parts.jobs.spawn(job, pipe);
     }

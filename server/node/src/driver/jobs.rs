@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_backup_io::compression::{decompress, is_compressed};
-use quorate_driver::{Finished, Job, Shared, Step, TransferError, Work, Worker};
+use quorate_driver::{BackgroundJob, Finished, JobPoll, Shared, TransferError, Work, Worker};
 use quorate_member::{LiveValue, LogRequest, Member, Now, StateMachine};
 use quorate_store::{CorruptValue, ValueError, Values};
 use tokio::runtime::Handle;
@@ -45,7 +45,7 @@ impl Jobs {
     }
 
     /// `pipe` is the job's connection, if it has one.
-    pub(super) fn spawn(&mut self, job: Job<FsDisk>, pipe: Option<Pipe>) {
+    pub(super) fn spawn(&mut self, job: BackgroundJob<FsDisk>, pipe: Option<Pipe>) {
         let (work, has_pipe) = (job.work(), pipe.is_some());
         let disk = if work == Work::Reclaim { &self.disk } else { &self.checkpoints };
         let (reader, disk, runtime) = (self.reader.clone(), disk.clone(), Handle::current());
@@ -103,18 +103,18 @@ impl<'a> JobThread<'a> {
         Self { reader, thread, disk, spool, frames, bytes: 0, repair: None }
     }
 
-    fn run(mut self, mut job: Job<FsDisk>) -> Finished {
+    fn run(mut self, mut job: BackgroundJob<FsDisk>) -> Finished {
         let throttle = RequestThrottle::new(self.reader.process.metrics());
         let (work, mut reported) = (job.work(), Instant::now());
         loop {
             let began = Instant::now();
             match (job.step(&mut self), work) {
-                (Step::Done(finished), _) => return finished,
-                (Step::Wait, _) => sleep(Duration::from_millis(1)),
-                (Step::Progress, Work::Reclaim) => sleep((began.elapsed() * 2).min(MAX_PAUSE)),
-                (Step::Progress, Work::SendState) => throttle.pause(),
+                (JobPoll::Done(finished), _) => return finished,
+                (JobPoll::Wait, _) => sleep(Duration::from_millis(1)),
+                (JobPoll::Progress, Work::Reclaim) => sleep((began.elapsed() * 2).min(MAX_PAUSE)),
+                (JobPoll::Progress, Work::SendState) => throttle.pause(),
                 (
-                    Step::Progress,
+                    JobPoll::Progress,
                     Work::Log
                     | Work::ReadLog
                     | Work::Checkpoint

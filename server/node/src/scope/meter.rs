@@ -11,7 +11,7 @@ use std::time::Instant;
 use quorate_accounts::{Accounts, LaneId, Refusal, Usage};
 use quorate_net::{Account, CONNECTION, Ledger, MemoryCharge};
 use quorate_proto::inspect::LimitRefusals;
-use quorate_store::tenant::{Limit, Limits, Tenant};
+use quorate_store::tenant::{Limit, Tenant, TenantLimits};
 
 use super::refusals::{Cause, Refusals};
 use crate::error::Unavailable;
@@ -27,7 +27,7 @@ pub struct Meter {
     pub(crate) account: Arc<Account>,
     /// METER-1
     anonymous: Arc<Account>,
-    limits: Mutex<Limits>,
+    limits: Mutex<TenantLimits>,
     refusals: Refusals,
 }
 
@@ -36,15 +36,15 @@ impl Meter {
         Self {
             account: ledger.open(),
             anonymous: ledger.open(),
-            limits: Mutex::new(Limits::NONE),
+            limits: Mutex::new(TenantLimits::NONE),
             refusals: Refusals::default(),
         }
     }
 
-    pub(super) fn set_limits(&self, limits: Limits) {
+    pub(super) fn set_limits(&self, limits: TenantLimits) {
         *self.limits.lock() = limits;
         for (account, is_anonymous) in [(&self.account, false), (&self.anonymous, true)] {
-            let limits = quorate_accounts::Limits {
+            let limits = quorate_accounts::AccountLimits {
                 connections: limits.max(Limit::Connections),
                 buffer_bytes: limits.max(Limit::MemoryBytes).max(MIN_BUFFER_BYTES),
                 log_bytes_per_second: limits.max(Limit::LogBytesPerSecond),

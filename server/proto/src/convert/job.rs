@@ -1,6 +1,6 @@
 //! Conversions for the calls about jobs, which the server and the simulator share.
 
-use quorate_store::job::{Action, Job, JobId, Kind, Outcome, Plan, Progress, Refusal, Step};
+use quorate_store::job::{Action, Job, JobId, JobStep, Kind, Outcome, Plan, Progress, Refusal};
 use quorate_store::tenant::Change;
 use quorate_store::{ReplicatedState, Revision};
 
@@ -28,12 +28,12 @@ pub fn describe(job: &Job) -> inspect::Job {
         Kind::MoveOut => job::Kind::MoveOut,
     };
     let step = match job.step {
-        Step::Copying => job::Step::Copying,
-        Step::Prepared => job::Step::Prepared,
-        Step::Aborted => job::Step::Aborted,
-        Step::Holding => job::Step::Holding,
-        Step::Delivering(_) => job::Step::Delivering,
-        Step::Finished(_) => job::Step::Finished,
+        JobStep::Copying => job::Step::Copying,
+        JobStep::Prepared => job::Step::Prepared,
+        JobStep::Aborted => job::Step::Aborted,
+        JobStep::Holding => job::Step::Holding,
+        JobStep::Delivering(_) => job::Step::Delivering,
+        JobStep::Finished(_) => job::Step::Finished,
     };
     let outcome = match job.step.outcome() {
         None => job::Outcome::Running,

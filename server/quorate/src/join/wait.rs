@@ -10,8 +10,8 @@ use quorate_backup::{BackupError, HEARTBEAT_INTERVAL};
 use quorate_log::LogError;
 use quorate_member::Monotonic;
 use quorate_member::join::{
-    Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, Joiner, RestorePoint,
-    ServerStatus, Step, Verdict, WaitReason,
+    Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
+    RestorePoint, ServerStatus, Verdict, WaitReason,
 };
 use quorate_net::Url;
 use quorate_net::tls::Tls;
@@ -107,7 +107,7 @@ impl WaitingServer {
     }
 
     /// Probes all addresses. Also returns why some have not responded.
-    async fn round(&self, config: &Config, tls: &Arc<Tls>) -> (Step, String) {
+    async fn round(&self, config: &Config, tls: &Arc<Tls>) -> (JoinStep, String) {
         let local_status = self.joiner().status();
         let learned = self.joiner().learned_urls();
         let (mut round, mut probes) =
@@ -124,7 +124,7 @@ impl WaitingServer {
         (self.joiner().decide(self.now(), &probes), failures.collect::<Vec<_>>().join("; "))
     }
 
-    async fn apply(&self, tls: &Arc<Tls>, url: &str, application: &Application) -> Step {
+    async fn apply(&self, tls: &Arc<Tls>, url: &str, application: &Application) -> JoinStep {
         let body = application.encode().into();
         let response = probe::post(&Client(tls.clone()), url, APPLY, body, APPLY_TIMEOUT).await;
         let verdict = response.and_then(|body| Verdict::decode(body).map_err(PostError::invalid));
@@ -133,7 +133,7 @@ impl WaitingServer {
         self.joiner().applied(application, verdict)
     }
 
-    async fn survey(&self, config: &Config) -> Step {
+    async fn survey(&self, config: &Config) -> JoinStep {
         let location = config.member.backup.as_ref().expect("the policy has one").location.clone();
         let end =
             blocking(move || restore::survey(&location).map_err(|error| error.to_string())).await;
@@ -170,21 +170,21 @@ pub(crate) async fn wait(
     loop {
         let (mut step, failures) = server.round(config, tls).await;
         // The cluster must not count on a server that cannot create its files.
-        if matches!(step, Step::Apply(..) | Step::Survey | Step::Record(Some(_)))
+        if matches!(step, JoinStep::Apply(..) | JoinStep::Survey | JoinStep::Record(Some(_)))
             && let Err(error) = dir.check_room(&config.member)
         {
-            step = Step::Wait(WaitReason::NoRoom(error.to_string()));
+            step = JoinStep::Wait(WaitReason::NoRoom(error.to_string()));
         }
         // Follow the steps until one needs fresh statuses from another round.
         let reason = loop {
             step = match step {
-                Step::Wait(reason) => break reason,
-                Step::Survey => {
+                JoinStep::Wait(reason) => break reason,
+                JoinStep::Survey => {
                     let survey = server.survey(config);
                     report_if_slow(&server.reason, "listing the backup", SLOW_STEP, survey).await
                 }
-                Step::Apply(url, application) => server.apply(tls, &url, &application).await,
-                Step::Record(agreement) => {
+                JoinStep::Apply(url, application) => server.apply(tls, &url, &application).await,
+                JoinStep::Record(agreement) => {
                     // Persist first: other servers act on the agreement as soon as the status shows
                     // it.
                     match &agreement {
@@ -194,7 +194,7 @@ pub(crate) async fn wait(
                     server.joiner().recorded(agreement);
                     break WaitReason::Agreeing;
                 }
-                Step::Found(agreement) => {
+                JoinStep::Found(agreement) => {
                     let plan = Plan {
                         cluster_id: agreement.forming.id(),
                         member_id: agreement.member_id(),
@@ -204,7 +204,7 @@ pub(crate) async fn wait(
                     };
                     return create(server, config, dir, plan, agreement.forming.restore).await;
                 }
-                Step::Join { cluster, member, members } => {
+                JoinStep::Join { cluster, member, members } => {
                     // Joining a running cluster supersedes any agreement to form a new one.
                     Agreement::remove(dir.disk())?;
                     let plan = Plan {

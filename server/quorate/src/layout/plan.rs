@@ -1,7 +1,7 @@
 //! Decides which steps hand a data directory from etcd to Quorate, or back. No I/O.
 //!
-//! Each direction has one atomic step that changes the owner: [`Step::ExchangeLog`] and
-//! [`Step::InstallLog`]. After a kill, [`recover`] undoes the steps before it, or does the rest.
+//! Each direction has one atomic step that changes the owner: [`SwapStep::ExchangeLog`] and
+//! [`SwapStep::InstallLog`]. After a kill, [`recover`] undoes the steps before it, or does the rest.
 //!
 //! SWAP-1: until etcd is locked out, its files are unchanged, and each start imports them anew.
 //! SWAP-2: etcd is locked out after the imported member has committed an entry, and before any
@@ -27,9 +27,9 @@ pub(super) struct Contents {
     pub(super) has_etcd_log: bool,
     /// `member/snap/db` exists, and is not part of the marker.
     pub(super) has_etcd_database: bool,
-    /// [`Step::ExchangeLog`] is done, but not [`Step::KeepOriginal`].
+    /// [`SwapStep::ExchangeLog`] is done, but not [`SwapStep::KeepOriginal`].
     pub(super) is_exchanged: bool,
-    /// [`Step::Export`] has begun, and its directory still exists.
+    /// [`SwapStep::Export`] has begun, and its directory still exists.
     pub(super) has_export: bool,
 }
 
@@ -47,7 +47,7 @@ impl Contents {
 
 /// A durable change of the directory. docs/formats/swap.md names the files of each.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Step {
+pub(super) enum SwapStep {
     Import,
     DiscardImport,
     PrepareMarker,
@@ -95,8 +95,8 @@ pub(super) enum Conflict {
 /// The steps of a server's start.
 #[derive(Debug, Default)]
 pub(super) struct Start {
-    pub(super) before_opening: Vec<Step>,
-    pub(super) before_serving: Vec<Step>,
+    pub(super) before_opening: Vec<SwapStep>,
+    pub(super) before_serving: Vec<SwapStep>,
 }
 
 impl Start {
@@ -105,31 +105,31 @@ impl Start {
         if has_other_log {
             return Err(Conflict::OtherLog);
         }
-        self.before_serving.push(Step::MarkWalDir);
+        self.before_serving.push(SwapStep::MarkWalDir);
         Ok(())
     }
 }
 
 /// Finishes or undoes interrupted work. Precedes [`start`] and [`revert`].
-pub(super) fn recover(contents: Contents) -> Vec<Step> {
+pub(super) fn recover(contents: Contents) -> Vec<SwapStep> {
     let has_log = contents.has_etcd_log;
     let mut steps = match contents.data {
         // etcd is already locked out, so finish the import.
-        Data::Provisional if contents.is_exchanged => vec![Step::ConfirmImport],
+        Data::Provisional if contents.is_exchanged => vec![SwapStep::ConfirmImport],
         // SWAP-1: etcd may have written since.
-        Data::Provisional if has_log => vec![Step::DiscardImport],
+        Data::Provisional if has_log => vec![SwapStep::DiscardImport],
         // etcd's log is installed and etcd may have run since, so finish the revert.
-        Data::Exported if has_log => vec![Step::RemoveExport, Step::Retire],
+        Data::Exported if has_log => vec![SwapStep::RemoveExport, SwapStep::Retire],
         // etcd's log was never installed, so Quorate's files are still current. Roll back.
         Data::Live | Data::Exported if contents.has_export && !has_log => {
-            vec![Step::CancelRevert, Step::RemoveExport]
+            vec![SwapStep::CancelRevert, SwapStep::RemoveExport]
         }
         Data::Absent | Data::Provisional | Data::Live | Data::Exported => Vec::new(),
     };
     if contents.is_exchanged {
         // With another log in place, the database belongs to that one.
-        steps.extend((!has_log).then_some(Step::MoveDatabase));
-        steps.push(Step::KeepOriginal);
+        steps.extend((!has_log).then_some(SwapStep::MoveDatabase));
+        steps.push(SwapStep::KeepOriginal);
     }
     steps
 }
@@ -140,7 +140,7 @@ pub(super) fn start(contents: Contents, may_import: bool) -> Result<Start, Confl
     match contents.data {
         Data::Absent if is_of_etcd && !may_import => Ok(Start::default()),
         Data::Absent if contents.has_etcd_log => {
-            Ok(Start { before_opening: vec![Step::Import], before_serving: lock_out(contents) })
+            Ok(Start { before_opening: vec![SwapStep::Import], before_serving: lock_out(contents) })
         }
         Data::Absent if is_of_etcd => Err(Conflict::NoLog),
         // `recover` has resolved both states unless etcd's log is missing.
@@ -152,7 +152,7 @@ pub(super) fn start(contents: Contents, may_import: bool) -> Result<Start, Confl
 }
 
 /// Plans the way back to etcd. There are no steps if the directory is etcd's already.
-pub(super) fn revert(contents: Contents) -> Result<Vec<Step>, Conflict> {
+pub(super) fn revert(contents: Contents) -> Result<Vec<SwapStep>, Conflict> {
     match contents.data {
         Data::Absent if contents.has_etcd_log => Ok(Vec::new()),
         Data::Absent => Err(Conflict::NoData),
@@ -161,30 +161,30 @@ pub(super) fn revert(contents: Contents) -> Result<Vec<Step>, Conflict> {
             // etcd must not start on a half-written export. Installing its log lets it back in.
             let mut steps = lock_out(contents);
             steps.extend([
-                Step::Export,
-                Step::InstallDatabase,
+                SwapStep::Export,
+                SwapStep::InstallDatabase,
                 // Flag first: live data next to an etcd log would still count as Quorate's.
-                Step::FlagExported,
-                Step::InstallLog,
-                Step::RemoveExport,
-                Step::Retire,
+                SwapStep::FlagExported,
+                SwapStep::InstallLog,
+                SwapStep::RemoveExport,
+                SwapStep::Retire,
             ]);
             Ok(steps)
         }
     }
 }
 
-fn lock_out(contents: Contents) -> Vec<Step> {
+fn lock_out(contents: Contents) -> Vec<SwapStep> {
     if contents.has_etcd_log {
         vec![
-            Step::PrepareMarker,
-            Step::ExchangeLog,
-            Step::ConfirmImport,
-            Step::MoveDatabase,
-            Step::KeepOriginal,
-            Step::Mark,
+            SwapStep::PrepareMarker,
+            SwapStep::ExchangeLog,
+            SwapStep::ConfirmImport,
+            SwapStep::MoveDatabase,
+            SwapStep::KeepOriginal,
+            SwapStep::Mark,
         ]
     } else {
-        vec![Step::Mark]
+        vec![SwapStep::Mark]
     }
 }

@@ -19,7 +19,7 @@ use super::paths::{
     self, DATABASE, EXPORT, EXPORTED, MEMBER, NEW_MEMBER, NOTE, NOTE_NAME, ORIGINAL, PROVISIONAL,
     RETIRED, SNAP, WAL,
 };
-use super::plan::{self, Conflict, Contents, Step};
+use super::plan::{self, Conflict, Contents, SwapStep};
 
 const NOTE_TEXT: &str = "This data directory belongs to Quorate. Do not delete this file: it keeps \
     etcd from serving an empty store.\nTo go back to etcd with all data, stop the server, and run \
@@ -31,7 +31,7 @@ pub(super) struct LockedDir {
     pub(super) root: PathBuf,
     /// The directory of Quorate's files.
     pub(super) files: PathBuf,
-    /// For [`Step::MarkWalDir`]; an absolute path.
+    /// For [`SwapStep::MarkWalDir`]; an absolute path.
     pub(super) wal_dir: PathBuf,
     /// For an imported member of which etcd has recorded none.
     pub(super) peer_urls: Vec<String>,
@@ -88,7 +88,7 @@ impl LockedDir {
         Ok(contents)
     }
 
-    pub(super) fn run(&mut self, steps: &[Step]) -> Result<(), Cause> {
+    pub(super) fn run(&mut self, steps: &[SwapStep]) -> Result<(), Cause> {
         for step in steps {
             self.perform(*step)?;
             // Crash recovery infers progress from the files, so steps must reach the disk in order.
@@ -97,33 +97,34 @@ impl LockedDir {
         Ok(())
     }
 
-    fn perform(&mut self, step: Step) -> Result<(), Cause> {
+    fn perform(&mut self, step: SwapStep) -> Result<(), Cause> {
         let (original, export) = (self.path(ORIGINAL), self.path(EXPORT));
         match step {
-            Step::Import => self.import()?,
-            Step::DiscardImport => self.discard_import()?,
-            Step::PrepareMarker => self.write(&original.join(NOTE), NOTE_TEXT)?,
-            Step::ExchangeLog => self.exchange(WAL, &original.join(WAL))?,
-            Step::ConfirmImport => self.remove(&self.files.join(PROVISIONAL))?,
+            SwapStep::Import => self.import()?,
+            SwapStep::DiscardImport => self.discard_import()?,
+            SwapStep::PrepareMarker => self.write(&original.join(NOTE), NOTE_TEXT)?,
+            SwapStep::ExchangeLog => self.exchange(WAL, &original.join(WAL))?,
+            SwapStep::ConfirmImport => self.remove(&self.files.join(PROVISIONAL))?,
             // An etcd that is refused creates `member/snap` again.
-            Step::MoveDatabase if original.join(SNAP).exists() || !self.path(SNAP).exists() => {}
-            Step::MoveDatabase => self.move_into(&[self.path(SNAP)], &original.join(MEMBER))?,
-            Step::KeepOriginal => self.keep(ORIGINAL, "etcd")?,
-            Step::Mark => self.mark()?,
-            Step::MarkWalDir => self.write(&self.wal_dir.join(NOTE_NAME), NOTE_TEXT)?,
-            Step::Export => self.export()?,
-            Step::InstallDatabase => {
+            SwapStep::MoveDatabase if original.join(SNAP).exists() || !self.path(SNAP).exists() => {
+            }
+            SwapStep::MoveDatabase => self.move_into(&[self.path(SNAP)], &original.join(MEMBER))?,
+            SwapStep::KeepOriginal => self.keep(ORIGINAL, "etcd")?,
+            SwapStep::Mark => self.mark()?,
+            SwapStep::MarkWalDir => self.write(&self.wal_dir.join(NOTE_NAME), NOTE_TEXT)?,
+            SwapStep::Export => self.export()?,
+            SwapStep::InstallDatabase => {
                 self.move_into(&paths::list(&export.join(SNAP))?, &self.path(SNAP))?;
             }
-            Step::FlagExported => self.write(&self.files.join(EXPORTED), "")?,
-            Step::InstallLog => self.move_into(&paths::logs(&export)?, &self.path(WAL))?,
-            Step::CancelRevert => {
+            SwapStep::FlagExported => self.write(&self.files.join(EXPORTED), "")?,
+            SwapStep::InstallLog => self.move_into(&paths::logs(&export)?, &self.path(WAL))?,
+            SwapStep::CancelRevert => {
                 self.remove(&self.files.join(EXPORTED))?;
                 self.remove(&self.path(SNAP))?;
                 self.mark()?;
             }
-            Step::RemoveExport => self.remove(&export)?,
-            Step::Retire => self.retire()?,
+            SwapStep::RemoveExport => self.remove(&export)?,
+            SwapStep::Retire => self.retire()?,
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Jobs, as the table in docs/decisions/023-jobs.md has them. Generated plans must be valid, and
 //! stay below the limits on the numbers of jobs and tenants.
 
-use quorate_store::job::{Action, Job, JobId, Kind, Outcome, Plan, Progress, Refusal, Step};
-use quorate_store::tenant::{Limit, Limits, Phase, Tenant};
+use quorate_store::job::{Action, Job, JobId, JobStep, Kind, Outcome, Plan, Progress, Refusal};
+use quorate_store::tenant::{Limit, Phase, Tenant, TenantLimits};
 use quorate_store::{ClusterTime, Command, Revision, StoreId};
 
 use super::Model;
@@ -62,11 +62,11 @@ impl Model {
         let is_predecessor = |job: &&mut Job| {
             (plan.kind, job.plan.kind) == (Kind::MoveIn, Kind::MoveIn)
                 && (job.plan.tenant.id, &job.plan.tenant.name) == (copy.id, &copy.name)
-                && [Step::Copying, Step::Aborted].contains(&job.step)
+                && [JobStep::Copying, JobStep::Aborted].contains(&job.step)
         };
-        let mut step = Step::Copying;
+        let mut step = JobStep::Copying;
         let store = if let Some(old) = self.jobs.values_mut().find(is_predecessor) {
-            (old.step, old.updated_at) = (Step::Finished(Outcome::Superseded), command.wall);
+            (old.step, old.updated_at) = (JobStep::Finished(Outcome::Superseded), command.wall);
             let (store, instance) = (old.store, old.plan.tenant.instance);
             let mut model = self.tenants.remove(&store).expect("the job's store");
             if instance == plan.tenant.instance && !model.mirror.is_some_and(|copy| copy.is_v2) {
@@ -80,7 +80,7 @@ impl Model {
             self.check_idle(&plan.tenant)?;
             if plan.kind == Kind::MoveOut {
                 let store = self.subject(plan)?.0;
-                step = Step::Holding;
+                step = JobStep::Holding;
                 self.change_tenant(store, now_ms, |tenant| tenant.phase = Phase::Held(id));
                 store
             } else if is_replacement(plan) {
@@ -118,42 +118,42 @@ impl Model {
         let mut phase = None;
         match (job.plan.kind, job.step, action) {
             (_, _, Action::Start(_)) => return Err(Refusal::Invalid("id").into()),
-            (_, Step::Delivering(outcome), Action::Acknowledge) => {
-                job.step = Step::Finished(outcome);
+            (_, JobStep::Delivering(outcome), Action::Acknowledge) => {
+                job.step = JobStep::Finished(outcome);
             }
-            (_, Step::Delivering(outcome) | Step::Finished(outcome), _) => {
+            (_, JobStep::Delivering(outcome) | JobStep::Finished(outcome), _) => {
                 return Err(Refusal::Ended(id, outcome).into());
             }
             (_, _, Action::Renew(progress)) => job.progress = progress.clone(),
-            (Kind::MoveIn, Step::Copying, Action::Prepare { revision, tenant }) => {
+            (Kind::MoveIn, JobStep::Copying, Action::Prepare { revision, tenant }) => {
                 let planned = job.plan.tenant;
                 if (tenant.id, tenant.instance) != (planned.id, planned.instance) {
                     return Err(Refusal::OtherInstance(planned.name).into());
                 }
                 job.plan.tenant = Tenant { name: planned.name, phase: Phase::Serving, ..**tenant };
                 self.check_copy(&job, *revision)?;
-                (job.step, phase) = (Step::Prepared, Some(Phase::Prepared(id)));
+                (job.step, phase) = (JobStep::Prepared, Some(Phase::Prepared(id)));
             }
-            (Kind::MoveIn, Step::Prepared, Action::Serve) => self.serve(&mut job, 0, now_ms)?,
+            (Kind::MoveIn, JobStep::Prepared, Action::Serve) => self.serve(&mut job, 0, now_ms)?,
             (Kind::MoveIn, _, Action::Abort) => {
-                (job.step, phase) = (Step::Aborted, Some(Phase::Filling(id)));
+                (job.step, phase) = (JobStep::Aborted, Some(Phase::Filling(id)));
             }
             (Kind::MoveOut, _, Action::Commit { revision, .. }) => {
                 if self.tenants[&store].revision != revision.get() {
                     return Err(Refusal::Unverified(id).into());
                 }
-                (job.step, phase) = (Step::Delivering(Outcome::Done), Some(Phase::Moved(id)));
+                (job.step, phase) = (JobStep::Delivering(Outcome::Done), Some(Phase::Moved(id)));
             }
             (Kind::MoveOut, _, Action::Cancel | Action::Expire) => {
-                (job.step, phase) = (Step::Delivering(ending), Some(Phase::Serving));
+                (job.step, phase) = (JobStep::Delivering(ending), Some(Phase::Serving));
             }
             (Kind::Restore | Kind::Clone, _, Action::Commit { revision, bump_revision }) => {
                 self.check_copy(&job, *revision)?;
                 self.serve(&mut job, *bump_revision, now_ms)?;
             }
-            (_, Step::Copying | Step::Aborted, Action::Cancel | Action::Expire) => {
+            (_, JobStep::Copying | JobStep::Aborted, Action::Cancel | Action::Expire) => {
                 self.tenants.remove(&store);
-                job.step = Step::Finished(ending);
+                job.step = JobStep::Finished(ending);
             }
             (_, step, _) => return Err(Refusal::WrongStep(id, step).into()),
         }
@@ -198,7 +198,7 @@ impl Model {
         if revision > copy.revision {
             (copy.revision, copy.compacted) = (revision, revision as i64);
         }
-        job.step = Step::Finished(Outcome::Done);
+        job.step = JobStep::Finished(Outcome::Done);
         Ok(())
     }
 }
@@ -215,18 +215,18 @@ fn has_no_effect(job: &Job, action: &Action, time: ClusterTime) -> bool {
     match action {
         Action::Start(plan) => plan.kind == kind && plan.tenant.id == job.plan.tenant.id,
         Action::Renew(_) => false,
-        Action::Prepare { .. } => job.step == Step::Prepared,
+        Action::Prepare { .. } => job.step == JobStep::Prepared,
         Action::Commit { .. } => is_done && kind != Kind::MoveIn,
         Action::Cancel => is_rolled_back,
         Action::Expire => job.deadline.is_none_or(|deadline| time < deadline),
         Action::Serve => is_done && kind == Kind::MoveIn,
-        Action::Abort => kind == Kind::MoveIn && (is_rolled_back || job.step == Step::Aborted),
-        Action::Acknowledge => kind == Kind::MoveOut && matches!(job.step, Step::Finished(_)),
+        Action::Abort => kind == Kind::MoveIn && (is_rolled_back || job.step == JobStep::Aborted),
+        Action::Acknowledge => kind == Kind::MoveOut && matches!(job.step, JobStep::Finished(_)),
     }
 }
 
 /// The limits of a tenant on its data, without those on its clients.
-fn copy_limits(tenant: &Tenant) -> Limits {
+fn copy_limits(tenant: &Tenant) -> TenantLimits {
     let mut limits = tenant.limits;
     limits.set([Limit::Watches, Limit::Connections].map(|limit| (limit, 0)));
     limits.set([(Limit::LogBytesPerSecond, 0)]);

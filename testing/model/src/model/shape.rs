@@ -1,7 +1,7 @@
 //! Structural checks of transactions.
 
 use quorate_store::Refusal;
-use quorate_store::command::{Limits, Op, Operation, Txn};
+use quorate_store::command::{Op, Operation, RequestLimits, Txn};
 
 use super::records::contains;
 
@@ -10,7 +10,7 @@ use super::records::contains;
 ///
 /// # Errors
 /// If a transaction has too many operations, or writes a key twice.
-pub fn check_shape(operation: &Operation, limits: Limits) -> Result<(), Refusal> {
+pub fn check_shape(operation: &Operation, limits: RequestLimits) -> Result<(), Refusal> {
     let Operation::Txn(txn) = operation else {
         return Ok(());
     };

@@ -2,8 +2,8 @@
 
 use quorate_log::Identity;
 use quorate_member::join::{
-    self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, Joiner, Probe,
-    RestorePoint, ServerStatus, Step, Verdict,
+    self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
+    Probe, RestorePoint, ServerStatus, Verdict,
 };
 use quorate_member::{Monotonic, has_no_state, write_genesis};
 
@@ -248,13 +248,13 @@ impl Site {
         self.perform(index, step);
     }
 
-    fn perform(&mut self, index: usize, step: Step) {
+    fn perform(&mut self, index: usize, step: JoinStep) {
         self.stats.tally.operations += 1;
         self.note(format_args!("host {index}: {step:?}"));
         let (disk, now_ms) = (self.hosts[index].node.disk.clone(), self.now_ms);
         match step {
-            Step::Wait(_) => {}
-            Step::Survey => {
+            JoinStep::Wait(_) => {}
+            JoinStep::Survey => {
                 let backup = self.deployment.backup.as_ref().map(|(state, writes_ms)| Backup {
                     end: RestorePoint { generation: 0, index: state.applied().0 },
                     activity: now_ms.min(*writes_ms) / 1_000,
@@ -263,7 +263,7 @@ impl Site {
                 let step = self.joiner(index).surveyed(Monotonic(now_ms), result);
                 self.perform(index, step);
             }
-            Step::Apply(url, application) => {
+            JoinStep::Apply(url, application) => {
                 let to: Option<Endpoint> = self.reach(index, address(&url));
                 if let Some(to) = to {
                     let read = self.hosts[to.host].read();
@@ -272,7 +272,7 @@ impl Site {
                         (Exchange::Reading(to, application, read), now_ms + APPLICATION_MS);
                 }
             }
-            Step::Record(agreement) => {
+            JoinStep::Record(agreement) => {
                 self.count(if agreement.is_some() { "agrees" } else { "gives up a forming" });
                 let written = agreement
                     .as_ref()
@@ -280,8 +280,8 @@ impl Site {
                 written.expect("an intact disk");
                 self.joiner(index).recorded(agreement);
             }
-            Step::Found(agreement) => self.found(index, &agreement),
-            Step::Join { cluster, member, members } => {
+            JoinStep::Found(agreement) => self.found(index, &agreement),
+            JoinStep::Join { cluster, member, members } => {
                 self.count("joins");
                 Agreement::remove(&disk).expect("an intact disk");
                 self.create_identity(index, cluster, member);

@@ -3,8 +3,8 @@
 use std::mem;
 
 use quorate_backup::{
-    BackupError, CopyUpload, Effect, Expiry, Generation, Input, Job, MemberRole, Point, Repository,
-    Request, Response, Step, StoreResult,
+    BackupError, BackupJob, CopyUpload, Effect, Exchange, Expiry, Generation, Input, MemberRole,
+    Point, Repository, Request, Response, StoreResult,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{HoldPurpose, StateMachine};
@@ -98,7 +98,7 @@ impl BackupWorld {
         };
     }
 
-    fn start_job(&mut self, id: usize, job: Job, stage: JobStage) {
+    fn start_job(&mut self, id: usize, job: BackupJob, stage: JobStage) {
         let at = self.arrival();
         self.members[id].process.jobs.push((at, job, stage));
         self.step_writer(id, Input::Tick);
@@ -164,7 +164,7 @@ impl BackupWorld {
     fn begin_copy(
         &mut self,
         id: usize,
-        job: &Job,
+        job: &BackupJob,
         began_ms: u64,
         generation: Generation,
     ) -> Option<(u64, JobStage)> {
@@ -192,7 +192,7 @@ impl BackupWorld {
     fn copy_frame(
         &mut self,
         id: usize,
-        job: &Job,
+        job: &BackupJob,
         mut copy: Box<CopyJob>,
     ) -> Option<(u64, JobStage)> {
         let (limits, mut frame) = (self.plan.frame_limits, Vec::new());
@@ -220,7 +220,7 @@ impl BackupWorld {
     fn end_copy(
         &mut self,
         id: usize,
-        job: &Job,
+        job: &BackupJob,
         began_ms: u64,
         result: Result<u64, BackupError>,
     ) -> Option<(u64, JobStage)> {
@@ -237,15 +237,15 @@ impl BackupWorld {
     fn expire(
         &mut self,
         id: usize,
-        job: &Job,
+        job: &BackupJob,
         mut expiry: Expiry,
         response: StoreResult,
     ) -> Option<(u64, JobStage)> {
         let result = match expiry.step(response) {
-            Ok(Step::Send(request)) => {
+            Ok(Exchange::Send(request)) => {
                 return Some((self.arrival(), JobStage::Expire(expiry, Call::Sent(request))));
             }
-            Ok(Step::Done(())) => Ok(()),
+            Ok(Exchange::Done(())) => Ok(()),
             Err(error) => Err(error),
         };
         let process = &mut self.members[id].process;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_backup::{
-    Backlog, BackupError, BackupWriter, CopyUpload, Effect, Expiry, Generation, Input, Job,
+    Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, Generation, Input,
     KeyFile, MemberRole, MemberView, Point, Request, StoreResult, WriterStatus,
 };
 use quorate_member::transfer::Sending;
@@ -55,7 +55,7 @@ pub(super) struct Process {
     /// Inputs that wait until the writer is idle.
     pub(super) inbox: VecDeque<Input>,
     /// The background threads, and when each continues. The writer has abandoned all but the last.
-    pub(super) jobs: Vec<(u64, Job, JobStage)>,
+    pub(super) jobs: Vec<(u64, BackupJob, JobStage)>,
     /// When its last successful full copy began.
     pub(super) last_copy_ms: Option<u64>,
     started_ms: u64,

@@ -6,7 +6,7 @@
 //! tenant (TENANT-1).
 
 use quorate_store::command::Operation;
-use quorate_store::job::{self, Action, Kind, Step};
+use quorate_store::job::{self, Action, JobStep, Kind};
 use quorate_store::tenant::{Change, Limit, Phase, Refusal, Tenant};
 use quorate_store::{MemberChange, Requester, StoreId};
 
@@ -158,7 +158,7 @@ impl Cluster {
             (Ok(_), Operation::Tenant(Change::Set { .. })) => {}
             (Ok(_), Operation::Tenant(Change::Job { id, .. })) => {
                 let job = self.ledger.state().job(*id).expect("it was changed");
-                let is_done = job.step == Step::Finished(job::Outcome::Done);
+                let is_done = job.step == JobStep::Finished(job::Outcome::Done);
                 stats.replaced += u64::from(is_done && job.plan.kind == Kind::Restore);
                 stats.expired_jobs += u64::from(job.step.outcome() == Some(job::Outcome::Expired));
             }
@@ -203,7 +203,7 @@ impl Cluster {
 
     pub(super) fn find_hold(&self) -> Option<job::JobId> {
         let mut jobs = self.ledger.state().jobs();
-        Some(jobs.find(|job| job.step == Step::Holding)?.id)
+        Some(jobs.find(|job| job.step == JobStep::Holding)?.id)
     }
 
     fn suspend_all(&mut self, at: u64, is_suspended: bool) {

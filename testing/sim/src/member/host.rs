@@ -7,7 +7,8 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 
 use bytes::Bytes;
 use quorate_driver::{
-    ConnectionId, Event, Host, Job, Purpose, Shared, Step, Traffic, TransferError, Work, Worker,
+    BackgroundJob, ConnectionId, Event, Host, JobPoll, Purpose, Shared, Traffic, TransferError,
+    Work, Worker,
 };
 use quorate_log::ReserveState;
 use quorate_member::{
@@ -65,7 +66,7 @@ impl SimMember {
             }
             let mut host = self.host(&mut events);
             host.connection = job.connection();
-            let Step::Done(finished) = job.step(&mut host) else {
+            let JobPoll::Done(finished) = job.step(&mut host) else {
                 return true;
             };
             self.turn.finished.push(finished);
@@ -179,9 +180,9 @@ impl Host for SimHost<'_> {
         self.out.push(MemberEvent::ReadsBack);
     }
 
-    fn spawn(&mut self, job: Job<SimDisk>) {
+    fn spawn(&mut self, job: BackgroundJob<SimDisk>) {
         let saves_state = job.work() == Work::ReceiveState && job.connection().is_none();
-        let mut works = self.member.jobs.iter().map(Job::work);
+        let mut works = self.member.jobs.iter().map(BackgroundJob::work);
         assert!(
             !saves_state || !works.any(|work| work == Work::Checkpoint),
             "two checkpoints are written at once"

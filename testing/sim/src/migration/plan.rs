@@ -1,6 +1,6 @@
 //! The sizes and rates of a run.
 
-use quorate_migrate::Limits;
+use quorate_migrate::CopyLimits;
 
 use crate::rng::Rng;
 
@@ -18,7 +18,7 @@ pub(super) enum Data {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub(super) data: Data,
-    pub(super) limits: Limits,
+    pub(super) limits: CopyLimits,
     /// The new cluster refuses a batch while this many bytes are in flight.
     pub(super) queue_bytes: usize,
     /// Versions in a chunk of a snapshot.
@@ -51,7 +51,7 @@ impl Plan {
         use Data::{Etcd2, OnlyV2, V3, V3AndV2};
         Self {
             data: *rng.pick(&[V3, V3, V3, V3, V3, V3, V3AndV2, V3AndV2, OnlyV2, Etcd2]),
-            limits: Limits {
+            limits: CopyLimits {
                 batch_bytes: *rng.pick(&[1, 100, 400, 1 << 20]),
                 in_flight_bytes: *rng.pick(&[1, 300, 2_000, 8 << 20]),
                 request_bytes: 60 << 20,

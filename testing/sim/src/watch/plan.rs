@@ -1,13 +1,13 @@
 //! Parameters and statistics of a run.
 
-use quorate_stream::Limits;
+use quorate_stream::WatchLimits;
 
 use crate::rng::Rng;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchPlan {
     pub(super) steps: u64,
-    pub(super) limits: Limits,
+    pub(super) limits: WatchLimits,
     /// Maximum number of times that each task runs after a step.
     pub(super) task_steps: u64,
     /// One in this many drawn compactions is executed.
@@ -29,8 +29,8 @@ impl WatchPlan {
         let (is_mirror, has_bursts) = (rng.one_in(5), rng.one_in(24));
         Self {
             steps: if has_bursts { 300 } else { 300 + rng.below(900) },
-            limits: Limits {
-                chunk_bytes: *rng.pick(&[1, 60, 300, 2_000, Limits::CHUNK_BYTES]),
+            limits: WatchLimits {
+                chunk_bytes: *rng.pick(&[1, 60, 300, 2_000, WatchLimits::CHUNK_BYTES]),
                 changes: *rng.pick(&[1, 3, 20, 200, 4_096]),
                 response_revisions: *rng.pick(&[1, 2, 7, 1_000]),
                 fragment_bytes: *rng.pick(&[1, 80, 400]),

@@ -2,7 +2,7 @@
 
 use quorate_model::Model;
 use quorate_store::command::{Blob, Operation};
-use quorate_store::job::{Action, Job, JobId, Kind, Plan, Progress, Step};
+use quorate_store::job::{Action, Job, JobId, JobStep, Kind, Plan, Progress};
 use quorate_store::mirror::{self, Batch, Write};
 use quorate_store::tenant::{Change, Phase, Tenant};
 use quorate_store::{Requester, Revision, StoreId};
@@ -36,7 +36,7 @@ pub(crate) fn job_command(rng: &mut Rng, model: &Model) -> (Requester, StoreId, 
         return start(job.plan.clone());
     }
     let store = model.get(job.store).unwrap_or(model);
-    let is_copying = job.step == Step::Copying && (store.revision == 1 || rng.one_in(2));
+    let is_copying = job.step == JobStep::Copying && (store.revision == 1 || rng.one_in(2));
     if is_copying || is_any && rng.one_in(2) {
         let operation = Operation::Mirror(copy(rng, store));
         let sender = if rng.one_in(12) { next_id } else { job.id };
@@ -60,24 +60,24 @@ pub(crate) fn job_command(rng: &mut Rng, model: &Model) -> (Requester, StoreId, 
             let (expire, acknowledge) = (Action::Expire, Action::Acknowledge);
             vec![start, renew, prepare, commit, cancel, expire, serve, abort, acknowledge]
         }
-        Step::Copying if job.plan.kind == Kind::MoveIn => vec![prepare],
-        Step::Copying => vec![commit.clone(), commit, renew],
-        Step::Prepared => vec![serve, abort, cancel, renew],
-        Step::Aborted => vec![prepare, cancel],
-        Step::Holding => vec![commit, cancel.clone(), cancel, Action::Expire],
-        Step::Delivering(_) | Step::Finished(_) => vec![Action::Acknowledge, commit],
+        JobStep::Copying if job.plan.kind == Kind::MoveIn => vec![prepare],
+        JobStep::Copying => vec![commit.clone(), commit, renew],
+        JobStep::Prepared => vec![serve, abort, cancel, renew],
+        JobStep::Aborted => vec![prepare, cancel],
+        JobStep::Holding => vec![commit, cancel.clone(), cancel, Action::Expire],
+        JobStep::Delivering(_) | JobStep::Finished(_) => vec![Action::Acknowledge, commit],
     };
     change(job.id, rng.pick(&actions).clone())
 }
 
 fn is_finished(job: &Job) -> bool {
-    matches!(job.step, Step::Finished(_))
+    matches!(job.step, JobStep::Finished(_))
 }
 
 /// Some workers die, so that their jobs expire, or stay prepared during transfers and backups.
 fn has_worker(job: &Job) -> bool {
     let is_dead = match job.plan.kind {
-        Kind::MoveIn => job.step == Step::Prepared && job.id.0.is_multiple_of(2),
+        Kind::MoveIn => job.step == JobStep::Prepared && job.id.0.is_multiple_of(2),
         Kind::Restore | Kind::Clone | Kind::MoveOut => job.id.0.is_multiple_of(5),
     };
     !is_dead && !is_finished(job)

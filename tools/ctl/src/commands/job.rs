@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Manage tenant restore, clone and move jobs (preview).
 #[derive(clap::Subcommand)]
-pub(crate) enum Job {
+pub(crate) enum JobCommand {
     /// List jobs with their progress and remaining steps, oldest first.
     List,
     /// Wait for a job, showing its progress. Exits non-zero if the job does not succeed.
@@ -53,7 +53,7 @@ fn parse_id(text: &str) -> Result<u64, ParseIntError> {
     u64::from_str_radix(text, 16)
 }
 
-impl Job {
+impl JobCommand {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
             Self::List => list(context).await,

@@ -15,7 +15,7 @@ use crate::quota::node_memory_bytes;
 use crate::tenant::import::{
     HEADROOM, HISTORY_LEASES, MAX_REVISION, MAX_VALUE_BYTES, Refusal, check_hash, quote,
 };
-use crate::tenant::{Limit, Limits, MAX_KEY_BYTES};
+use crate::tenant::{Limit, MAX_KEY_BYTES, TenantLimits};
 use crate::{Auth, KeyRange, Revision, Store, path};
 
 /// The lowest value of a limit that counts for a copy. These numbers decide commands, so they are
@@ -37,11 +37,11 @@ const fn floor(limit: Limit) -> u64 {
 /// The store that a copy fills.
 struct Target<'a> {
     store: &'a Store,
-    limits: &'a Limits,
+    limits: &'a TenantLimits,
 }
 
 /// IMPORT-1
-pub(super) fn check(store: &Store, limits: &Limits, change: &Change) -> Result<(), Refusal> {
+pub(super) fn check(store: &Store, limits: &TenantLimits, change: &Change) -> Result<(), Refusal> {
     let target = Target { store, limits };
     match change {
         Change::Write(batch) => target.check_batch(batch),
@@ -297,7 +297,7 @@ mod tests {
         }];
         let new_bytes = node_memory_bytes(b"/a") + node_memory_bytes(b"/a/b");
         for (quota_bytes, max_bytes) in [(1, 1 << 30), (8 << 30, 4 << 30)] {
-            let mut limits = Limits::default();
+            let mut limits = TenantLimits::default();
             limits.set([(Limit::QuotaBytes, quota_bytes)]);
             let mut store = Store::default();
             for (bytes, fits) in [(max_bytes, true), (max_bytes + 1, false)] {

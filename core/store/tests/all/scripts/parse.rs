@@ -27,7 +27,8 @@
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Compare, DeleteRange, Limits, Op, Operand, Operation, Put, Range, Relation, Sort, Txn,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestLimits, Sort,
+    Txn,
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, KeyRange, MemberChange, Refusal, Role, StorageId, auth,
@@ -42,7 +43,7 @@ pub(crate) enum Command {
     Operation(Option<u64>, Operation),
     Get(Range),
     ReadTxn(Txn),
-    Limits(Limits),
+    Limits(RequestLimits),
     Purge(usize),
     History(u64),
     Show(String),
@@ -213,7 +214,7 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
             chunk => Command::Walk(number(chunk)? as usize),
         },
         "limits" => {
-            Command::Limits(Limits { max_txn_ops: words.numbered("max_txn_ops")? as usize })
+            Command::Limits(RequestLimits { max_txn_ops: words.numbered("max_txn_ops")? as usize })
         }
         show => Command::Show(show.to_owned()),
     };

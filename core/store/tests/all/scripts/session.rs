@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use quorate_store::command::{Limits, Operation};
+use quorate_store::command::{Operation, RequestLimits};
 use quorate_store::{AlarmBy, ClusterTime, Cursor, Refusal, ReplicatedState, Revision};
 
 use super::parse::{self, Command, Parsed};
@@ -13,7 +13,7 @@ use crate::support::{World, everything, load, print};
 /// A script's state.
 pub(crate) struct Session {
     world: World,
-    limits: Limits,
+    limits: RequestLimits,
     /// A walk under way, with the rows it gave.
     walk: Option<(Cursor, Vec<Bytes>)>,
     requester: Option<users::Caller>,
@@ -23,7 +23,7 @@ impl Default for Session {
     fn default() -> Self {
         Self {
             world: World::default(),
-            limits: Limits { max_txn_ops: 128 },
+            limits: RequestLimits { max_txn_ops: 128 },
             walk: None,
             requester: None,
         }

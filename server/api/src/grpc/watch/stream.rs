@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_store::{KeyRange, Revision};
-use quorate_stream::{Create, Limits, Next, Request, WatchStream};
+use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
@@ -66,7 +66,7 @@ impl WatchBody {
         requests: Messages<WatchRequest>,
         over: BoxFuture<Status>,
     ) -> Self {
-        let limits = Limits::new(limits::receive_bytes(api.node.config()));
+        let limits = WatchLimits::new(limits::receive_bytes(api.node.config()));
         let hubs = api.node.watches().clone();
         Self {
             stream: WatchStream::new(hubs, limits, quorate_net::connection_id()),
@@ -227,7 +227,7 @@ impl HttpBody for WatchBody {
             // Required by `WakesItself`.
             if !(is_idle && this.out.is_empty()) {
                 // A short chunk has used up the budget, so other clients come first.
-                if has_worked && chunk.len() < Limits::CHUNK_BYTES / 2 {
+                if has_worked && chunk.len() < WatchLimits::CHUNK_BYTES / 2 {
                     this.waker.get(context).wake_by_ref()
                 } else {
                     context.waker().wake_by_ref()

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::Request;
 use quorate_embedded::{block_on, respond};
 use quorate_node::{Access, Unavailable};
-use quorate_store::tenant::{Change, Limit, Limits};
+use quorate_store::tenant::{Change, Limit, TenantLimits};
 use serde_json::json;
 
 use super::client::{Client, assert_refused, base64, change, create, start, start_with};
@@ -103,10 +103,10 @@ fn the_metrics_of_etcd_cover_all_stores() {
         assert_eq!(get("etcd_mvcc_db_total_size_in_bytes") / 100_000, 3);
         assert_eq!(get("quorate_default_store_bytes") / 100_000, 1);
         let quota = "etcd_server_quota_backend_bytes";
-        let of_tenants = 302 * Limits::default().get(Limit::QuotaBytes);
+        let of_tenants = 302 * TenantLimits::default().get(Limit::QuotaBytes);
         assert_eq!(get(quota), get("quorate_default_store_quota_bytes") + of_tenants);
         set(&member, Limit::QuotaBytes, 0).await;
-        let of_others = get(quota) - Limits::default().get(Limit::QuotaBytes);
+        let of_others = get(quota) - TenantLimits::default().get(Limit::QuotaBytes);
         let of_all = member.scrape().await.get(quota, &[]).unwrap() as u64;
         assert_eq!((of_all - of_others) / 100_000, 1);
         drop(watches);
@@ -149,7 +149,7 @@ fn a_member_reports_each_limit_that_has_refused_a_client_until_it_is_raised() {
         set(&member, Limit::Connections, 2).await;
         assert_eq!(reported().await, expected[1..]);
         let connections = member.node.inspector().local_status().await.connections;
-        let default = Limits::default().get(Limit::Connections);
+        let default = TenantLimits::default().get(Limit::Connections);
         assert_eq!(connections.unwrap().limit_sum, 2 + default);
         drop((a, second, watch));
         member.stop().await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_model::{File, Model, Name, is_below};
 use quorate_store::auth::Role;
-use quorate_store::job::{Job, JobId, Step};
+use quorate_store::job::{Job, JobId, JobStep};
 use quorate_store::tenant::{Phase, Tenant};
 use quorate_store::{Store, StoreId};
 
@@ -72,7 +72,7 @@ impl Cluster {
 
     pub(super) fn unfinished_jobs(&self) -> impl Iterator<Item = &Job> {
         let jobs = self.ledger.state().jobs();
-        jobs.filter(|job| !matches!(job.step, Step::Finished(_)))
+        jobs.filter(|job| !matches!(job.step, JobStep::Finished(_)))
     }
 
     /// Asserts that no job is left, and no store that is not a tenant.
@@ -192,12 +192,12 @@ impl Checker {
                 clusters[site].view_tenant(TENANT.0),
             );
             let is_needed = source.settings.phase == Phase::Held(id) || verdict == Some(id);
-            let stays = step == Some(Step::Prepared) || tenant.is_some();
+            let stays = step == Some(JobStep::Prepared) || tenant.is_some();
             assert!(stays || !is_needed, "PHASE-4: the copy of {id} is {step:?}");
         }
         for (site, cluster) in clusters.iter().enumerate() {
             let prepared = cluster.unfinished_jobs();
-            for job in prepared.filter(|job| job.step == Step::Prepared) {
+            for job in prepared.filter(|job| job.step == JobStep::Prepared) {
                 self.prepared.insert(job.id, site);
                 if verdict == Some(job.id) {
                     let copy = cluster.view_store(job.store).expect("PHASE-4: its store");

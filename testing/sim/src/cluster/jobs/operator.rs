@@ -7,11 +7,11 @@ use std::task::{Context, Poll, Waker};
 
 use clap::Parser as _;
 use futures_util::future::LocalBoxFuture;
-use quorate_migrate::{Destination, Limits, Migrate, RestoreError, Side, migrate, restore};
+use quorate_migrate::{CopyLimits, Destination, Migrate, RestoreError, Side, migrate, restore};
 use quorate_proto::convert::tenant::describe;
 use quorate_proto::inspect::{self, job::Kind};
 use quorate_store::command::{Operation, Put};
-use quorate_store::job::{Outcome, Step as JobStep};
+use quorate_store::job::{JobStep, Outcome};
 use quorate_store::tenant::{Change, Phase};
 use quorate_store::{StoreId, auth, tree};
 
@@ -246,11 +246,11 @@ impl Operator {
         let worker = world.processes.len();
         world.note(format_args!("worker {worker} starts: {command:?}"));
         let host = WorkerHost { world: self.world.clone(), worker };
-        let limits = Limits {
+        let limits = CopyLimits {
             // Clients write that much while the worker checks whether it has caught up.
             max_behind: 30,
             // A batch must fit a simulated segment.
-            ..Limits::divided_by(*world.rng.pick(&[50, 200, 1_000]))
+            ..CopyLimits::divided_by(*world.rng.pick(&[50, 200, 1_000]))
         };
         let mut process = Process::default();
         let (target, flag) = match command {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::{Arg, ArgMatches, Command, Parser as _};
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::{ChangeTenantRequest, TenantLimit};
-use quorate_store::tenant::{Limit, Limits};
+use quorate_store::tenant::{Limit, TenantLimits};
 
 /// Units of sizes, in lower case.
 const UNITS: [(&str, u64); 9] = [
@@ -80,7 +80,7 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<ChangeTenantRequest>, String>
         if !names.insert(name.clone()) {
             return Err(format!("line {number}: {name} is listed twice"));
         }
-        let mut limits = Limits::default();
+        let mut limits = TenantLimits::default();
         limits.set(Limit::ALL.into_iter().filter_map(|limit| {
             let flag = settings.limits.0.iter().find(|flag| flag.name == limit.name())?;
             Some((limit, flag.value))
@@ -130,7 +130,7 @@ fn format_size(bytes: u64) -> String {
 impl clap::Args for LimitFlags {
     fn augment_args(command: Command) -> Command {
         command.args(Limit::ALL.map(|limit| {
-            let (name, default) = (limit.name(), Limits::default().get(limit));
+            let (name, default) = (limit.name(), TenantLimits::default().get(limit));
             let flag = Arg::new(name).long(name).help_heading(
                 "Limits (0 = unlimited; memory and log defaults scale with the quota)",
             );
