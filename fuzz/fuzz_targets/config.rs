@@ -6,5 +6,5 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         return;
     };
     let args = ["--config-file".into(), "f".into()];
-    let _ = quorate::config::parse(args, [], |_| Ok(text.to_owned()));
+    let _ = quorate::parse(args, [], |_| Ok(text.to_owned()));
 });

@@ -13,13 +13,9 @@
 
 mod backup;
 mod cluster;
-mod completion;
 mod demo;
 mod error;
-pub(crate) mod etcdutl;
 mod flags;
-mod help;
-mod invocation;
 #[cfg(test)]
 mod reference;
 mod rules;
@@ -29,7 +25,6 @@ mod syntax;
 mod table;
 mod traces;
 mod usage;
-mod util;
 mod values;
 mod yaml;
 
@@ -37,75 +32,48 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_cli::suggestions::{with_restore_tip, without_hidden};
-use settings::{Query, Settings};
+use settings::Settings;
 
-pub use backup::{RestoreBackup, RestoreSource};
+pub use backup::{RestoreSource, parse_recovery_target};
 pub use cluster::{
     ClusterState, InitialCluster, Join, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };
-pub use completion::command_line;
+pub use demo::parse_demo;
 pub use error::SettingError;
 pub use flags::{Flag, Kind};
-pub use invocation::{Demo, Invocation};
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
-pub use quorate_migrate::Migrate;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
-pub use table::flags;
+pub use settings::Query;
+pub use table::{GROUPS, INERT, flags};
 pub use traces::Traces;
 pub use usage::UsageError;
-pub use util::{Import, Restore, SnapshotCommand, Subject, UtilCommand, WriteOut};
 pub use values::{Config, LogFormat, LogOutput};
 
-/// Reads the command line and the environment. `args` does not contain the name of the program.
+/// What the flags ask for.
+#[derive(Debug)]
+pub enum Parsed<T> {
+    /// Run with these settings.
+    Run(T),
+    /// Print something instead.
+    Query(Query),
+}
+
+/// Reads the server's flags and the environment. `args` does not contain the name of the program.
+///
+/// The configuration comes with warnings about settings without the expected effect. Log them once
+/// the log is open.
 ///
 /// # Errors
 /// [`UsageError`] has etcd's texts and exit codes, if etcd has them.
 pub fn parse(
-    args: impl IntoIterator<Item = OsString>,
+    args: Vec<String>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
     read_file: impl FnOnce(&Path) -> io::Result<String>,
-) -> Result<Invocation, UsageError> {
-    let mut args = args
-        .into_iter()
-        .map(|arg| {
-            arg.into_string()
-                .map_err(|arg| UsageError::flags(format!("argument {arg:?} is not UTF-8")))
-        })
-        .collect::<Result<Vec<_>, _>>()?;
-    if args.first().is_some_and(|arg| arg == "help") {
-        args = help_arguments(&args[1..])?;
-    }
-    match args.first().map(String::as_str) {
-        Some("util") => {
-            let util = parse_command::<util::Util>(args)?;
-            return Ok(
-                util.map_or_else(Invocation::Help, |util| Invocation::Util(util.command.into()))
-            );
-        }
-        Some("migrate") => {
-            let migrate = parse_command::<Migrate>(args)?;
-            return Ok(migrate.map_or_else(Invocation::Help, |m| Invocation::Migrate(Box::new(m))));
-        }
-        Some("restore") => {
-            let restore = parse_command::<RestoreBackup>(args)?;
-            return Ok(restore.map_or_else(Invocation::Help, |r| Invocation::Restore(Box::new(r))));
-        }
-        Some("demo") => return demo::parse(args[1..].to_vec(), env),
-        Some(command @ ("gateway" | "grpc-proxy")) => {
-            return Err(UsageError::config(format!("Quorate has no command '{command}'")));
-        }
-        Some(word) if !word.starts_with('-') => return Err(unknown_command(word)),
-        _ => {}
-    }
-
+) -> Result<Parsed<(Config, Vec<String>)>, UsageError> {
     let mut settings = Settings::default();
-    match settings.read_command_line(args)? {
-        Some(Query::Overview) => return Ok(Invocation::Help(help::overview())),
-        Some(Query::Help) => return Ok(Invocation::Help(help::text())),
-        Some(Query::Version) => return Ok(Invocation::Version),
-        None => {}
+    if let Some(query) = settings.read_command_line(args)? {
+        return Ok(Parsed::Query(query));
     }
     let env: Vec<_> = env.into_iter().collect();
     let misspelt = env.iter();
@@ -126,34 +94,7 @@ pub fn parse(
     }
     settings.read_defaults(&env)?;
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
-    Ok(Invocation::Serve(Box::new(config), settings.warnings))
-}
-
-/// Returns etcd's error for a stray argument, followed by the command that was probably meant.
-fn unknown_command(word: &str) -> UsageError {
-    let mut error = UsageError::config(format!("'{word}' is not a valid flag"));
-    let root = command_line();
-    let mut names = root.get_subcommands().map(clap::Command::get_name);
-    if let Some(name) = names.find(|name| strsim::osa_distance(word, name) <= name.len() / 3) {
-        error.text += &format!("Did you mean 'quorate {name}'? ");
-    } else if word == "status" {
-        error.text += "Did you mean 'quoratectl status'? ";
-    }
-    error.text += "Run 'quorate help' for a list of commands.\n";
-    error
-}
-
-/// Translates the arguments of `quorate help` to the equivalent command line with a help flag.
-fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
-    match topic.first().map(String::as_str) {
-        None | Some("help" | "-h" | "--help") => Ok(vec!["-h".to_owned()]),
-        Some("demo" | "migrate" | "restore" | "util") => {
-            // Stop at the first flag: it could take `--help` as its value, and run the command.
-            let names = topic.iter().take_while(|word| !word.starts_with('-'));
-            Ok(names.cloned().chain(["--help".to_owned()]).collect())
-        }
-        Some(other) => Err(UsageError::flags(format!("unknown command '{other}'"))),
-    }
+    Ok(Parsed::Run((config, settings.warnings)))
 }
 
 const FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
@@ -186,28 +127,28 @@ fn read_config_file(
     Ok(settings)
 }
 
-/// Parses the arguments of a command, or returns the help text that they ask for.
-fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>, UsageError> {
-    let is_short_help = args.iter().any(|arg| arg == "-h");
-    let matches = C::command().mut_args(help::hide_advanced).try_get_matches_from(args);
-    match matches.and_then(|matches| C::from_arg_matches(&matches)) {
-        Ok(command) => Ok(Ok(command)),
-        // clap reports a request for help as an error.
-        Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
-            // `--help` stays unwrapped: the manual pages are built from it.
-            let text = error.to_string();
-            Ok(Err(if is_short_help { help::wrap(&text) } else { text }))
+impl Config {
+    /// The configuration of a server that is started with only these flags, as names and values.
+    ///
+    /// # Errors
+    /// If a value is invalid, or the values contradict each other.
+    ///
+    /// # Panics
+    /// If a name is not that of a flag.
+    pub fn from_flags<'a>(
+        flags: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Self, SettingError> {
+        let mut settings = Settings::default();
+        for (name, value) in flags {
+            settings.set(table::find(name).expect("a row of the table"), value)?;
         }
-        Err(error) => Err(UsageError {
-            text: with_restore_tip(without_hidden(error, &C::command())).to_string(),
-            exit_code: 2,
-        }),
+        rules::config(&mut settings)
     }
 }
 
 impl Default for Config {
     /// The defaults of all flags.
     fn default() -> Self {
-        rules::config(&mut Settings::default()).expect("the defaults are valid")
+        Self::from_flags([]).expect("the defaults are valid")
     }
 }

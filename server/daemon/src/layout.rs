@@ -110,7 +110,10 @@ impl Drop for Takeover {
 }
 
 /// Turns the directory of a stopped member into etcd's. Returns notes for the operator.
-pub(crate) fn revert(root: &Path) -> Result<Vec<String>, LayoutError> {
+///
+/// # Errors
+/// If the directory is in use or cannot be converted.
+pub fn revert(root: &Path) -> Result<Vec<String>, LayoutError> {
     in_dir("revert", root, || {
         let mut dir = LockedDir::lock(root)?;
         let steps = plan::revert(dir.recover(false)?)?;
@@ -127,7 +130,10 @@ pub(crate) fn revert(root: &Path) -> Result<Vec<String>, LayoutError> {
 }
 
 /// Returns the directory of Quorate's files in `root`, for a command that does not move them.
-pub(crate) fn files(root: &Path) -> Result<PathBuf, Box<dyn Error>> {
+///
+/// # Errors
+/// If the directory cannot be read, or only etcd can use it.
+pub fn files(root: &Path) -> Result<PathBuf, Box<dyn Error>> {
     let (files, contents) = in_dir("use", root, || paths::inspect(root, false))?;
     if contents.data != Data::Absent && !contents.is_ours() {
         return Err(NotDataDir::Etcd(root.to_owned()).into());
@@ -136,12 +142,18 @@ pub(crate) fn files(root: &Path) -> Result<PathBuf, Box<dyn Error>> {
 }
 
 /// Whether Quorate's files in `root` have the current data.
-pub(crate) fn is_ours(root: &Path) -> Result<bool, LayoutError> {
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn is_ours(root: &Path) -> Result<bool, LayoutError> {
     in_dir("use", root, || Ok(paths::inspect(root, false)?.1.is_ours()))
 }
 
 /// Like [`data_dir::create`], with the layout for this program's name, and the marker.
-pub(crate) fn create<T, E: From<CreateError> + From<LayoutError>>(
+///
+/// # Errors
+/// Those of `write`, and if the directory already has data.
+pub fn create<T, E: From<CreateError> + From<LayoutError>>(
     root: &Path,
     write: impl FnOnce(&Path) -> Result<T, E>,
 ) -> Result<T, E> {

@@ -20,7 +20,7 @@ use quorate_node::disk::{DirLock, FsDisk};
 use crate::layout;
 
 /// `quorate util force-new-cluster`. The request is empty, or contains [`IGNORE_BACKUP`].
-pub(crate) const FORCE_NEW_CLUSTER: LocalRequest = LocalRequest {
+pub const FORCE_NEW_CLUSTER: LocalRequest = LocalRequest {
     command: "force-new-cluster",
     file: "recover",
     success: "recovered",
@@ -31,9 +31,10 @@ pub(crate) const FORCE_NEW_CLUSTER: LocalRequest = LocalRequest {
     no_server: "start it first. If it does not use --join, start it once with --force-new-cluster \
         instead of running this command",
 };
-pub(crate) const IGNORE_BACKUP: &str = "ignore-backup";
+/// The request of `force-new-cluster --ignore-backup`.
+pub const IGNORE_BACKUP: &str = "ignore-backup";
 /// `quorate util reset-root-password`. The request is empty.
-pub(crate) const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
+pub const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
     command: "reset-root-password",
     file: "reset-root-password",
     success: "root password reset from --root-password-file",
@@ -51,13 +52,13 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(15);
 const RESULT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// One kind of request.
-pub(crate) struct LocalRequest {
+pub struct LocalRequest {
     /// The subcommand of `quorate util`.
     command: &'static str,
     /// Like `success`, this must not change: the server may be older than the command.
     file: &'static str,
     /// Begins the result of a request that has succeeded.
-    pub success: &'static str,
+    pub(crate) success: &'static str,
     /// Advice for when the server does not take the request.
     no_response: &'static str,
     /// Advice for when no server is running.
@@ -80,7 +81,10 @@ impl Received {
 
 impl LocalRequest {
     /// Sends the request to the server of a data directory, and returns the text for the operator.
-    pub(crate) fn send(&self, path: &Path, content: &str) -> Result<String, String> {
+    ///
+    /// # Errors
+    /// If no server takes the request in time, or the server rejects it.
+    pub fn send(&self, path: &Path, content: &str) -> Result<String, String> {
         let path = &layout::files(path).map_err(|error| error.to_string())?;
         data_dir::check(path)
             .map_err(|error| format!("{error}: run this on a member that has data"))?;

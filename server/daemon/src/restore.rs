@@ -1,12 +1,12 @@
 //! Makes a data directory from a continuous backup: for `quorate restore`, and for the founders of
 //! a cluster that has lost all its data, or has `--restore-from`. All functions block, and return
-//! texts for the operator as errors. Snapshot files are passed on to [`crate::util`].
+//! texts for the operator as errors.
 
 use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Repository, Restored};
+use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Restored};
 use quorate_backup_io::Location;
 use quorate_etcd_files::Options;
 use quorate_log::{Config as JournalConfig, Identity, Journal};
@@ -14,16 +14,13 @@ use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
-use quorate_proto::time::rfc3339;
 use quorate_store::tenant::Phase;
 use quorate_store::{Cursor, Head, ReplicatedState, Revision, TenantHeads};
 
-use crate::bootstrap;
-use crate::config::{RestoreBackup, RestoreSource};
-use crate::layout;
-use crate::util::{Done, note, print, restore_snapshot};
+use crate::config::RestoreSource;
 
-type RestoreError = Box<dyn Error + Send + Sync>;
+/// A text for the operator.
+pub type RestoreError = Box<dyn Error + Send + Sync>;
 
 /// Time within which a running cluster is expected to have uploaded a write.
 const UPLOAD_DELAY: Duration = Duration::from_secs(60);
@@ -39,97 +36,13 @@ pub(crate) struct BackupEnd {
 }
 
 /// The first state of a restored cluster.
-struct NewCluster {
-    id: u64,
-    revision: u64,
+pub struct NewCluster {
+    /// The cluster ID, which depends on the state.
+    pub id: u64,
+    /// The revision of the default store.
+    pub revision: u64,
     /// Warnings for the operator.
-    notes: Vec<String>,
-}
-
-/// Executes the command.
-///
-/// # Errors
-/// The text for the operator. No data directory is left then.
-pub fn run(command: &RestoreBackup) -> Done {
-    let Some(file) = snapshot_file(command)? else {
-        if command.skip_hash_check {
-            return Err("--skip-hash-check requires a snapshot file in --from".into());
-        }
-        return restore_backup(command);
-    };
-    if let Some(flag) = command.backup_only_flag() {
-        return Err(format!(
-            "{flag} requires a continuous backup, but {} is a file. A snapshot is always restored \
-             at its last revision, which `quorate util snapshot status` shows",
-            file.display()
-        )
-        .into());
-    }
-    restore_snapshot(file, &command.member, command.skip_hash_check)
-}
-
-/// Returns the snapshot file in `--from`, or `None` for a continuous backup.
-fn snapshot_file(command: &RestoreBackup) -> Result<Option<&Path>, Box<dyn Error>> {
-    let Some(path) = command.path() else {
-        return Ok(None);
-    };
-    // A mistyped path could have been meant as either kind of source, so the error lists both.
-    let metadata = path.metadata().map_err(|error| {
-        format!(
-            "{}: {error}. --from must be a snapshot file, a backup directory, or a URL such as \
-             s3://BUCKET/PATH",
-            path.display()
-        )
-    })?;
-    Ok((!metadata.is_dir()).then_some(path))
-}
-
-fn restore_backup(command: &RestoreBackup) -> Done {
-    let location = command.location().open()?;
-    if command.list {
-        return print(list(&location)?);
-    }
-    let generation = choose_generation(command, &location)?;
-    let repository = location.generation(generation);
-    let catalog = repository.catalog()?;
-    if catalog.copies.is_empty() {
-        return Err(BackupError::NoCopy.into());
-    }
-    if is_beyond_end(command.at, &catalog, Duration::ZERO) {
-        return Err(format!("{} is in the future: check the time zone", command.at).into());
-    }
-    let config = command.member.config()?;
-    let plan = bootstrap::plan_offline(&config)?;
-    let (name, directory) = (&config.member.name, &config.member.data_dir);
-    let restore = |journal: &mut Journal<FsDisk>| {
-        let restored = quorate_backup::restore(&repository, &catalog, command.at, journal);
-        let restored = restored.map_err(|error| explain(&error, &catalog))?;
-        if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
-            note(
-                "--at refers to a revision of the default store; tenants are restored to the time \
-                 of that write",
-            );
-        }
-        Ok((restored, command.member.options()))
-    };
-    let created = layout::create(directory, |path| -> Result<_, RestoreError> {
-        // Register the generation inside the closure: if that fails, no data directory is left.
-        let cluster = write(&plan, path, restore)?;
-        let register = || location.register_restored(cluster.id, cluster.revision);
-        let next = command.member.new_generation.then(register).transpose()?;
-        Ok((cluster, next))
-    });
-    let (cluster, next) = created.map_err(|error| error as Box<dyn Error>)?;
-    let backup_to = next.map_or("an empty location for --backup-to".to_owned(), |next| {
-        format!("the same location for --backup-to, where the cluster will write {next}")
-    });
-    let summary = cluster.summary();
-    cluster.notes.into_iter().for_each(note);
-    print(format!(
-        "Created {} at {summary}.\n{}\nUse {backup_to}.",
-        directory.display(),
-        command.member.next_step(name, plan.first_members().count())
-    ))
+    pub notes: Vec<String>,
 }
 
 /// Returns `None` if the location has no restorable data. A missing directory is an error: its
@@ -221,7 +134,8 @@ pub(crate) fn restore_source(
 }
 
 /// Whether a time is after the backup's last write, and not yet `delay` in the past.
-fn is_beyond_end(at: RecoveryTarget, catalog: &Catalog, delay: Duration) -> bool {
+#[must_use]
+pub fn is_beyond_end(at: RecoveryTarget, catalog: &Catalog, delay: Duration) -> bool {
     let RecoveryTarget::Time(time) = at else {
         return false;
     };
@@ -242,54 +156,27 @@ pub(crate) fn begin_generation(
 }
 
 impl NewCluster {
-    fn summary(&self) -> String {
+    /// The revision and the ID, for a message.
+    #[must_use]
+    pub fn summary(&self) -> String {
         let Self { id, revision, .. } = self;
         format!("revision {revision} (cluster ID {id:x})")
     }
 }
 
-/// Tells the operator if there is a choice.
-fn choose_generation(
-    command: &RestoreBackup,
-    location: &Repository,
-) -> Result<Generation, Box<dyn Error>> {
-    let (generations, chosen) = (location.generations()?, command.generation.map(Generation));
-    let chosen = chosen.map_or_else(|| location.newest_generation(), Ok)?;
-    if !generations.contains(&chosen) {
-        return Err(format!("this location has no {chosen}: see --list").into());
-    }
-    if generations.len() > 1 {
-        let count = generations.len();
-        note(format!("restoring {chosen} of {count}; use --list to see them all"));
-    }
-    Ok(chosen)
-}
-
-/// The periods of all generations, with headings if there are several.
-fn list(location: &Repository) -> Result<String, BackupError> {
-    let (generations, newest) = (location.generations()?, location.newest_generation()?);
-    let mut lines = Vec::new();
-    for &generation in &generations {
-        let catalog = location.generation(generation).catalog()?;
-        lines.push(match (catalog.copies.is_empty(), generation == newest) {
-            (true, true) => return Err(BackupError::NoCopy),
-            _ if generations.len() == 1 => periods(&catalog),
-            (true, false) => format!("{generation}: no full copy"),
-            (false, true) => format!("{generation} (the default):\n{}", periods(&catalog)),
-            (false, false) => format!("{generation}:\n{}", periods(&catalog)),
-        });
-    }
-    Ok(lines.join("\n"))
-}
-
-fn periods(catalog: &Catalog) -> String {
+/// The restorable periods, one on each line.
+#[must_use]
+pub fn periods(catalog: &Catalog) -> String {
     let periods = catalog.periods().into_iter();
     let lines = periods.map(|(first, last)| format!("restorable: {first} to {last}"));
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Writes the files of the member, and opens them as it would.
-fn write(
+///
+/// # Errors
+/// Those of `restore` and of the disk. The caller must discard the directory.
+pub fn write(
     plan: &Plan,
     path: &Path,
     restore: impl FnOnce(&mut Journal<FsDisk>) -> Result<(Restored, Options), RestoreError>,
@@ -410,36 +297,12 @@ fn restore_tenants(
     let count = heads.filter(|(_, tenant, _)| tenant.is_listed()).count();
     if count > 0 {
         notes.push(format!(
-            "restored {}. Delete any that have moved to another cluster since the \
+            "restored {count} tenant{}. Delete any that have moved to another cluster since the \
              restore point",
-            crate::util::count(count, "tenant")
+            if count == 1 { "" } else { "s" }
         ));
     }
     Ok(())
-}
-
-fn explain(error: &BackupError, catalog: &Catalog) -> String {
-    match error {
-        BackupError::Corrupt(name, _) => match catalog.before(name) {
-            Some(end) => {
-                // The search for a time also reads the chunk after it.
-                let mut earlier = catalog.log.iter().rev().map(|chunk| chunk.end);
-                let time = earlier.find(|position| position.index < end.index).unwrap_or(end).time;
-                format!(
-                    "{error}. To restore the writes before it, use --at={}. If the cluster has \
-                     tenants, that may lose most of their writes: use --at={} or slightly earlier",
-                    end.revision,
-                    rfc3339(time.0)
-                )
-            }
-            None => error.to_string(),
-        },
-        BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
-        BackupError::NotCovered(_) => {
-            format!("{error}: choose another revision or time with --at\n{}", periods(catalog))
-        }
-        _ => error.to_string(),
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! [`Tracer`] starts the span of a request. [`RequestSpan::run`] makes it the current one while the
 //! request runs, so that the steps of the request find it. A step becomes a child span once it has
 //! ended. If tracing is disabled, there is no [`Tracer`], and each step costs one branch.
-//! `quorate::traces` sends the spans.
+//! `quorate_daemon::traces` sends the spans.
 //!
 //! Source: OpenTelemetry's semantic conventions for RPC and HTTP, in the version of etcd 3.7.
 

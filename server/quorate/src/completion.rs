@@ -1,15 +1,12 @@
 //! Describes the command line to `clap`, which generates the completion scripts from it.
 //!
-//! It does not parse the command line: see [`super`].
+//! It does not parse the command line: see [`quorate_daemon::config`].
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _, ValueHint};
+use quorate_daemon::config::version::QUORATE_VERSION;
+use quorate_daemon::config::{Flag, GROUPS, Kind};
 use quorate_migrate::Migrate;
-
-use super::backup::RestoreBackup;
-use super::flags::{Flag, Kind};
-use super::table::GROUPS;
-use super::util::Util;
-use super::version::QUORATE_VERSION;
+use quorate_util::{RestoreBackup, Util};
 
 /// The flags that have an effect, and `quorate util`.
 #[must_use]
@@ -47,21 +44,5 @@ fn describe(flag: &Flag) -> Arg {
         Kind::Choice(words) => arg.value_parser(words.to_vec()),
         Kind::File => arg.value_hint(ValueHint::AnyPath),
         _ => arg.require_equals(flag.is_boolean()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{GROUPS, command_line};
-
-    #[test]
-    fn each_flag_is_described_once() {
-        let command = command_line();
-        command.clone().debug_assert();
-        let flags = GROUPS.iter().flat_map(|(_, flags)| *flags);
-        for flag in flags {
-            let named = |arg: &&clap::Arg| arg.get_long() == Some(flag.name);
-            assert_eq!(command.get_arguments().filter(named).count(), 1);
-        }
     }
 }

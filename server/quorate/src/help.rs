@@ -4,18 +4,10 @@
 //! a colon, and finds the commands in the indented lines that begin with `quorate`.
 
 use clap::Arg;
-
-use super::flags::Flag;
-use super::table::{GROUPS, INERT};
+use quorate_daemon::config::{Flag, GROUPS, INERT};
 
 /// The width of `-h`.
 const MAX_COLUMNS: usize = 100;
-
-/// Printed after an error about a flag.
-pub(super) const USAGE: &str = "\
-Usage: quorate [COMMAND] [flags]
-Run 'quorate -h' for an overview, or 'quorate --help' for all flags.
-";
 
 const COMMANDS: &str = "\
 An etcd-compatible distributed key-value store
@@ -70,6 +62,19 @@ Server flags can also be set as environment variables: --data-dir is ETCD_DATA_D
 Defaults are shown in quotes.
 ";
 
+/// The output of `quorate demo --help`.
+pub(crate) const DEMO: &str = "\
+Run a local three-member cluster with sample data. Press q to quit.
+
+Usage: quorate demo [flags]
+
+Server flags, such as --quota-backend-bytes=1000000, are passed to all members; see
+'quorate --help'. Names, data directories, URLs and cluster membership cannot be changed.
+
+The console is writable unless you set --console. The backup is deleted on exit unless you set
+--backup-to.
+";
+
 /// Command flags that `-h` omits, so that it fits on one screen.
 const ADVANCED_FLAGS: [&str; 15] = [
     "alone",
@@ -90,12 +95,12 @@ const ADVANCED_FLAGS: [&str; 15] = [
 ];
 
 /// The output of `-h` and `help`.
-pub(super) fn overview() -> String {
+pub(crate) fn overview() -> String {
     format!("{COMMANDS}{COMMON_FLAGS}")
 }
 
 /// The output of `--help`.
-pub(super) fn text() -> String {
+pub(crate) fn text() -> String {
     let mut help = format!("{COMMANDS}{MORE_HELP}");
     for (group, flags) in GROUPS {
         help += &format!("\n{group}:\n\n");
@@ -112,7 +117,7 @@ pub(super) fn text() -> String {
 }
 
 /// Hides an advanced flag from a command's `-h`.
-pub(super) fn hide_advanced(arg: Arg) -> Arg {
+pub(crate) fn hide_advanced(arg: Arg) -> Arg {
     if arg.get_long().is_some_and(|name| ADVANCED_FLAGS.contains(&name)) {
         arg.hide_short_help(true)
     } else {
@@ -121,7 +126,7 @@ pub(super) fn hide_advanced(arg: Arg) -> Arg {
 }
 
 /// Wraps the long lines of a command's `-h`, which clap does only with an extra dependency.
-pub(super) fn wrap(text: &str) -> String {
+pub(crate) fn wrap(text: &str) -> String {
     let mut lines = Vec::new();
     for line in text.lines() {
         // The description starts after the last gap, and continues in the same column.

@@ -1,6 +1,16 @@
-//! The result of parsing the command line.
+//! Finds out from the command line whether to run the server or one of the commands.
 
-use super::{Config, Migrate, RestoreBackup, UtilCommand};
+use std::ffi::OsString;
+use std::io;
+use std::path::Path;
+
+use quorate_cli::suggestions::{with_restore_tip, without_hidden};
+use quorate_daemon::config::{self, Config, Parsed, Query, UsageError};
+use quorate_migrate::Migrate;
+use quorate_util::{RestoreBackup, Util, UtilCommand};
+
+use crate::completion::command_line;
+use crate::help;
 
 /// What to do, according to the command line.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -8,7 +18,7 @@ pub enum Invocation {
     /// Run a server. The warnings are about settings without the expected effect. Log them once the
     /// log is open.
     Serve(Box<Config>, Vec<String>),
-    /// Print [`version::text`](super::version::text).
+    /// Print [`version::text`](config::version::text).
     Version,
     /// Print this text.
     Help(String),
@@ -18,13 +28,106 @@ pub enum Invocation {
     Migrate(Box<Migrate>),
     /// Restore a snapshot or a continuous backup.
     Restore(Box<RestoreBackup>),
-    /// Run a cluster of three to try out.
-    Demo(Demo),
+    /// Run a cluster of three to try out. All members get these flags.
+    Demo(Vec<String>),
 }
 
-/// The settings of `quorate demo`.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Demo {
-    /// Flags for all members, including those that were set as variables.
-    pub flags: Vec<String>,
+/// Reads the command line and the environment. `args` does not contain the name of the program.
+///
+/// # Errors
+/// [`UsageError`] has etcd's texts and exit codes, if etcd has them.
+pub fn parse(
+    args: impl IntoIterator<Item = OsString>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+    read_file: impl FnOnce(&Path) -> io::Result<String>,
+) -> Result<Invocation, UsageError> {
+    let mut args = args
+        .into_iter()
+        .map(|arg| {
+            arg.into_string()
+                .map_err(|arg| UsageError::flags(format!("argument {arg:?} is not UTF-8")))
+        })
+        .collect::<Result<Vec<_>, _>>()?;
+    if args.first().is_some_and(|arg| arg == "help") {
+        args = help_arguments(&args[1..])?;
+    }
+    match args.first().map(String::as_str) {
+        Some("util") => {
+            let util = parse_command::<Util>(args)?;
+            return Ok(
+                util.map_or_else(Invocation::Help, |util| Invocation::Util(util.command.into()))
+            );
+        }
+        Some("migrate") => {
+            let migrate = parse_command::<Migrate>(args)?;
+            return Ok(migrate.map_or_else(Invocation::Help, |m| Invocation::Migrate(Box::new(m))));
+        }
+        Some("restore") => {
+            let restore = parse_command::<RestoreBackup>(args)?;
+            return Ok(restore.map_or_else(Invocation::Help, |r| Invocation::Restore(Box::new(r))));
+        }
+        Some("demo") => {
+            return Ok(match config::parse_demo(args[1..].to_vec(), env)? {
+                Parsed::Run(flags) => Invocation::Demo(flags),
+                Parsed::Query(Query::Overview | Query::Help) => Invocation::Help(help::DEMO.into()),
+                Parsed::Query(Query::Version) => Invocation::Version,
+            });
+        }
+        Some(command @ ("gateway" | "grpc-proxy")) => {
+            return Err(UsageError::config(format!("Quorate has no command '{command}'")));
+        }
+        Some(word) if !word.starts_with('-') => return Err(unknown_command(word)),
+        _ => {}
+    }
+    Ok(match config::parse(args, env, read_file)? {
+        Parsed::Run((config, warnings)) => Invocation::Serve(Box::new(config), warnings),
+        Parsed::Query(Query::Overview) => Invocation::Help(help::overview()),
+        Parsed::Query(Query::Help) => Invocation::Help(help::text()),
+        Parsed::Query(Query::Version) => Invocation::Version,
+    })
+}
+
+/// Returns etcd's error for a stray argument, followed by the command that was probably meant.
+fn unknown_command(word: &str) -> UsageError {
+    let root = command_line();
+    let mut names = root.get_subcommands().map(clap::Command::get_name);
+    let guess = match names.find(|name| strsim::osa_distance(word, name) <= name.len() / 3) {
+        Some(name) => format!("Did you mean 'quorate {name}'? "),
+        None if word == "status" => "Did you mean 'quoratectl status'? ".to_owned(),
+        None => String::new(),
+    };
+    UsageError::config(format!("'{word}' is not a valid flag"))
+        .with_advice(&format!("{guess}Run 'quorate help' for a list of commands."))
+}
+
+/// Translates the arguments of `quorate help` to the equivalent command line with a help flag.
+fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
+    match topic.first().map(String::as_str) {
+        None | Some("help" | "-h" | "--help") => Ok(vec!["-h".to_owned()]),
+        Some("demo" | "migrate" | "restore" | "util") => {
+            // Stop at the first flag: it could take `--help` as its value, and run the command.
+            let names = topic.iter().take_while(|word| !word.starts_with('-'));
+            Ok(names.cloned().chain(["--help".to_owned()]).collect())
+        }
+        Some(other) => Err(UsageError::flags(format!("unknown command '{other}'"))),
+    }
+}
+
+/// Parses the arguments of a command, or returns the help text that they ask for.
+fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>, UsageError> {
+    let is_short_help = args.iter().any(|arg| arg == "-h");
+    let matches = C::command().mut_args(help::hide_advanced).try_get_matches_from(args);
+    match matches.and_then(|matches| C::from_arg_matches(&matches)) {
+        Ok(command) => Ok(Ok(command)),
+        // clap reports a request for help as an error.
+        Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
+            // `--help` stays unwrapped: the manual pages are built from it.
+            let text = error.to_string();
+            Ok(Err(if is_short_help { help::wrap(&text) } else { text }))
+        }
+        Err(error) => {
+            let error = with_restore_tip(without_hidden(error, &C::command()));
+            Err(UsageError::command(error.to_string()))
+        }
+    }
 }

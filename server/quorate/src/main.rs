@@ -3,33 +3,37 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-mod demo;
-
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use quorate::config::{self, Config, Invocation, LogOutput, version};
-use quorate::shutdown::{self, Phase};
-use quorate::{etcdutl, logging, memory, restore, serve, util};
+use quorate::Invocation;
+use quorate_daemon::config::{Config, LogOutput, version};
+use quorate_daemon::shutdown::{self, Phase};
+use quorate_daemon::{logging, memory, serve};
+use quorate_demo as demo;
+use quorate_migrate::Migrate;
 use quorate_net::Scheme;
 use quorate_net::limits;
+use quorate_util::{self as util, etcdutl};
 
 #[global_allocator]
 static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> ExitCode {
-    if etcdutl::is_called() {
+    if std::path::Path::new(&std::env::args_os().next().unwrap_or_default()).ends_with("etcdutl") {
         return etcdutl::run();
     }
     let read = |path: &std::path::Path| std::fs::read_to_string(path);
-    match config::parse(std::env::args_os().skip(1), std::env::vars_os(), read) {
+    match quorate::parse(std::env::args_os().skip(1), std::env::vars_os(), read) {
         Ok(Invocation::Serve(config, warnings)) => serve(*config, &warnings),
         Ok(Invocation::Version) => util::finish(util::print(version::text())),
         Ok(Invocation::Help(text)) => util::finish(util::print(text)),
-        Ok(Invocation::Util(command)) => util::run(&command),
+        Ok(Invocation::Util(command)) => {
+            util::finish(util::execute(&command, quorate::command_line))
+        }
         Ok(Invocation::Migrate(command)) => util::finish(migrate(&command)),
-        Ok(Invocation::Restore(command)) => util::finish(restore::run(&command)),
-        Ok(Invocation::Demo(settings)) => util::finish(demo(&settings.flags)),
+        Ok(Invocation::Restore(command)) => util::finish(util::restore(&command)),
+        Ok(Invocation::Demo(flags)) => util::finish(demo(&flags)),
         Err(error) => {
             // Usage errors quote arguments, which may contain credentials.
             let _ = write!(io::stderr(), "{}", quorate_net::redact(&error.to_string()));
@@ -38,7 +42,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn migrate(command: &config::Migrate) -> util::Done {
+fn migrate(command: &Migrate) -> util::Done {
     quorate_migrate::run(command, shutdown::next_signal())?;
     Ok(true)
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use axum_core::body::Body;
 use http::{Request, Response};
-use quorate::config::Config;
-use quorate::serve::{self, ServeError};
 use quorate_api::{Router, grpc};
+use quorate_daemon::config::Config;
+use quorate_daemon::serve::{self, ServeError};
 use quorate_net::Handler as _;
 use quorate_net::limits::Role;
 use quorate_net::{ListenUrl, Url};

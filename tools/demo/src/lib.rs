@@ -3,6 +3,8 @@
 //! The members are separate processes, so that killing one is a real crash. They end with this
 //! process, and their data is deleted.
 
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 mod objects;
 mod samples;
 
@@ -15,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::util::{Done, print};
 use quorate_proto::Reason;
+use quorate_util::{Done, print};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
@@ -37,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes this process end with the demo, if it is one of its members.
-pub(crate) fn end_with_parent() {
+pub fn end_with_parent() {
     if std::env::var_os(MEMBER).is_some() {
         // On failure, the demo still stops the member itself.
         let _ = quorate_os::terminate_with_parent();
@@ -45,7 +47,10 @@ pub(crate) fn end_with_parent() {
 }
 
 /// Runs the demo until `q` is pressed or `stop` resolves. All members get `flags`.
-pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
+///
+/// # Errors
+/// If a member cannot be started.
+pub async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
     let mut cluster = Cluster::start(flags)?;
     print(cluster.introduction())?;
     let _terminal = SingleKeys::read();

@@ -1,19 +1,24 @@
-//! The arguments of `quorate util`.
+//! The arguments of `quorate util` and `quorate restore`.
 
+use std::error::Error;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use quorate_backup::{KeyFile, RecoveryTarget};
+use quorate_backup_io::Location;
+use quorate_daemon::config::{Config, parse_recovery_target};
 use quorate_etcd_files::{Options, SnapshotStatus};
 
 /// Tools for setup, repair, snapshots and data directories.
 #[derive(Debug, Parser)]
 #[command(name = "quorate util", bin_name = "quorate util", disable_version_flag = true)]
-pub(super) struct Util {
+pub struct Util {
+    /// The command to run.
     #[command(subcommand)]
-    pub(super) command: UtilCommand,
+    pub command: UtilCommand,
 }
 
 /// A command of `quorate util`.
@@ -215,6 +220,68 @@ pub struct Import {
     pub without_v2: bool,
 }
 
+/// Create a data directory from a snapshot file or a continuous backup.
+///
+/// A continuous backup (--backup-to) can be restored to any revision or point in time that it
+/// covers. To restore a cluster, run this for each member with the same --from, --at, --generation
+/// and --initial-cluster.
+///
+/// For the new cluster's backups, either pass --new-generation or use an empty location.
+#[derive(Clone, Debug, Eq, Parser, PartialEq)]
+#[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
+pub struct RestoreBackup {
+    /// A snapshot file, or the directory or URL of a continuous backup.
+    ///
+    /// Uses the same credential environment variables as --backup-to.
+    #[arg(long, value_name = "FILE|URL")]
+    from: String,
+    /// Restore a continuous backup to this revision or time.
+    ///
+    /// A time must include the time zone: 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
+    #[arg(
+        long,
+        value_name = "TIME|REVISION",
+        default_value = "latest",
+        value_parser = parse_recovery_target
+    )]
+    pub at: RecoveryTarget,
+    /// The backup generation to restore (default: the newest with a full copy).
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    pub generation: Option<u64>,
+    /// List the restorable ranges of a continuous backup and exit.
+    #[arg(long, conflicts_with_all = ["at", "generation", "new_generation"])]
+    pub list: bool,
+    /// Restore a snapshot even if its SHA-256 is missing or wrong.
+    #[arg(long)]
+    pub skip_hash_check: bool,
+    /// The new member.
+    #[command(flatten)]
+    pub member: Restore,
+}
+
+impl RestoreBackup {
+    /// The local path in `--from`; `None` for an object store.
+    pub(crate) fn path(&self) -> Option<&Path> {
+        let path = self.from.strip_prefix("file://").unwrap_or(&self.from);
+        (!path.contains("://")).then_some(Path::new(path))
+    }
+
+    /// The first flag that is set and applies only to a continuous backup.
+    pub(crate) fn backup_only_flag(&self) -> Option<&'static str> {
+        let flags = [
+            ("--at", self.at != RecoveryTarget::Latest),
+            ("--generation", self.generation.is_some()),
+            ("--list", self.list),
+        ];
+        flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
+    }
+
+    /// The backup to read.
+    pub(crate) fn location(&self) -> Location {
+        self.member.location(&self.from)
+    }
+}
+
 /// The new member. Variables of the server's settings are used, so that they need not be repeated.
 #[derive(Args, Clone, Debug, Eq, PartialEq)]
 #[group(skip)]
@@ -276,8 +343,35 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// The settings with which the new member starts.
+    pub(crate) fn config(&self) -> Result<Config, Box<dyn Error>> {
+        if !self.join.is_empty() && self.initial_cluster.is_none() && !self.alone {
+            return Err(
+                "ETCD_JOIN is set, so running this command on every machine would create separate \
+                 clusters. Run it on one machine only, with --alone. Then start all servers (the \
+                 others with empty data directories) and run `quoratectl cluster resize`"
+                    .into(),
+            );
+        }
+        // Use the server's rules, so that the member gets the IDs and defaults it will start with.
+        let flags = [
+            ("name", Some(&self.name)),
+            ("data-dir", self.data_dir.as_ref()),
+            ("initial-cluster", self.initial_cluster.as_ref()),
+            ("initial-cluster-token", self.initial_cluster_token.as_ref()),
+            ("initial-advertise-peer-urls", self.initial_advertise_peer_urls.as_ref()),
+        ];
+        let flags = flags.into_iter().filter_map(|(name, value)| Some((name, value?.as_str())));
+        Ok(Config::from_flags(flags)?)
+    }
+
+    /// The backup at `url`, with this command's key.
+    pub(crate) fn location(&self, url: &str) -> Location {
+        Location { url: url.to_owned(), key_file: self.backup_key_file.clone().map(KeyFile::new) }
+    }
+
     /// What the operator does next with member `name` of a new cluster of `size` members.
-    pub fn next_step(&self, name: &str, size: usize) -> String {
+    pub(crate) fn next_step(&self, name: &str, size: usize) -> String {
         let scope = if size == 1 {
             "This is a single-member cluster. Do not repeat this command on other machines: each \
              would\nbecome a separate cluster (split brain)."
@@ -293,7 +387,7 @@ impl Restore {
     }
 
     /// The changes to the restored state.
-    pub fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         Options {
             without_auth: self.without_auth,
             bump_revision: self.bump_revision,

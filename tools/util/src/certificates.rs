@@ -11,8 +11,8 @@ use std::path::Path;
 
 use quorate_net::tls::{Authority, Holder, write_new};
 
-use super::output::{Done, named, note, print};
-use crate::config::Subject;
+use crate::arguments::Subject;
+use crate::output::{Done, named, note, print};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -20,7 +20,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const MEMBER: &str = "quorate-member";
 
 /// Creates the files, and prints what to do with them.
-pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
+pub(crate) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     // Check all names first, so that a conflict leaves no partial output.
     for Subject { name, .. } in subjects {
         if [MEMBER, "ca"].contains(&name.as_str()) {
@@ -163,10 +163,10 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
     use std::path::Path;
 
+    use quorate_daemon::config::{self, Config, Parsed};
     use quorate_net::tls::Tls;
 
     use super::create;
-    use crate::config::{self, Config, Invocation};
 
     fn created(dir: &Path, subjects: &[&str]) -> Result<(), String> {
         let subjects = subjects.iter().map(|subject| subject.parse());
@@ -183,10 +183,10 @@ mod tests {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         let variables = lines.filter_map(|line| line.split_once('='));
         let variables = variables.map(|(name, value)| (OsString::from(name), value.into()));
-        match config::parse([], variables, |_| panic!("no file is named")) {
-            Ok(Invocation::Serve(config, warnings)) => {
+        match config::parse(Vec::new(), variables, |_| panic!("no file is named")) {
+            Ok(Parsed::Run((config, warnings))) => {
                 assert_eq!(warnings, Vec::<String>::new());
-                *config
+                config
             }
             other => panic!("{other:?}"),
         }

@@ -1,39 +1,33 @@
 //! `quorate util`: commands on snapshots and on the data directories of stopped members, and
 //! certificates for new ones.
 
-mod certificates;
-mod output;
-mod secret;
-
 use std::error::Error;
 use std::fs::File;
 use std::path::Path;
-use std::process::ExitCode;
 
+use quorate_daemon::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, RESET_ROOT_PASSWORD};
+use quorate_daemon::{bootstrap, layout};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError, Imported, Target};
 use quorate_log::{Config as JournalConfig, Identity, LogError};
-
-use crate::bootstrap;
-use crate::config::{self, Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
-use crate::layout;
-use crate::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, RESET_ROOT_PASSWORD};
-use output::named;
-pub use output::{Done, finish, note, print};
 use quorate_member::handshake::restored_cluster_id;
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_node::{data_dir, random};
+
+use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
+use crate::output::{Done, named, note, print};
+use crate::{certificates, secret};
 
 const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup. The new cluster \
     would be unable to write there, and --restore-if-empty could later bring back the old data. \
     Pass --new-generation, or unset ETCD_BACKUP_TO if this is a test";
 
-/// Executes a command and prints its result.
-pub fn run(command: &UtilCommand) -> ExitCode {
-    finish(execute(command))
-}
-
-fn execute(command: &UtilCommand) -> Done {
+/// Executes a command and prints its result. `command_line` describes the whole program, for the
+/// completion scripts.
+///
+/// # Errors
+/// The text for the operator.
+pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Done {
     match command {
         UtilCommand::Verify { data_dir } => verify(&layout::files(data_dir)?),
         UtilCommand::Revert { data_dir } => revert(data_dir),
@@ -60,7 +54,7 @@ fn execute(command: &UtilCommand) -> Done {
         }
         UtilCommand::Secret { file } => secret::create(file),
         UtilCommand::Completion { shell } => {
-            let (mut command, mut script) = (config::command_line(), Vec::new());
+            let (mut command, mut script) = (command_line(), Vec::new());
             clap_complete::generate(*shell, &mut command, "quorate", &mut script);
             print(String::from_utf8_lossy(&script))
         }
@@ -180,7 +174,7 @@ fn restore(
 }
 
 /// Formats a number with a noun that has a regular plural.
-pub(crate) fn count(number: usize, noun: &str) -> String {
+fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 

@@ -1,35 +1,31 @@
 //! This program under the name `etcdutl`: the commands of etcd's tool that installers run.
 
+mod arguments;
+
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use quorate_daemon::config::version;
 use quorate_etcd_files::{self as etcd_files, HashCheck};
 
-use crate::config::etcdutl::{Command, Etcdutl, Snapshot};
-use crate::config::{SnapshotCommand, UtilCommand, WriteOut, version};
-use crate::util::{self, Done};
-
-/// Whether this process was started under that name.
-pub fn is_called() -> bool {
-    let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).ends_with("etcdutl")
-}
+use self::arguments::{Command, Etcdutl, Snapshot};
+use crate::arguments::WriteOut;
+use crate::commands::restore_snapshot;
+use crate::output::{Done, finish, note, print};
 
 /// Executes the command line of this process.
 pub fn run() -> ExitCode {
     let arguments = Etcdutl::parse();
     warn_if_set("--timeout", arguments.timeout.is_some());
     match arguments.command {
-        Command::Version => util::finish(util::print(format!(
+        Command::Version => finish(print(format!(
             "etcdutl version: {}\nAPI version: {}\nQuorate version: {}",
             version::API_VERSION,
             version::minor(),
             version::QUORATE_VERSION
         ))),
-        Command::Snapshot(Snapshot::Status { file }) => {
-            util::finish(status(&file, arguments.write_out))
-        }
+        Command::Snapshot(Snapshot::Status { file }) => finish(status(&file, arguments.write_out)),
         Command::Snapshot(Snapshot::Restore {
             file,
             target,
@@ -39,11 +35,7 @@ pub fn run() -> ExitCode {
         }) => {
             warn_if_set("--wal-dir", wal_dir.is_some());
             warn_if_set("--initial-memory-map-size", initial_memory_map_size.is_some());
-            util::run(&UtilCommand::Snapshot(SnapshotCommand::Restore {
-                file,
-                restore: *target,
-                skip_hash_check,
-            }))
+            finish(restore_snapshot(&file, &target, skip_hash_check))
         }
     }
 }
@@ -51,11 +43,11 @@ pub fn run() -> ExitCode {
 fn status(file: &Path, write_out: WriteOut) -> Done {
     let status = etcd_files::etcdutl_status(&etcd_files::open(file, HashCheck::Skipped)?);
     let status = status.map_err(|error| format!("{}: {error}", file.display()))?;
-    util::print(write_out.format(&status))
+    print(write_out.format(&status))
 }
 
 fn warn_if_set(flag: &str, is_set: bool) {
     if is_set {
-        util::note(format!("warning: {flag} has no effect in Quorate"));
+        note(format!("warning: {flag} has no effect in Quorate"));
     }
 }

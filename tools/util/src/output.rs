@@ -35,6 +35,6 @@ pub fn note(text: impl Display) {
     let _ = writeln!(io::stderr(), "quorate: {}", quorate_net::redact(&text.to_string()));
 }
 
-pub(super) fn named(file: &Path, error: &dyn Display) -> String {
+pub(crate) fn named(file: &Path, error: &dyn Display) -> String {
     format!("{}: {error}", file.display())
 }

@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_node::random;
 
-use super::output::{Done, named, print};
+use crate::output::{Done, named, print};
 
 /// Creates the file, unless it exists.
-pub(super) fn create(file: &Path) -> Done {
+pub(crate) fn create(file: &Path) -> Done {
     if file.exists() {
         return print(named(file, &"already exists; left unchanged"));
     }

@@ -2,18 +2,16 @@
 
 pub(super) mod server;
 
-use std::ffi::OsString;
-
 use quorate_net::tls::Tls;
 
 use super::{BootError, Plan, plan, plan_offline};
-use crate::config::{self, Config, Invocation};
+use crate::config::{self, Config, Parsed};
 use server::{block_on, serve};
 
 fn settings(line: &str) -> Config {
-    let args = line.split_whitespace().map(OsString::from);
+    let args = line.split_whitespace().map(str::to_owned).collect();
     match config::parse(args, [], |_| panic!("no file is named")) {
-        Ok(Invocation::Serve(config, _)) => *config,
+        Ok(Parsed::Run((config, _))) => config,
         other => panic!("{line}: {other:?}"),
     }
 }

@@ -1,9 +1,7 @@
-//! The settings of `--backup-to` and `--restore-from`, and the arguments of `quorate restore`.
+//! The settings of `--backup-to` and `--restore-from`.
 
-use std::path::Path;
 use std::time::Duration;
 
-use clap::Parser;
 use quorate_backup::{KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_node::config::BackupConfig;
@@ -13,41 +11,6 @@ use quorate_store::UnixMs;
 
 use super::error::{SettingError, invalid};
 use super::settings::Settings;
-use super::util::Restore;
-
-/// Create a data directory from a snapshot file or a continuous backup.
-///
-/// A continuous backup (--backup-to) can be restored to any revision or point in time that it
-/// covers. To restore a cluster, run this for each member with the same --from, --at, --generation
-/// and --initial-cluster.
-///
-/// For the new cluster's backups, either pass --new-generation or use an empty location.
-#[derive(Clone, Debug, Eq, Parser, PartialEq)]
-#[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
-pub struct RestoreBackup {
-    /// A snapshot file, or the directory or URL of a continuous backup.
-    ///
-    /// Uses the same credential environment variables as --backup-to.
-    #[arg(long, value_name = "FILE|URL")]
-    from: String,
-    /// Restore a continuous backup to this revision or time.
-    ///
-    /// A time must include the time zone: 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
-    #[arg(long, value_name = "TIME|REVISION", default_value = "latest", value_parser = target)]
-    pub at: RecoveryTarget,
-    /// The backup generation to restore (default: the newest with a full copy).
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
-    pub generation: Option<u64>,
-    /// List the restorable ranges of a continuous backup and exit.
-    #[arg(long, conflicts_with_all = ["at", "generation", "new_generation"])]
-    pub list: bool,
-    /// Restore a snapshot even if its SHA-256 is missing or wrong.
-    #[arg(long)]
-    pub skip_hash_check: bool,
-    /// The new member.
-    #[command(flatten)]
-    pub member: Restore,
-}
 
 /// A point in time in the backup of another cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -60,37 +23,11 @@ pub struct RestoreSource {
     pub generation: Option<u64>,
 }
 
-impl RestoreBackup {
-    /// The local path in `--from`; `None` for an object store.
-    pub fn path(&self) -> Option<&Path> {
-        let path = self.from.strip_prefix("file://").unwrap_or(&self.from);
-        (!path.contains("://")).then_some(Path::new(path))
-    }
-
-    /// The first flag that is set and applies only to a continuous backup.
-    pub fn backup_only_flag(&self) -> Option<&'static str> {
-        let flags = [
-            ("--at", self.at != RecoveryTarget::Latest),
-            ("--generation", self.generation.is_some()),
-            ("--list", self.list),
-        ];
-        flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
-    }
-
-    /// The backup to read.
-    pub fn location(&self) -> Location {
-        self.member.location(&self.from)
-    }
-}
-
-impl Restore {
-    /// The backup at `url`, with this command's key.
-    pub fn location(&self, url: &str) -> Location {
-        Location { url: url.to_owned(), key_file: self.backup_key_file.clone().map(KeyFile::new) }
-    }
-}
-
-fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
+/// Parses `latest`, a revision, or a time in RFC 3339.
+///
+/// # Errors
+/// What was expected, as a text for the operator.
+pub fn parse_recovery_target(text: &str) -> Result<RecoveryTarget, &'static str> {
     match (text.parse::<i64>(), parse_rfc3339(text)) {
         _ if text == "latest" => Ok(RecoveryTarget::Latest),
         (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
@@ -142,7 +79,7 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
             "--restore-from creates a separate cluster, which needs its own --backup-to",
         );
     }
-    let at = target(settings.text("restore-at")).ok();
+    let at = parse_recovery_target(settings.text("restore-at")).ok();
     // Each founder reads the backup at a different time, so "latest" could differ between them.
     let Some(at) = at.filter(|at| *at != RecoveryTarget::Latest) else {
         return invalid(
@@ -165,12 +102,12 @@ mod tests {
 
     #[test]
     fn a_target_is_a_revision_or_a_time_with_a_zone() {
-        assert_eq!(target("7"), Ok(RecoveryTarget::Revision(7)));
+        assert_eq!(parse_recovery_target("7"), Ok(RecoveryTarget::Revision(7)));
         for text in ["1970-01-01T00:00:01.5Z", "1970-01-01 01:00:01.500+01:00"] {
-            assert_eq!(target(text), Ok(RecoveryTarget::Time(UnixMs(1_500))));
+            assert_eq!(parse_recovery_target(text), Ok(RecoveryTarget::Time(UnixMs(1_500))));
         }
         for text in ["0", "-1", "2026-12-24T18:30:00", "1969-01-01T00:00:00Z", ""] {
-            assert!(target(text).is_err(), "{text}");
+            assert!(parse_recovery_target(text).is_err(), "{text}");
         }
     }
 }

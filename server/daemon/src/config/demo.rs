@@ -2,21 +2,9 @@
 
 use std::ffi::OsString;
 
-use super::settings::{self, Query, Settings};
+use super::settings::{self, Settings};
 use super::table::GROUPS;
-use super::{Demo, Invocation, UsageError, flags, rules};
-
-const HELP: &str = "\
-Run a local three-member cluster with sample data. Press q to quit.
-
-Usage: quorate demo [flags]
-
-Server flags, such as --quota-backend-bytes=1000000, are passed to all members; see
-'quorate --help'. Names, data directories, URLs and cluster membership cannot be changed.
-
-The console is writable unless you set --console. The backup is deleted on exit unless you set
---backup-to.
-";
+use super::{Parsed, UsageError, flags, rules};
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
 fn is_reserved(flag: &str) -> bool {
@@ -27,15 +15,17 @@ fn is_reserved(flag: &str) -> bool {
         || prefixes.iter().any(|prefix| flag.starts_with(prefix))
 }
 
-pub(super) fn parse(
+/// Returns the flags for all members, including those that were set as variables.
+///
+/// # Errors
+/// As [`super::parse`], and for flags that the demo sets itself.
+pub fn parse_demo(
     args: Vec<String>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Invocation, UsageError> {
+) -> Result<Parsed<Vec<String>>, UsageError> {
     let mut settings = Settings::default();
-    match settings.read_command_line(args)? {
-        Some(Query::Overview | Query::Help) => return Ok(Invocation::Help(HELP.to_owned())),
-        Some(Query::Version) => return Ok(Invocation::Version),
-        None => {}
+    if let Some(query) = settings.read_command_line(args)? {
+        return Ok(Parsed::Query(query));
     }
     if let Some(flag) = settings.command_line.iter().find(|flag| is_reserved(flag)) {
         let reason = format!("quorate demo does not take --{flag}: it forms its own cluster");
@@ -59,7 +49,7 @@ pub(super) fn parse(
         let reason = "quorate demo needs --enable-v2 and --enable-grpc-gateway for its own client";
         return Err(UsageError::config(reason));
     }
-    Ok(Invocation::Demo(Demo { flags }))
+    Ok(Parsed::Run(flags))
 }
 
 #[cfg(test)]
@@ -69,8 +59,8 @@ mod tests {
     fn demo(args: &[&str], env: &[(&str, &str)]) -> Result<Vec<String>, String> {
         let args = args.iter().map(|arg| (*arg).to_owned()).collect();
         let env = env.iter().map(|(name, value)| (name.into(), value.into()));
-        match parse(args, env).map_err(|error| error.to_string())? {
-            Invocation::Demo(demo) => Ok(demo.flags),
+        match parse_demo(args, env).map_err(|error| error.to_string())? {
+            Parsed::Run(flags) => Ok(flags),
             other => Err(format!("{other:?}")),
         }
     }
@@ -92,7 +82,7 @@ mod tests {
             ("--enable-grpc-gateway=false", "and --enable-grpc-gateway"),
             ("--consol=read", "not defined"),
             ("extra", "extra"),
-            ("--help", "Usage: quorate demo"),
+            ("--help", "Query(Help)"),
         ] {
             let error = demo(&[flag], &[]).unwrap_err();
             assert!(error.contains(text), "{error}");

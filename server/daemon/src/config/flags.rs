@@ -77,7 +77,8 @@ pub(super) fn variable(name: &str) -> String {
 
 impl Kind {
     /// The placeholder for a value in completion scripts and in `docs/configuration.md`.
-    pub(super) fn value_name(self) -> &'static str {
+    #[must_use]
+    pub fn value_name(self) -> &'static str {
         match self {
             Self::Text | Self::Format(_) => "TEXT",
             Self::File => "PATH",

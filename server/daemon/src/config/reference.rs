@@ -6,8 +6,8 @@ use super::table::{GROUPS, INERT};
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
 
 const INTRODUCTION: &str = "\
-<!-- `UPDATE=1 cargo test -p quorate reference` writes this file from
-server/quorate/src/config/table.rs. -->
+<!-- `UPDATE=1 cargo test -p quorate-daemon reference` writes this file from
+server/daemon/src/config/table.rs. -->
 
 # Configuration
 
@@ -123,7 +123,7 @@ fn the_reference_matches_the_flag_table() {
     let found = std::fs::read_to_string(FILE).expect("docs/configuration.md is readable");
     assert!(
         found == text(),
-        "run UPDATE=1 cargo test -p quorate reference, then commit docs/configuration.md"
+        "run UPDATE=1 cargo test -p quorate-daemon reference, then commit docs/configuration.md"
     );
 }
 
@@ -132,8 +132,8 @@ fn the_example_config_file_is_valid() {
     let (_, example) = INTRODUCTION.split_once("```yaml\n").expect("an example");
     let (example, _) = example.split_once("```").expect("its end");
     let read = |_: &std::path::Path| Ok(example.to_owned());
-    let parsed = super::parse(["--config-file=q".into()], [], read);
-    let Ok(super::Invocation::Serve(_, warnings)) = parsed else {
+    let parsed = super::parse(vec!["--config-file=q".into()], [], read);
+    let Ok(super::Parsed::Run((_, warnings))) = parsed else {
         panic!("{parsed:?}");
     };
     assert_eq!(warnings, [""; 0]);

@@ -14,8 +14,6 @@ use super::cluster::{parse_addresses, parse_peer_urls};
 use super::error::{SettingError, invalid};
 use super::settings::Settings;
 use super::syntax::{client_threads, log_level, tenant_domain, tls_version, tokens};
-use super::table::find;
-use super::util::Restore;
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Console, InitialCluster, Join, KeyRegistry,
     LogFormat, LogOutput, LoginConfig, PeerUrls, Traces, backup, security,
@@ -429,35 +427,4 @@ fn unsafe_no_fsync(settings: &mut Settings) -> bool {
         return false;
     }
     is_set
-}
-
-impl Restore {
-    /// The settings with which the new member starts.
-    ///
-    /// # Errors
-    /// As [`super::parse`].
-    pub fn config(&self) -> Result<Config, SettingError> {
-        if !self.join.is_empty() && self.initial_cluster.is_none() && !self.alone {
-            return invalid(
-                "ETCD_JOIN is set, so running this command on every machine would create separate \
-                 clusters. Run it on one machine only, with --alone. Then start all servers (the \
-                 others with empty data directories) and run `quoratectl cluster resize`",
-            );
-        }
-        // Use the server's rules, so that the member gets the IDs and defaults it will start with.
-        let mut settings = Settings::default();
-        for (flag, value) in [
-            ("name", Some(&self.name)),
-            ("data-dir", self.data_dir.as_ref()),
-            ("initial-cluster", self.initial_cluster.as_ref()),
-            ("initial-cluster-token", self.initial_cluster_token.as_ref()),
-            ("initial-advertise-peer-urls", self.initial_advertise_peer_urls.as_ref()),
-        ] {
-            if let Some(value) = value {
-                let flag = find(flag).expect("a row of the table");
-                settings.set(flag, value)?;
-            }
-        }
-        config(&mut settings)
-    }
 }

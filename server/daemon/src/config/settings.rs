@@ -16,9 +16,13 @@ use super::table::{self, flag};
 const VERSION: Flag = flag("version", Kind::Bool, "false", "Print the versions.");
 
 /// A flag that prints something instead of running the command.
-pub(super) enum Query {
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Query {
+    /// `-h`
     Overview,
+    /// `--help`
     Help,
+    /// `--version`
     Version,
 }
 

@@ -70,7 +70,7 @@ const TLS_VERSION: Kind = Format(|text| tls_version(text).map(drop));
 
 /// The flags that have an effect, in the groups and the order of the help text.
 #[rustfmt::skip]
-pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
+pub const GROUPS: [(&str, &[Flag]); 9] = [
     ("Member", &[
         flag("name", Text, "default", "Member name."),
         flag("data-dir", File, "",
@@ -377,7 +377,7 @@ const ANCIENT: &str = "this is an etcd 0.4 flag that etcd ignores too";
 /// is set causes the warning "--FLAG has no effect: REASON". To give a flag an effect,
 /// move its row to [`GROUPS`].
 #[rustfmt::skip]
-pub(super) const INERT: &[Flag] = &[
+pub const INERT: &[Flag] = &[
     inert("wal-dir", Text, "",
         "Quorate keeps its log in the data directory; when it replaces etcd in place, it only \
          checks that --wal-dir has no etcd log, and leaves a marker there to lock etcd out"),

@@ -2,28 +2,45 @@
 
 use std::fmt;
 
-use super::help;
+/// Printed after an error about a flag.
+const USAGE: &str = "\
+Usage: quorate [COMMAND] [flags]
+Run 'quorate -h' for an overview, or 'quorate --help' for all flags.
+";
 
 /// Why a command line is invalid. The text for standard error ends with a newline.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{text}")]
 pub struct UsageError {
-    pub(super) text: String,
-    pub(super) exit_code: u8,
+    text: String,
+    exit_code: u8,
 }
 
 impl UsageError {
     /// An unknown flag or an invalid value. As in Go, the usage follows, and the exit code is 2.
-    pub(super) fn flags(text: String) -> Self {
-        Self { text: format!("{text}\n{}", help::USAGE), exit_code: 2 }
+    #[must_use]
+    pub fn flags(text: String) -> Self {
+        Self { text: format!("{text}\n{USAGE}"), exit_code: 2 }
     }
 
     /// Any other error in the settings. The exit code is 1.
-    pub(super) fn config(text: impl fmt::Display) -> Self {
+    pub fn config(text: impl fmt::Display) -> Self {
         Self {
             text: format!("error verifying flags, {text}. See 'quorate --help'.\n"),
             exit_code: 1,
         }
+    }
+
+    /// An error in the arguments of a command, which `text` explains in full. The exit code is 2.
+    #[must_use]
+    pub fn command(text: String) -> Self {
+        Self { text, exit_code: 2 }
+    }
+
+    /// Appends a sentence that says what to do.
+    #[must_use]
+    pub fn with_advice(self, advice: &str) -> Self {
+        Self { text: format!("{}{advice}\n", self.text), ..self }
     }
 
     /// The exit code of the process.

@@ -4,9 +4,10 @@
 use std::ffi::OsString;
 use std::net::SocketAddr;
 
-use quorate::bootstrap::{self, BootError, DiscoveryError};
-use quorate::config::{self, Config, Invocation};
-use quorate::serve;
+use quorate::Invocation;
+use quorate_daemon::bootstrap::{self, BootError, DiscoveryError};
+use quorate_daemon::config::Config;
+use quorate_daemon::serve;
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
 use quorate_store::command::{Blob, Operation, Put};
@@ -101,7 +102,7 @@ async fn join(token: &str, name: &str, port: u16) -> Result<Plan, DiscoveryError
 
 fn settings(line: &str) -> Config {
     let args = line.split_whitespace().map(OsString::from);
-    match config::parse(args, [], |_| panic!("no file is named")) {
+    match quorate::parse(args, [], |_| panic!("no file is named")) {
         Ok(Invocation::Serve(mut config, _)) => {
             config.member.max_segment_bytes = SEGMENT_BYTES;
             *config

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, Parser, Subcommand};
 
-use super::util::{Restore, WriteOut};
+use crate::arguments::{Restore, WriteOut};
 
 /// Restore or inspect a snapshot. This is Quorate's etcdutl: the data directories it creates work
 /// only with Quorate.

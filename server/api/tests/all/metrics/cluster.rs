@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::config::{ClusterState, Config, InitialCluster, parse_peer_urls};
+use quorate_daemon::config::{ClusterState, Config, InitialCluster, parse_peer_urls};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberListRequest,
     MemberPromoteRequest, MemberRemoveRequest, PutRequest, RangeRequest, StatusRequest,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
-use quorate::config::Config;
+use quorate_daemon::config::Config;
 use quorate_embedded::{SEGMENT_BYTES, block_on, router, with_node};
 use quorate_net::{ClientInfo, Handler as _, ListenUrl, Parsed, Url};
 use quorate_node::Node;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use base64::Engine as _;
-use quorate::config::{JwtKeys, TokenKind};
 use quorate_api::grpc::{Policy, Tenancy};
+use quorate_daemon::config::{JwtKeys, TokenKind};
 use quorate_embedded::block_on;
 use quorate_node::Access;
 use quorate_proto::method::Method;

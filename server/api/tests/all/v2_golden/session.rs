@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate::config::Config;
+use quorate_daemon::config::Config;
 use quorate_node::Node;
 
 use super::v2::Lines;

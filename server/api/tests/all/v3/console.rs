@@ -2,7 +2,7 @@
 //!
 //! `cargo xtask interop console::` uses it in a browser.
 
-use quorate::config::Console;
+use quorate_daemon::config::Console;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

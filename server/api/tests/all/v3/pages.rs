@@ -1,7 +1,7 @@
 //! Requests as browsers send them: web pages must change nothing, on any port, unless `--cors`
 //! allows it.
 
-use quorate::config::AllowList;
+use quorate_daemon::config::AllowList;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

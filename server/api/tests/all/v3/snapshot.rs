@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::config::{Restore, SnapshotCommand, UtilCommand};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -10,6 +9,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, PutRequest,
     SnapshotRequest,
 };
+use quorate_util::{Restore, SnapshotCommand, UtilCommand};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -77,7 +77,7 @@ fn restore(file: &Path, data_dir: &Path) {
         restore,
         skip_hash_check: false,
     });
-    assert_eq!(quorate::util::run(&command), std::process::ExitCode::SUCCESS);
+    assert!(quorate_util::execute(&command, clap::Command::default).expect("the command succeeds"));
 }
 
 fn put(key: &str, value: String, lease: i64) -> PutRequest {
@@ -169,7 +169,7 @@ fn a_snapshot_restored_here_loses_nothing() {
     });
     // An offline export must write the same bytes.
     let export = UtilCommand::Export { data_dir, tenant: None, file: before.clone() };
-    assert_eq!(quorate::util::run(&export), std::process::ExitCode::SUCCESS);
+    assert!(quorate_util::execute(&export, clap::Command::default).expect("the command succeeds"));
     let read = |path: &PathBuf| std::fs::read(path).unwrap();
     assert!(read(&before) == read(&again), "export and Snapshot write alike");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use h2::RecvStream;
 use jsonwebtoken::{EncodingKey, Header};
-use quorate::config::{Config, JwtKeys, LoginConfig, TokenKind};
+use quorate_daemon::config::{Config, JwtKeys, LoginConfig, TokenKind};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,

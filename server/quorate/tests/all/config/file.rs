@@ -5,12 +5,13 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::config::{self, AutoCompaction, Config, Invocation, LogOutput, UsageError};
+use quorate::Invocation;
+use quorate_daemon::config::{AutoCompaction, Config, LogOutput, UsageError};
 use quorate_net::tls::Transport;
 
 fn parse(args: &[&str], env: &[(&str, &str)], file: &str) -> Result<Invocation, UsageError> {
     let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
-    config::parse(args.iter().map(OsString::from), env, |path| {
+    quorate::parse(args.iter().map(OsString::from), env, |path| {
         assert_eq!(path, Path::new("q.yaml"));
         Ok(file.to_owned())
     })
@@ -327,7 +328,7 @@ fn errors_name_the_key() {
 #[test]
 fn errors_name_a_file_that_cannot_be_read() {
     let args = ["--config-file", "none.yaml"].map(OsString::from);
-    let result = config::parse(args, [], |_| Err(io::Error::from(io::ErrorKind::NotFound)));
+    let result = quorate::parse(args, [], |_| Err(io::Error::from(io::ErrorKind::NotFound)));
     let text = result.expect_err("refused").to_string();
     assert!(text.contains("none.yaml: entity not found"), "{text}");
 }

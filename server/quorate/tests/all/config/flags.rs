@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
-use quorate::config::{self, Config, Flag, Invocation, Kind, UsageError};
+use quorate::Invocation;
+use quorate_daemon::config::{self, Config, Flag, Kind, UsageError};
 
 fn parse(args: &[&str], env: &[(&str, &str)]) -> Result<Invocation, UsageError> {
     let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
-    config::parse(args.iter().map(OsString::from), env, |path| {
+    quorate::parse(args.iter().map(OsString::from), env, |path| {
         panic!("nothing asked for {}", path.display())
     })
 }
@@ -402,7 +403,7 @@ fn help_and_version_take_precedence() {
 
 #[test]
 fn util_has_its_own_arguments() {
-    let verify = config::UtilCommand::Verify { data_dir: "some/dir".into() };
+    let verify = quorate_util::UtilCommand::Verify { data_dir: "some/dir".into() };
     assert_eq!(parse(&["util", "verify", "some/dir"], &[]), Ok(Invocation::Util(verify.into())));
     let Ok(Invocation::Help(text)) = parse(&["util", "--help"], &[]) else { panic!("no help") };
     assert!(text.contains("Usage: quorate util <COMMAND>") && text.contains("verify"), "{text}");
@@ -421,9 +422,9 @@ fn invalid_utf8_is_refused() {
     use std::os::unix::ffi::OsStringExt as _;
     let junk = || OsString::from_vec(vec![b'-', 0xff]);
     let no_file = |_: &std::path::Path| panic!("no file was named");
-    let error = config::parse([junk()], [], no_file).expect_err("refused");
+    let error = quorate::parse([junk()], [], no_file).expect_err("refused");
     assert!(error.to_string().contains("is not UTF-8"));
     let env = [(OsString::from("ETCD_NAME"), junk())];
-    let error = config::parse([], env, no_file).expect_err("refused");
+    let error = quorate::parse([], env, no_file).expect_err("refused");
     assert!(error.to_string().contains("the value of ETCD_NAME is not UTF-8"));
 }

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 
 use clap::Command;
-use quorate::config::{self, Invocation, UsageError};
+use quorate::Invocation;
+use quorate_daemon::config::{self, UsageError};
 
 fn parse(line: &str) -> Result<Invocation, UsageError> {
     let args = line.split_whitespace().map(OsString::from);
-    config::parse(args, [], |_| panic!("no file is named"))
+    quorate::parse(args, [], |_| panic!("no file is named"))
 }
 
 fn help(line: &str) -> String {
@@ -30,7 +31,7 @@ fn commands(parent: &Command) -> Vec<String> {
 
 #[test]
 fn short_help_fits_on_one_screen() {
-    let mut paths = commands(&config::command_line());
+    let mut paths = commands(&quorate::command_line());
     paths.push(String::new());
     for path in paths {
         let text = help(&format!("{path} -h"));
@@ -42,7 +43,7 @@ fn short_help_fits_on_one_screen() {
 #[test]
 fn the_overview_lists_every_command_and_only_real_flags() {
     let (overview, full) = (help("-h"), help("--help"));
-    for path in commands(&config::command_line()) {
+    for path in commands(&quorate::command_line()) {
         assert!(overview.contains(&format!("  quorate {path} ")), "{path}");
     }
     for word in overview.split_whitespace().filter(|word| word.starts_with("--")) {
@@ -54,7 +55,7 @@ fn the_overview_lists_every_command_and_only_real_flags() {
 #[test]
 fn the_help_command_prints_the_help_of_any_command() {
     assert_eq!(help("help"), help("-h"));
-    for path in commands(&config::command_line()) {
+    for path in commands(&quorate::command_line()) {
         let text = help(&format!("help {path}"));
         assert!(text.contains(&format!("Usage: quorate {path}")), "{text}");
         assert_eq!(text, help(&format!("{path} --help")));
@@ -76,4 +77,15 @@ fn advanced_flags_are_only_in_the_long_help() {
 fn old_command_names_are_hidden() {
     assert!(!help("util --help").contains("recover"));
     assert!(!help("util snapshot --help").contains("\n  restore"));
+}
+
+#[test]
+fn each_flag_is_described_once() {
+    let command = quorate::command_line();
+    command.clone().debug_assert();
+    let flags = config::GROUPS.iter().flat_map(|(_, flags)| *flags);
+    for flag in flags {
+        let named = |arg: &&clap::Arg| arg.get_long() == Some(flag.name);
+        assert_eq!(command.get_arguments().filter(named).count(), 1);
+    }
 }

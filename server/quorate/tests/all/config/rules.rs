@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use quorate::bootstrap;
-use quorate::config::{
-    self, AllowList, AutoCompaction, ClusterState, Config, InitialCluster, Invocation, LogFormat,
-    LogOutput,
+use quorate::Invocation;
+use quorate_daemon::bootstrap;
+use quorate_daemon::config::{
+    self, AllowList, AutoCompaction, ClusterState, Config, InitialCluster, LogFormat, LogOutput,
 };
 use tracing::Level;
 
 fn parse(line: &str) -> Result<Config, String> {
     let args = line.split_whitespace().map(OsString::from);
-    match config::parse(args, [], |path| panic!("nothing asked for {}", path.display())) {
+    match quorate::parse(args, [], |path| panic!("nothing asked for {}", path.display())) {
         Ok(Invocation::Serve(config, _)) => Ok(*config),
         Ok(other) => panic!("{line}: {other:?}"),
         Err(error) => Err(error.to_string()),

@@ -2,7 +2,8 @@
 
 use std::ffi::OsString;
 
-use quorate::config::{self, Config, Invocation};
+use quorate::Invocation;
+use quorate_daemon::config::Config;
 use quorate_net::tls::TlsVersion;
 
 const CLIENTS: &str =
@@ -14,7 +15,7 @@ fn parse(flags: &[&str]) -> Result<(Config, String), String> {
     let line = flags.join(" ");
     let args = line.split_whitespace().map(OsString::from);
     let no_file = |path: &std::path::Path| panic!("nothing asked for {}", path.display());
-    match config::parse(args, [], no_file) {
+    match quorate::parse(args, [], no_file) {
         Ok(Invocation::Serve(config, warnings)) => {
             let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
             Ok((*config, warnings.join("\n")))

@@ -4,12 +4,14 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
+use clap::{CommandFactory as _, Parser as _};
+use quorate_daemon::config::Config;
+use quorate_daemon::serve;
 use quorate_log::{DiskError, DiskErrorKind};
 use quorate_member::Opened;
 
 use super::*;
-use crate::config::{self, Config, Invocation};
-use crate::serve;
+use crate::{RestoreBackup, Util};
 
 const SNAPSHOT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../features/etcd-files/testdata/etcd-3.4.23.snapshot");
@@ -19,11 +21,8 @@ fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
     let data_dir = format!("--data-dir={}", data_dir.display());
     let args = ["util", "import", SNAPSHOT, &data_dir];
     let args = args.iter().chain(flags).map(OsString::from);
-    let command = match config::parse(args, [], |_| panic!("no file is named")) {
-        Ok(Invocation::Util(command)) => *command,
-        other => panic!("{other:?}"),
-    };
-    execute(&command).map(drop).map_err(|error| error.to_string())
+    let command = Util::try_parse_from(args).unwrap().command;
+    execute(&command, Util::command).map(drop).map_err(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -108,11 +107,11 @@ fn run_restore(args: &[&str]) -> Result<(), String> {
     let parent = tempfile::tempdir().unwrap();
     let data_dir = parent.path().join("data");
     let flag = OsString::from(format!("--data-dir={}", data_dir.display()));
-    let args = args.iter().map(OsString::from).chain([flag]);
-    let done = match config::parse(args, [], |_| panic!("no file is named")) {
-        Ok(Invocation::Util(command)) => execute(&command),
-        Ok(Invocation::Restore(command)) => crate::restore::run(&command),
-        other => panic!("{other:?}"),
+    let line = args.iter().map(OsString::from).chain([flag]);
+    let done = if args[0] == "util" {
+        execute(&Util::try_parse_from(line).unwrap().command, Util::command)
+    } else {
+        crate::restore(&RestoreBackup::try_parse_from(line).unwrap())
     };
     assert_eq!(data_dir.join("identity").exists(), done.is_ok());
     done.map(drop).map_err(|error| error.to_string())

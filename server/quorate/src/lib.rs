@@ -1,0 +1,8 @@
+//! The command line of `quorate`: the server's flags and the commands beside them.
+
+mod completion;
+mod help;
+mod invocation;
+
+pub use completion::command_line;
+pub use invocation::{Invocation, parse};

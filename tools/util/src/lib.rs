@@ -1,0 +1,21 @@
+//! The commands that work on the files of a member: `quorate util`, `quorate restore` and
+//! `etcdutl`.
+//!
+//! They run on the member's host and need no cluster. All functions block, and print their results.
+
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
+mod arguments;
+mod certificates;
+mod commands;
+pub mod etcdutl;
+mod output;
+mod restore;
+mod secret;
+
+pub use arguments::{
+    Import, Restore, RestoreBackup, SnapshotCommand, Subject, Util, UtilCommand, WriteOut,
+};
+pub use commands::execute;
+pub use output::{Done, finish, note, print};
+pub use restore::restore;

@@ -1,0 +1,161 @@
+//! `quorate restore`: creates a data directory from a continuous backup, or passes a snapshot file
+//! on to [`crate::commands`].
+
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Repository};
+use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
+use quorate_daemon::{bootstrap, layout};
+use quorate_log::Journal;
+use quorate_node::disk::FsDisk;
+use quorate_proto::time::rfc3339;
+
+use crate::arguments::RestoreBackup;
+use crate::commands::restore_snapshot;
+use crate::output::{Done, note, print};
+
+/// Executes `quorate restore`.
+///
+/// # Errors
+/// The text for the operator. No data directory is left then.
+pub fn restore(command: &RestoreBackup) -> Done {
+    let Some(file) = snapshot_file(command)? else {
+        if command.skip_hash_check {
+            return Err("--skip-hash-check requires a snapshot file in --from".into());
+        }
+        return restore_backup(command);
+    };
+    if let Some(flag) = command.backup_only_flag() {
+        return Err(format!(
+            "{flag} requires a continuous backup, but {} is a file. A snapshot is always restored \
+             at its last revision, which `quorate util snapshot status` shows",
+            file.display()
+        )
+        .into());
+    }
+    restore_snapshot(file, &command.member, command.skip_hash_check)
+}
+
+/// Returns the snapshot file in `--from`, or `None` for a continuous backup.
+fn snapshot_file(command: &RestoreBackup) -> Result<Option<&Path>, Box<dyn Error>> {
+    let Some(path) = command.path() else {
+        return Ok(None);
+    };
+    // A mistyped path could have been meant as either kind of source, so the error lists both.
+    let metadata = path.metadata().map_err(|error| {
+        format!(
+            "{}: {error}. --from must be a snapshot file, a backup directory, or a URL such as \
+             s3://BUCKET/PATH",
+            path.display()
+        )
+    })?;
+    Ok((!metadata.is_dir()).then_some(path))
+}
+
+fn restore_backup(command: &RestoreBackup) -> Done {
+    let location = command.location().open()?;
+    if command.list {
+        return print(list(&location)?);
+    }
+    let generation = choose_generation(command, &location)?;
+    let repository = location.generation(generation);
+    let catalog = repository.catalog()?;
+    if catalog.copies.is_empty() {
+        return Err(BackupError::NoCopy.into());
+    }
+    if is_beyond_end(command.at, &catalog, Duration::ZERO) {
+        return Err(format!("{} is in the future: check the time zone", command.at).into());
+    }
+    let config = command.member.config()?;
+    let plan = bootstrap::plan_offline(&config)?;
+    let (name, directory) = (&config.member.name, &config.member.data_dir);
+    let restore = |journal: &mut Journal<FsDisk>| {
+        let restored = quorate_backup::restore(&repository, &catalog, command.at, journal);
+        let restored = restored.map_err(|error| explain(&error, &catalog))?;
+        if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
+            note(
+                "--at refers to a revision of the default store; tenants are restored to the time \
+                 of that write",
+            );
+        }
+        Ok((restored, command.member.options()))
+    };
+    let created = layout::create(directory, |path| -> Result<_, RestoreError> {
+        // Register the generation inside the closure: if that fails, no data directory is left.
+        let cluster = write(&plan, path, restore)?;
+        let register = || location.register_restored(cluster.id, cluster.revision);
+        let next = command.member.new_generation.then(register).transpose()?;
+        Ok((cluster, next))
+    });
+    let (cluster, next) = created.map_err(|error| error as Box<dyn Error>)?;
+    let backup_to = next.map_or("an empty location for --backup-to".to_owned(), |next| {
+        format!("the same location for --backup-to, where the cluster will write {next}")
+    });
+    let summary = cluster.summary();
+    cluster.notes.into_iter().for_each(note);
+    print(format!(
+        "Created {} at {summary}.\n{}\nUse {backup_to}.",
+        directory.display(),
+        command.member.next_step(name, plan.first_members().count())
+    ))
+}
+
+/// Tells the operator if there is a choice.
+fn choose_generation(
+    command: &RestoreBackup,
+    location: &Repository,
+) -> Result<Generation, Box<dyn Error>> {
+    let (generations, chosen) = (location.generations()?, command.generation.map(Generation));
+    let chosen = chosen.map_or_else(|| location.newest_generation(), Ok)?;
+    if !generations.contains(&chosen) {
+        return Err(format!("this location has no {chosen}: see --list").into());
+    }
+    if generations.len() > 1 {
+        let count = generations.len();
+        note(format!("restoring {chosen} of {count}; use --list to see them all"));
+    }
+    Ok(chosen)
+}
+
+/// The periods of all generations, with headings if there are several.
+fn list(location: &Repository) -> Result<String, BackupError> {
+    let (generations, newest) = (location.generations()?, location.newest_generation()?);
+    let mut lines = Vec::new();
+    for &generation in &generations {
+        let catalog = location.generation(generation).catalog()?;
+        lines.push(match (catalog.copies.is_empty(), generation == newest) {
+            (true, true) => return Err(BackupError::NoCopy),
+            _ if generations.len() == 1 => periods(&catalog),
+            (true, false) => format!("{generation}: no full copy"),
+            (false, true) => format!("{generation} (the default):\n{}", periods(&catalog)),
+            (false, false) => format!("{generation}:\n{}", periods(&catalog)),
+        });
+    }
+    Ok(lines.join("\n"))
+}
+
+fn explain(error: &BackupError, catalog: &Catalog) -> String {
+    match error {
+        BackupError::Corrupt(name, _) => match catalog.before(name) {
+            Some(end) => {
+                // The search for a time also reads the chunk after it.
+                let mut earlier = catalog.log.iter().rev().map(|chunk| chunk.end);
+                let time = earlier.find(|position| position.index < end.index).unwrap_or(end).time;
+                format!(
+                    "{error}. To restore the writes before it, use --at={}. If the cluster has \
+                     tenants, that may lose most of their writes: use --at={} or slightly earlier",
+                    end.revision,
+                    rfc3339(time.0)
+                )
+            }
+            None => error.to_string(),
+        },
+        BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
+        BackupError::NotCovered(_) => {
+            format!("{error}: choose another revision or time with --at\n{}", periods(catalog))
+        }
+        _ => error.to_string(),
+    }
+}
