@@ -31,10 +31,11 @@ cp /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs"
 install -m 644 ../LICENSE "$root/usr/share/doc/quorate/copyright"
 printf '%s\n' root:x:0:0::/root:/sbin/nologin quorate:x:1001:1001::/var/lib/quorate:/sbin/nologin > "$root/etc/passwd"
 printf '%s\n' root:x:0: quorate:x:1001: > "$root/etc/group"
-for name in quorate quoratectl quorate-fleet; do
-    strip -o "$root/usr/bin/$name" "$programs/$name"
-    chmod 755 "$root/usr/bin/$name"
-done
+strip -o "$root/usr/bin/quorate" "$programs/quorate"
+chmod 755 "$root/usr/bin/quorate"
+# Hard links, so that `docker cp` and `COPY --from` yield a program.
+ln "$root/usr/bin/quorate" "$root/usr/bin/quoratectl"
+ln "$root/usr/bin/quorate" "$root/usr/bin/quorate-fleet"
 # etcd's image has its programs in /usr/local/bin, and its operator starts them by that path.
 for dir in usr/bin usr/local/bin; do
     ln -s /usr/bin/quorate "$root/$dir/etcd"

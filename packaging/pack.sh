@@ -21,8 +21,10 @@ cp -r root/. "$root"
 cp ../monitoring/* "$share/quorate"
 cp ../LICENSE "$share/doc/quorate/copyright"
 gzip -9nc ../CHANGELOG.md > "$share/doc/quorate/changelog.gz"
+strip -o "$root/usr/bin/quorate" "$programs/quorate"
+ln -s quorate "$root/usr/bin/quoratectl"
+ln -s quorate "$root/usr/bin/quorate-fleet"
 for name in quorate quoratectl quorate-fleet; do
-    strip -o "$root/usr/bin/$name" "$programs/$name"
     ./manual.sh "$root/usr/bin/$name" "$2" "$share/man/man1"
     command=("$root/usr/bin/$name")
     if [ $name = quorate ]; then

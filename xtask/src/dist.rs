@@ -15,9 +15,6 @@ use quorate_tools::{self as tools, cargo, git, search_path, workspace};
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest glibc with which the programs run.
 const GLIBC: &str = "2.28";
-/// The packages of the programs, and their sources.
-const PROGRAMS: [(&str, &str); 3] =
-    [("quorate", "server/quorate"), ("quorate-ctl", "tools/ctl"), ("quorate-fleet", "tools/fleet")];
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Dist {
@@ -85,7 +82,14 @@ fn build() -> Result<PathBuf> {
     let remap = |mapping| format!("--remap-path-prefix={mapping}");
     let flags = path_mappings()?.into_iter().map(remap).chain(profile_flag()?);
     tools::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
-    programs()
+    // As in the packages, so that tests of this directory run what users run.
+    let dir = programs()?;
+    for link in ["quoratectl", "quorate-fleet"].map(|name| dir.join(name)) {
+        // It may not exist yet. Any other error recurs in the next call.
+        let _ = fs::remove_file(&link);
+        std::os::unix::fs::symlink("quorate", link)?;
+    }
+    Ok(dir)
 }
 
 /// The profile of `cargo xtask pgo`. It applies to one version and target, because cargo derives
@@ -131,24 +135,22 @@ pub(crate) fn reproduce() -> Result<()> {
     let mut build = cargo(&["xtask", "dist", "--no-pack"]);
     tools::run(build.current_dir(&clone).env_remove("CARGO_TARGET_DIR"))?;
     let rebuilt = clone.join("target").join(tools::host()?).join("dist");
-    for name in ["quorate", "quoratectl", "quorate-fleet"] {
-        let (first, second) = (programs()?.join(name), rebuilt.join(name));
-        ensure!(
-            fs::read(&first)? == fs::read(&second)?,
-            "{} differs from {}",
-            first.display(),
-            second.display()
-        );
-        println!("{name} is identical in both builds");
-    }
+    let (first, second) = (programs()?.join("quorate"), rebuilt.join("quorate"));
+    ensure!(
+        fs::read(&first)? == fs::read(&second)?,
+        "{} differs from {}",
+        first.display(),
+        second.display()
+    );
+    println!("quorate is identical in both builds");
     Ok(fs::remove_dir_all(clone)?)
 }
 
-/// The command that builds all programs with these compiler flags.
+/// The command that builds the executable with these compiler flags.
 pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
     let mut build = cargo(&["zigbuild", "--profile", "dist", "--target"]);
     build.arg(format!("{}.{GLIBC}", tools::host()?));
-    build.args(PROGRAMS.map(|(package, _)| format!("--package={package}")));
+    build.args(["--package=quorate", "--bin=quorate"]);
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     let c_flags = path_mappings()?.map(|mapping| format!("-ffile-prefix-map={mapping}"));
     build.env("CFLAGS", c_flags.join(" "));
@@ -163,7 +165,7 @@ pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
     Ok(build)
 }
 
-/// Writes the crates in each program, with versions and licences, in CycloneDX's format.
+/// Writes the crates in the executable, with versions and licences, in CycloneDX's format.
 fn list_components(dir: &Path) -> Result<()> {
     let bin = CARGO_CYCLONEDX.install()?;
     // It writes into the source directories.
@@ -174,9 +176,6 @@ fn list_components(dir: &Path) -> Result<()> {
     let mut list = cargo(&["cyclonedx", "--quiet", "--format=json", "--spec-version=1.6"]);
     list.arg("--no-build-deps").current_dir(&copy);
     tools::run(list.env("PATH", search_path(&[&bin])))?;
-    for (package, source) in PROGRAMS {
-        let file = format!("{package}.cdx.json");
-        fs::copy(copy.join(source).join(&file), dir.join(&file))?;
-    }
+    fs::copy(copy.join("server/quorate/quorate.cdx.json"), dir.join("quorate.cdx.json"))?;
     Ok(fs::remove_dir_all(copy)?)
 }

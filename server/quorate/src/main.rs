@@ -1,9 +1,16 @@
-//! The program `quorate`: runs a server, with the same flags as etcd, a command of `quorate util`,
-//! or a demo.
+//! The executable. Its name selects what it does, so that the packages need only one file:
+//!
+//! | name | runs |
+//! |---|---|
+//! | `quoratectl`, `etcdctl` | the command line client |
+//! | `quorate-fleet` | the scheduler |
+//! | `etcdutl` | the commands of etcd's offline tool |
+//! | any other, such as `quorate` or `etcd` | the server, or the command in its first argument |
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::path::Path;
 use std::process::ExitCode;
 
 use quorate::Invocation;
@@ -20,10 +27,22 @@ use quorate_util::{self as util, etcdutl};
 static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> ExitCode {
-    if std::path::Path::new(&std::env::args_os().next().unwrap_or_default()).ends_with("etcdutl") {
-        return etcdutl::run();
+    let program = std::env::args_os().next().unwrap_or_default();
+    let name = Path::new(&program).file_name().unwrap_or_default().to_string_lossy();
+    // A client that was saved under a name such as `quoratectl-0.2` must not start a server.
+    if name.contains("quoratectl") || name.contains("etcdctl") {
+        quorate_ctl::main()
+    } else if name.contains("quorate-fleet") {
+        quorate_fleet::main()
+    } else if name == "etcdutl" {
+        etcdutl::run()
+    } else {
+        run_server_or_command()
     }
-    let read = |path: &std::path::Path| std::fs::read_to_string(path);
+}
+
+fn run_server_or_command() -> ExitCode {
+    let read = |path: &Path| std::fs::read_to_string(path);
     match quorate::parse(std::env::args_os().skip(1), std::env::vars_os(), read) {
         Ok(Invocation::Serve(config, warnings)) => serve(*config, &warnings),
         Ok(Invocation::Version) => util::finish(util::print(version::text())),

@@ -269,3 +269,21 @@ fn restore_and_import_announce_a_single_member_cluster() {
         }
     }
 }
+
+#[test]
+fn the_executable_acts_by_its_name() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for (name, usage) in [
+        ("etcd", "Usage: quorate [COMMAND]"),
+        ("quoratectl", "Usage: quoratectl"),
+        ("quoratectl-0.2", "Usage: quoratectl"),
+        ("etcdctl", "Usage: etcdctl"),
+        ("etcdutl", "Usage: etcdutl"),
+        ("quorate-fleet", "Usage: quorate-fleet"),
+    ] {
+        let link = dir.path().join(name);
+        std::os::unix::fs::symlink(crate::PROGRAM, &link).expect("a link");
+        let help = run(Command::new(link).arg("--help")).success();
+        assert!(help.contains(usage), "{name}: {help}");
+    }
+}

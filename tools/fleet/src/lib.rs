@@ -108,7 +108,8 @@ fn parse(
     Cli::from_arg_matches(&matches.map_err(|error| without_hidden(error, &command))?)
 }
 
-fn main() -> ExitCode {
+/// Executes the command line of this process.
+pub fn main() -> ExitCode {
     let cli = parse(std::env::args_os().collect(), std::env::vars_os());
     let Cli { connection, command } = cli.unwrap_or_else(|error| error.exit());
     let done = match command {

@@ -27,7 +27,8 @@ use std::process::ExitCode;
 use quorate_cli::failure::Failure;
 use quorate_cli::runtime;
 
-fn main() -> ExitCode {
+/// Executes the command line of this process.
+pub fn main() -> ExitCode {
     let done = match cli::parse(std::env::args_os().collect()) {
         Ok(cli) => run(cli),
         Err(error) if error.use_stderr() && !cli::is_help(&error) => {

@@ -1,0 +1,6 @@
+//! `quoratectl` as an executable of its own, because cargo cannot create links. In the packages,
+//! it is a link to `quorate`.
+
+fn main() -> std::process::ExitCode {
+    quorate_ctl::main()
+}
