@@ -1,9 +1,11 @@
 //! Bugs that the simulator can plant to test its own checks. Each one disables a safeguard.
 //!
-//! Without the feature `planted`, [`planted!`] is always `false`, and the compiler removes the code
-//! of the bugs. So a reader of production code can take each `planted!(…)` as `false`.
+//! In a release build without the feature `planted`, [`planted!`] is always `false`, and the
+//! compiler removes the code of the bugs. Debug builds keep that code, so that the tests need no
+//! second build, but only the simulator calls [`plant`]. So a reader of production code can take
+//! each `planted!(…)` as `false`.
 
-#![cfg_attr(not(feature = "planted"), no_std)]
+#![cfg_attr(not(any(feature = "planted", debug_assertions)), no_std)]
 
 /// Whether this thread's runs have the named [`Bug`].
 #[macro_export]
@@ -370,29 +372,29 @@ bugs! {
 }
 
 /// Whether this thread's runs have the bug.
-#[cfg(not(feature = "planted"))]
+#[cfg(not(any(feature = "planted", debug_assertions)))]
 #[must_use]
 pub const fn has(_: Bug) -> bool {
     false
 }
 
 /// Does nothing: this program was built without planted bugs.
-#[cfg(not(feature = "planted"))]
+#[cfg(not(any(feature = "planted", debug_assertions)))]
 pub const fn plant(_: Option<Bug>) {}
 
 /// Runs `work` without planted bugs.
-#[cfg(not(feature = "planted"))]
+#[cfg(not(any(feature = "planted", debug_assertions)))]
 pub fn without<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-#[cfg(feature = "planted")]
+#[cfg(any(feature = "planted", debug_assertions))]
 thread_local! {
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 /// Whether this thread's runs have the bug.
-#[cfg(feature = "planted")]
+#[cfg(any(feature = "planted", debug_assertions))]
 #[inline]
 #[must_use]
 pub fn has(bug: Bug) -> bool {
@@ -400,13 +402,13 @@ pub fn has(bug: Bug) -> bool {
 }
 
 /// Plants a bug in this thread's runs, and removes the previous one.
-#[cfg(feature = "planted")]
+#[cfg(any(feature = "planted", debug_assertions))]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
 /// Runs `work` without planted bugs.
-#[cfg(feature = "planted")]
+#[cfg(any(feature = "planted", debug_assertions))]
 pub fn without<T>(work: impl FnOnce() -> T) -> T {
     let bug = PLANTED.take();
     let done = work();

@@ -81,9 +81,8 @@ pub fn host() -> Result<String> {
     Ok(host.context("rustc names no host")?.to_owned())
 }
 
-/// Builds the server and the clients with the features of the README's build, and returns their
-/// directory.
+/// Builds the optimised server and clients, and returns their directory.
 pub fn build_release() -> Result<PathBuf> {
-    run(&mut cargo(&["build", "--release", "--bin=quorate*"]))?;
+    run(&mut cargo(&["build", "--release", "--package=quorate"]))?;
     Ok(workspace::target().join("release"))
 }

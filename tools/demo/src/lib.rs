@@ -34,6 +34,8 @@ const BACKUP: &str = "backup";
 const PORTS: [[u16; 2]; 3] = [[2379, 2380], [22379, 22380], [32379, 32380]];
 /// The lock of the demo that may use them. They also look free while its members start or are down.
 const PORTS_LOCK: &str = "quorate-demo-ports";
+const UNOPTIMISED: &str =
+    "This build is unoptimised. To measure speed, use `cargo run --release -- demo`.\n";
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
@@ -213,8 +215,9 @@ impl Cluster {
         } else {
             "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
         };
+        let speed = if cfg!(debug_assertions) { UNOPTIMISED } else { "" };
         format!(
-            "Running a local three-member cluster. Its data is deleted on exit.\n\n  \
+            "Running a local three-member cluster. Its data is deleted on exit.\n{speed}\n  \
              Console:  {first}/ui/\n  \
              Clients:  {urls}\n  \
              Try:      curl '{first}/v2/keys/services?recursive=true'\n            \

@@ -129,18 +129,16 @@ fn the_core_does_not_use_std() -> Result<()> {
 }
 
 #[test]
-fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
-    let manifest = fs::read_to_string(root().join("Cargo.toml"))?;
-    let table = |profile: &str| {
-        let heading = format!("[profile.{profile}.package]");
-        let lines = manifest.lines().skip_while(|line| *line != heading).skip(1);
-        lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>()
+fn the_demo_and_the_tests_share_their_dependencies() -> Result<()> {
+    // Each line is a crate with its features.
+    let crates = |edges: &str| -> Result<BTreeSet<String>> {
+        let mut tree = cargo(&["tree", "--prefix=none", "--format={p} [{f}]", "--edges", edges]);
+        let tree = output(tree.arg("--edges=no-proc-macro"))?;
+        Ok(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
     };
-    ensure!(manifest.matches("[profile.release.").count() == 1, "the overrides are in one table");
-    let restored = |line: &str| format!("{}.opt-level = 3", line.split('.').next().unwrap_or(line));
-    let mut missing: Vec<_> = table("release").into_iter().map(restored).collect();
-    missing.retain(|line| !table("dist").contains(&line.as_str()));
-    expect_none(missing.iter().map(|line| format!("[profile.dist.package] lacks {line}")))
+    let (demo, tests) = (crates("normal")?, crates("normal,dev")?);
+    let advice = "tests enable more features. Add them to testing/features/Cargo.toml";
+    expect_none(demo.difference(&tests).map(|line| format!("{line}: {advice}")))
 }
 
 #[test]
