@@ -18,6 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         task:
+          - nightly
           # The skipped tests need version 1 of control groups, and GitHub's runners have version 2.
           - >-
             interop --skip pods::compose --skip pods::events --skip pods::features

@@ -1,8 +1,8 @@
-//! `cargo xtask ci`: the checks of every change.
+//! `cargo xtask ci`, the checks of every change, and `cargo xtask nightly`, the longer ones.
 //!
-//! Two things keep a run short. Steps that only compute run in the background of tests that often
-//! wait ([`PHASES`]). And steps select the whole workspace: with `--package`, cargo would choose
-//! other features for the dependencies, and compile them again.
+//! Three things keep the first short. It needs no optimised programs. Steps that only compute run
+//! in the background of tests that often wait ([`EVERY_CHANGE`]). And steps select the whole
+//! workspace: with `--package`, cargo would choose other features, and compile everything again.
 
 mod lanes;
 
@@ -20,42 +20,50 @@ use crate::{book, fuzz, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 12] = [
-    ("setup", |_| setup::install(NEEDS.iter().chain(&E2E_NEEDS))),
+const STEPS: [Step; 15] = [
+    ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
     ("clippy", |_| clippy()),
     ("doc", |_| doc()),
     ("lint", |_| lint()),
     ("book", |_| book::build().map(drop)),
+    ("clients", |_| clients()),
+    ("bugs", |_| simulate(&["--skip", RANDOM_SEEDS])),
     ("build", |_| build_release().map(drop)),
     ("bench", |_| bench()),
     ("e2e", |_| e2e()),
     ("interop", |_| interop()),
-    ("sim", |_| sim()),
+    ("seeds", |_| simulate(&[RANDOM_SEEDS])),
+    ("fuzz", |_| fuzz::run(0)),
 ];
 
-/// The lanes of a phase run side by side, and the next phase starts when all have ended.
-///
-/// Only one lane starts clusters, because two would make each other miss timeouts. The first phase
-/// keeps all cores busy, so whatever can wait runs in the second.
-const PHASES: [&[Lane]; 2] = [
+/// The lanes of a phase run side by side, and the next phase starts when all have ended. Only one
+/// lane starts clusters, because two would make each other miss timeouts.
+type Phases = [&'static [Lane]; 2];
+
+/// The first phase keeps all cores busy, so whatever can wait runs in the second.
+const EVERY_CHANGE: Phases = [
+    &[Lane::foreground(&["test"]), Lane::foreground(&["setup", "format", "lint", "book"])],
     &[
-        Lane::foreground(&["test"]),
-        Lane::foreground(&["setup", "format", "lint", "book"]),
-        Lane::background(&["build"]),
-    ],
-    &[
-        Lane::foreground(&["bench", "e2e", "interop"]),
-        Lane::background(&["sim"]),
+        Lane::foreground(&["clients"]),
+        Lane::background(&["bugs"]),
         Lane::background(&["clippy", "doc"]),
     ],
 ];
 
+const NIGHTLY: Phases = [
+    &[Lane::foreground(&["build"])],
+    &[Lane::foreground(&["bench", "e2e", "interop"]), Lane::background(&["seeds", "fuzz"])],
+];
+
+/// A part of the names of the tests that run seeds without a planted bug.
+const RANDOM_SEEDS: &str = "break_no_promise";
+
 /// What the test target `full` needs.
 pub(crate) const E2E_NEEDS: [Need; 2] = [needs::IP, needs::SCRIPT];
 
-/// What the tests of [`INTEROP`] need.
+/// What the tests of [`CLIENTS`] and [`INTEROP`] need.
 const NEEDS: [Need; 8] = [
     needs::CHROMIUM,
     needs::CURL,
@@ -67,16 +75,18 @@ const NEEDS: [Need; 8] = [
     needs::SYSTEMS,
 ];
 
-/// The short forms of etcdctl, the console and Kubernetes, and what needs nothing more.
-const INTEROP: [&str; 9] = [
+/// etcdctl, and one short test each with the browser and Kubernetes.
+const CLIENTS: [&str; 3] =
+    ["etcdctl::", "console::an_operator_finds_compacted_deletions", "systems::kubernetes_short"];
+
+/// The tests that need no more software than [`CLIENTS`], but optimised programs or more time.
+const INTEROP: [&str; 7] = [
     "console::",
-    "etcdctl::",
     "examples::",
     "migrate::",
     "snapshot::",
     "swap::short",
     "systems::kubernetes_recovery",
-    "systems::kubernetes_short",
     "tls::",
 ];
 
@@ -93,7 +103,7 @@ pub(crate) struct Ci {
 impl Ci {
     pub(crate) fn run(self) -> Result<()> {
         if self.steps.is_empty() {
-            return self.run_all();
+            return self.run_all(EVERY_CHANGE);
         }
         let is_selected = |(name, _): &&Step| self.steps.iter().any(|step| step == name);
         let mut steps = STEPS.iter().filter(is_selected);
@@ -104,9 +114,14 @@ impl Ci {
         result
     }
 
+    /// Runs the checks that are too long for every change.
+    pub(crate) fn nightly() -> Result<()> {
+        Self::default().run_all(NIGHTLY)
+    }
+
     /// Runs all steps, also after one has failed, and prints the failures and all times.
-    fn run_all(&self) -> Result<()> {
-        let lanes = PHASES.iter().copied().flatten();
+    fn run_all(&self, phases: Phases) -> Result<()> {
+        let lanes = [EVERY_CHANGE, NIGHTLY].into_iter().flatten().flatten();
         let scheduled: Vec<_> = lanes.flat_map(|lane| lane.steps).collect();
         for (name, _) in STEPS {
             assert!(scheduled.contains(&&name), "no lane has the step {name}");
@@ -117,7 +132,7 @@ impl Ci {
             test_command: &self.test_command,
             logs: workspace::empty_dir("ci")?,
         };
-        let reports = PHASES.iter().flat_map(|lanes| runner.run(lanes));
+        let reports = phases.iter().flat_map(|lanes| runner.run(lanes));
         let reports: Vec<_> = reports.collect();
         let mut failed = Vec::new();
         for report in reports.iter().filter(|report| report.result.is_err()) {
@@ -156,29 +171,21 @@ fn format() -> Result<()> {
     run(cargo(&["fmt", "--check"]).current_dir(fuzz::root()))
 }
 
-/// A cargo command that only checks. It has its own build directory, so that tests do not wait for
-/// its lock.
-fn cargo_check(arguments: &[&str]) -> Command {
-    let mut command = cargo(arguments);
-    command.env("CARGO_TARGET_DIR", workspace::target().join("check"));
-    command
-}
-
 fn clippy() -> Result<()> {
     let selections = [
         "--workspace --all-targets",
         // `--all-targets` leaves out the targets that `cargo test` does not run.
         "--workspace --test=*",
-        // Without the feature `planted`, which the tests enable.
-        "--package=quorate-planted",
+        // Without the planted bugs, which debug builds have.
+        "--package=quorate-planted --release",
     ];
     selections.into_iter().try_for_each(|selection| {
-        run(cargo_check(&["clippy"]).args(selection.split(' ')).args(["--", "-Dwarnings"]))
+        run(cargo(&["clippy"]).args(selection.split(' ')).args(["--", "-Dwarnings"]))
     })
 }
 
 fn doc() -> Result<()> {
-    let mut doc = cargo_check(&["doc", "--workspace", "--no-deps", "--keep-going"]);
+    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--keep-going"]);
     // There are no examples, but with them, cargo selects the features that clippy has checked. The
     // patterns match all programs but `quorate`, whose pages would overwrite those of its library.
     doc.args(["--examples", "--lib", "--bin=quorate?*", "--bin=[!q]*"]);
@@ -233,9 +240,15 @@ fn test_programs<'a>(messages: &'a str, package: &Path) -> Vec<&'a str> {
     paths.filter(|path| path.contains("/deps/")).collect()
 }
 
-/// Fixed seeds of all scenarios, and the planted bugs.
-fn sim() -> Result<()> {
-    run(&mut cargo(&["test", "--test=seeds"]))
+/// Runs some of the simulator's long tests, whose seeds are fixed.
+fn simulate(filter: &[&str]) -> Result<()> {
+    run(cargo(&["test", "--test=seeds", "--"]).args(filter))
+}
+
+fn clients() -> Result<()> {
+    setup::install(&NEEDS)?;
+    run(&mut cargo(&["build", "--bin=quorate*"]))?;
+    run(tiers::command("interop", &workspace::target().join("debug")).args(CLIENTS))
 }
 
 fn e2e() -> Result<()> {

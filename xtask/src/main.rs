@@ -25,6 +25,8 @@ use quorate_tools::{cargo, run};
 enum Task {
     /// Run `cargo test` and the other checks of every change, and install what they need.
     Ci(ci::Ci),
+    /// Run the checks that are too long for every change, with optimised programs. Needs root.
+    Nightly,
     /// Run the long end-to-end tests. Those in `root::` need root.
     E2e(tiers::Tests),
     /// Check the dependencies against the current security advisories. Needs the internet.
@@ -67,6 +69,7 @@ enum Task {
 fn main() -> Result<()> {
     match Task::parse() {
         Task::Ci(ci) => ci.run(),
+        Task::Nightly => ci::Ci::nightly(),
         Task::E2e(tests) => tests.run("full"),
         Task::Advisories => ci::advisories(),
         Task::Setup(setup) => setup.run(),

@@ -40,8 +40,7 @@ pub(crate) fn train() -> Result<()> {
 /// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU
 /// time.
 pub(crate) fn bench() -> Result<Command> {
-    // Unlike `--package`, this reuses the dependencies of the README's build.
-    tools::run(&mut cargo(&["build", "--release", "--workspace", "--bin=quorate-bench"]))?;
+    tools::run(&mut cargo(&["build", "--release", "--package=quorate-bench"]))?;
     Ok(Command::new(workspace::target().join("release/quorate-bench")))
 }
 

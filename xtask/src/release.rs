@@ -24,7 +24,7 @@ pub(crate) struct Release {
 enum Step {
     /// Check the dependencies for security advisories.
     Advisories,
-    /// Run the checks of every change.
+    /// Run the checks of every change, and the nightly ones.
     Ci,
     /// Build the packages.
     Dist,
@@ -71,7 +71,7 @@ impl Step {
         };
         match self {
             Self::Advisories => ci::advisories(),
-            Self::Ci => Ci::default().run(),
+            Self::Ci => Ci::default().run().and_then(|()| Ci::nightly()),
             Self::Dist => Dist::default().run(),
             Self::Reproduce => dist::reproduce(),
             Self::E2e => {
