@@ -1,4 +1,4 @@
-//! Servers with `--join`: the sockets and files of `server::join`. `member::join` decides.
+//! Servers with `--join`: the sockets and files of `daemon::join`. `member::join` decides.
 
 use quorate_log::Identity;
 use quorate_member::join::{
