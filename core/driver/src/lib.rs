@@ -24,8 +24,8 @@
 //!
 //! # Background work
 //!
-//! Long work is a [`BackgroundJob`], which the host runs one step at a time: on a thread of its own, or
-//! between the other events of a simulation. All [`Work`] has the same shape:
+//! Long work is a [`BackgroundJob`], which the host runs one step at a time: on a thread of its
+//! own, or between the other events of a simulation. All [`Work`] has the same shape:
 //!
 //! 1. It counts its progress, and the driver reads the counter at each tick.
 //! 2. Without progress, it becomes a [`Problem`], and is given up where that is possible.

@@ -27,8 +27,8 @@
 //!    there, past all changes of other keys. That is why compaction never cancels an idle watcher.
 //! 2. **Reading.** A [`WatchStream`] has many watchers, and queues those that were notified or
 //!    start in the past. A step serves them in turn, until a chunk of output is full or it has
-//!    examined enough changes ([`WatchLimits`]). It sends only complete revisions, so the events of a
-//!    transaction arrive together.
+//!    examined enough changes ([`WatchLimits`]). It sends only complete revisions, so the events of
+//!    a transaction arrive together.
 //! 3. **Headers.** A client resumes after the revision in the last header that it received. So a
 //!    header is a promise that all events up to it were sent, and a long replay must not put the
 //!    store's revision there before its end.

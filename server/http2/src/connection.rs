@@ -3,8 +3,8 @@
 //! [`Connection::read`] decodes bytes into events. Responses that the protocol itself requires are
 //! added to the output immediately. `sending` handles responses to requests.
 //!
-//! HTTP2-1: the client's flow-control windows never exceed [`ConnectionLimits`]. Received data counts until
-//! it is released or its stream ends.
+//! HTTP2-1: the client's flow-control windows never exceed [`ConnectionLimits`]. Received data
+//! counts until it is released or its stream ends.
 //! HTTP2-2: after a [`Fault`] nothing more is read, and the last frame sent contains the reason.
 
 mod blocks;

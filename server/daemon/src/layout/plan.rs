@@ -1,7 +1,8 @@
 //! Decides which steps hand a data directory from etcd to Quorate, or back. No I/O.
 //!
 //! Each direction has one atomic step that changes the owner: [`SwapStep::ExchangeLog`] and
-//! [`SwapStep::InstallLog`]. After a kill, [`recover`] undoes the steps before it, or does the rest.
+//! [`SwapStep::InstallLog`]. After a kill, [`recover`] undoes the steps before it, or does the
+//! rest.
 //!
 //! SWAP-1: until etcd is locked out, its files are unchanged, and each start imports them anew.
 //! SWAP-2: etcd is locked out after the imported member has committed an entry, and before any
