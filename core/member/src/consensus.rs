@@ -574,7 +574,7 @@ impl Consensus {
     ) -> Result<(), Halt> {
         self.last_contact.insert(from, now.monotonic);
         // Peers are not trusted: a malformed frame is dropped.
-        let Ok(frame) = Frame::decode(frame) else {
+        let Ok(frame) = Frame::from_bytes(frame) else {
             return Ok(());
         };
         let member = self.members.iter().find(|member| member.id == from);

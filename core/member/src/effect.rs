@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use quorate_log::{Entry, EntryAt, Position};
-use quorate_store::ValueAt;
-use quorate_store::codec::DecodeError;
+use quorate_store::{ValueAt, wire};
 
 use crate::log_writer::Persist;
 use crate::quarantine::Quarantine;
@@ -168,21 +167,13 @@ impl NotDone {
         let reason = self;
         Effect::NotDone { counter, reason }
     }
+}
 
-    pub(crate) fn decode(number: u8) -> Result<Self, DecodeError> {
-        let all = [
-            Self::LeaderChanged,
-            Self::TooMany,
-            Self::Unhealthy,
-            Self::NotEnoughStarted,
-            Self::LearnerNotReady,
-            Self::NotUnderstood,
-            Self::NameInUse,
-            Self::AnotherIsJoining,
-        ];
-        let found = all.into_iter().find(|reason| *reason as u8 == number);
-        found.ok_or(DecodeError::Bad("reason"))
-    }
+wire! {
+    enum NotDone as u8 {
+        LeaderChanged, TooMany, Unhealthy, NotEnoughStarted, LearnerNotReady, NotUnderstood,
+        NameInUse, AnotherIsJoining,
+    } else "reason"
 }
 
 /// The consensus layer's view of the cluster.

@@ -4,8 +4,8 @@
 //! [`Frame::Raft`]. An invalid frame is dropped, as if the network had lost it.
 
 use bytes::Bytes;
-use quorate_store::ClusterTime;
-use quorate_store::codec::{DecodeError, Read, Write};
+use quorate_store::codec::{DecodeError, Encoding, Read, Wire, Write as _};
+use quorate_store::{ClusterTime, wire};
 
 use crate::effect::{Effect, NotDone};
 
@@ -13,19 +13,6 @@ use crate::effect::{Effect, NotDone};
 pub(crate) const HEAD: usize = 9;
 
 const RAFT: u8 = 1;
-const FORWARD: u8 = 2;
-const NOT_DONE: u8 = 3;
-const READ_INDEX_REQUEST: u8 = 4;
-const READ_INDEX_RESPONSE: u8 = 5;
-const STATE_REQUEST: u8 = 9;
-// Change these numbers whenever the digest of the same state changes, so that members that
-// compute it differently do not compare it. 6 to 8 were used by earlier versions.
-const DIGEST_REQUEST: u8 = 10;
-const DIGEST: u8 = 11;
-const DIFFERS: u8 = 12;
-const STOP_REQUEST: u8 = 13;
-const STOP_RESPONSE: u8 = 14;
-const MEMORY: u8 = 15;
 
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Frame {
@@ -57,6 +44,25 @@ pub(crate) enum Frame {
     Memory(u64),
 }
 
+wire! {
+    enum Frame {
+        RAFT => Raft(time, message as Rest),
+        2 => Forward(term, commands),
+        3 => NotDone(incarnation, counter, reason),
+        4 => ReadIndexRequest(round),
+        5 => ReadIndexResponse(round, index),
+        9 => StateRequest(term, index),
+        // Change these three numbers whenever the digest of the same state changes, so that members
+        // that compute it differently do not compare it. 6 to 8 were used by earlier versions.
+        10 => DigestRequest(index),
+        11 => Digest(index, digest),
+        12 => Differs(index, majority),
+        13 => StopRequest(index),
+        14 => StopResponse(presence),
+        15 => Memory(bytes),
+    } else "kind of frame"
+}
+
 /// What a member tells another one that wants to stop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Presence {
@@ -78,80 +84,48 @@ pub(crate) fn finish_raft(mut frame: Vec<u8>, time: ClusterTime) -> Bytes {
 }
 
 impl Frame {
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(32);
-        match self {
-            Self::Raft(time, message) => {
-                out.resize(HEAD, 0);
-                out.extend_from_slice(message);
-                return finish_raft(out, *time);
-            }
-            Self::Forward(term, commands) => {
-                out.reserve(commands.iter().map(|command| command.len() + 4).sum());
-                out.u8(FORWARD);
-                out.u64(*term);
-                out.u32(commands.len() as u32);
-                commands.iter().for_each(|command| out.bytes(command));
-            }
-            Self::NotDone(incarnation, counter, reason) => {
-                out.u8(NOT_DONE);
-                out.u64(*incarnation);
-                out.u64(*counter);
-                out.u8(*reason as u8);
-            }
-            Self::ReadIndexRequest(round) => numbers(&mut out, READ_INDEX_REQUEST, &[*round]),
-            Self::ReadIndexResponse(round, index) => {
-                numbers(&mut out, READ_INDEX_RESPONSE, &[*round, *index])
-            }
-            Self::DigestRequest(index) => numbers(&mut out, DIGEST_REQUEST, &[*index]),
-            Self::Digest(index, digest) => numbers(&mut out, DIGEST, &[*index, *digest]),
-            Self::Differs(index, majority) => numbers(&mut out, DIFFERS, &[*index, *majority]),
-            Self::StateRequest(term, index) => numbers(&mut out, STATE_REQUEST, &[*term, *index]),
-            Self::StopRequest(index) => numbers(&mut out, STOP_REQUEST, &[*index]),
-            Self::StopResponse(presence) => out.extend([STOP_RESPONSE, *presence as u8]),
-            Self::Memory(bytes) => numbers(&mut out, MEMORY, &[*bytes]),
-        }
-        Bytes::from(out)
-    }
-
     /// The effect that sends this frame to `member`.
     pub(crate) fn send_to(&self, member: u64) -> Effect {
-        let frame = self.encode();
-        Effect::Send { member, frame }
+        let mut out = Vec::with_capacity(32);
+        if let Self::Forward(_, commands) = self {
+            out.reserve(commands.iter().map(|command| command.len() + 4).sum());
+        }
+        self.encode(&mut out);
+        Effect::Send { member, frame: Bytes::from(out) }
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut read = Read::new(bytes);
-        let frame = match read.u8()? {
-            RAFT => return Ok(Self::Raft(ClusterTime(read.u64()?), read.rest())),
-            FORWARD => {
-                let term = read.u64()?;
-                let commands = (0..read.count()?).map(|_| read.bytes());
-                Self::Forward(term, commands.collect::<Result<_, _>>()?)
-            }
-            NOT_DONE => Self::NotDone(read.u64()?, read.u64()?, NotDone::decode(read.u8()?)?),
-            READ_INDEX_REQUEST => Self::ReadIndexRequest(read.u64()?),
-            READ_INDEX_RESPONSE => Self::ReadIndexResponse(read.u64()?, read.u64()?),
-            DIGEST_REQUEST => Self::DigestRequest(read.u64()?),
-            DIGEST => Self::Digest(read.u64()?, read.u64()?),
-            DIFFERS => Self::Differs(read.u64()?, read.u64()?),
-            STATE_REQUEST => Self::StateRequest(read.u64()?, read.u64()?),
-            STOP_REQUEST => Self::StopRequest(read.u64()?),
-            STOP_RESPONSE => Self::StopResponse(match read.u8()? {
-                0 => Presence::Staying,
-                2 => Presence::Waiting,
-                3 => Presence::Leaving,
-                _ => Presence::Behind,
-            }),
-            MEMORY => Self::Memory(read.u64()?),
-            _ => return Err(DecodeError::Bad("kind of frame")),
-        };
+        let frame = Self::decode(&mut read)?;
         read.finish()?;
         Ok(frame)
     }
 }
 
-fn numbers(out: &mut Vec<u8>, kind: u8, numbers: &[u64]) {
-    out.u8(kind);
-    numbers.iter().for_each(|number| out.u64(*number));
+impl Wire for Presence {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.u8(*self as u8);
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        Ok(match read.u8()? {
+            0 => Self::Staying,
+            2 => Self::Waiting,
+            3 => Self::Leaving,
+            _ => Self::Behind,
+        })
+    }
+}
+
+/// All bytes up to the end of the frame, without a length.
+struct Rest;
+
+impl Encoding<Bytes> for Rest {
+    fn encode(bytes: &Bytes, out: &mut Vec<u8>) {
+        out.extend_from_slice(bytes);
+    }
+
+    fn decode(read: &mut Read) -> Result<Bytes, DecodeError> {
+        Ok(std::mem::replace(read, Read::new(Bytes::new())).rest())
+    }
 }

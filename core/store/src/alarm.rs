@@ -8,9 +8,7 @@
 //!
 //! Source: docs/spec/v3-api.md §2.12.
 
-use alloc::vec::Vec;
-
-use crate::codec::{DecodeError, Read, Write};
+use crate::wire;
 
 /// An alarm about a member, which need not exist.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -42,45 +40,6 @@ pub enum AlarmBy {
     Quota = 2,
 }
 
-impl AlarmBy {
-    /// Encodes it.
-    pub fn encode(self, out: &mut Vec<u8>) {
-        out.u8(self as u8);
-    }
-
-    /// Decodes it.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        match read.u8()? {
-            0 => Ok(Self::Client),
-            1 => Ok(Self::Member),
-            2 => Ok(Self::Quota),
-            _ => Err(DecodeError::Bad("author of an alarm")),
-        }
-    }
-}
-
-impl Alarm {
-    /// Encodes it.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.member);
-        out.u8(self.kind as u8);
-    }
-
-    /// Decodes it.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            member: read.u64()?,
-            kind: match read.u8()? {
-                1 => AlarmKind::NoSpace,
-                2 => AlarmKind::Corrupt,
-                _ => return Err(DecodeError::Bad("alarm")),
-            },
-        })
-    }
-}
+wire! { struct Alarm { member, kind } }
+wire! { enum AlarmKind as u8 { NoSpace, Corrupt } else "alarm" }
+wire! { enum AlarmBy as u8 { Client, Member, Quota } else "author of an alarm" }

@@ -1,13 +1,18 @@
 //! Byte encoding of commands and checkpoint rows.
 //!
 //! Little-endian integers, and byte strings after a `u32` length. Input is decoded into valid types
-//! or refused; it never causes a panic.
+//! or refused; it never causes a panic. Structs and enums declare their encoding in a table: see
+//! [`wire!`](crate::wire).
+
+mod table;
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
 use crate::revision::Revision;
+
+pub use table::{Encoding, Tagged, Varint, Wire};
 
 /// Kinds of rows in an encoded state: docs/formats/state.md.
 pub(crate) mod row {
@@ -70,18 +75,6 @@ pub trait Write {
     fn count(&mut self, count: usize) {
         self.u32(u32::try_from(count).expect("requests are smaller than 4 GiB"));
     }
-    /// Appends the number of texts, and each one.
-    fn texts<'a>(&mut self, texts: impl ExactSizeIterator<Item = &'a String>) {
-        self.count(texts.len());
-        texts.for_each(|text| self.bytes(text.as_bytes()));
-    }
-    /// A `u64` that may be absent.
-    fn optional(&mut self, value: Option<u64>) {
-        self.bool(value.is_some());
-        if let Some(value) = value {
-            self.u64(value);
-        }
-    }
 }
 
 impl Write for Vec<u8> {
@@ -110,12 +103,14 @@ impl Write for Vec<u8> {
 pub struct Read {
     rest: Bytes,
     total: usize,
+    /// How many txns enclose the next byte.
+    pub(crate) depth: usize,
 }
 
 impl Read {
     /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Self {
-        Self { total: bytes.len(), rest: bytes }
+        Self { total: bytes.len(), rest: bytes, depth: 0 }
     }
 
     /// Number of bytes read.
@@ -233,22 +228,6 @@ impl Read {
         String::from_utf8(self.bytes()?.to_vec()).map_err(|_| DecodeError::Bad("text"))
     }
 
-    /// Reads what [`Write::texts`] has written.
-    ///
-    /// # Errors
-    /// As [`Self::string`].
-    pub fn texts(&mut self) -> Result<Vec<String>, DecodeError> {
-        (0..self.count()?).map(|_| self.string()).collect()
-    }
-
-    /// A `u64` that may be absent.
-    ///
-    /// # Errors
-    /// [`DecodeError::Truncated`], [`DecodeError::Bad`].
-    pub fn optional(&mut self) -> Result<Option<u64>, DecodeError> {
-        self.bool()?.then(|| self.u64()).transpose()
-    }
-
     /// The number of following items. Each has at least one byte, so a forged count cannot make the
     /// reader allocate more memory than was sent.
     ///
@@ -260,10 +239,8 @@ impl Read {
         Ok(count)
     }
 
-    /// A count, and then that many items.
-    pub(crate) fn list<T>(&mut self, item: impl Fn(&mut Self) -> Decoded<T>) -> Decoded<Vec<T>> {
-        // Nothing is allocated in advance, so a forged count costs no memory.
-        (0..self.count()?).map(|_| item(self)).collect()
+    fn u128(&mut self) -> Decoded<u128> {
+        self.rest.try_get_u128_le().or(Err(DecodeError::Truncated))
     }
 
     /// A revision of 64 bits.

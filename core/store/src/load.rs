@@ -14,7 +14,7 @@ use crate::codec::row::{
     ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, JOB, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED,
     ROLE, SIZE, TENANT, USER,
 };
-use crate::codec::{DecodeError, Read};
+use crate::codec::{DecodeError, Read, Wire as _};
 use crate::digest;
 use crate::history::PIECE;
 use crate::job::Job;

@@ -14,8 +14,8 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::Refusal;
-use crate::codec::{DecodeError, Read, Write};
+use crate::codec::{DecodeError, Encoding, Read, Wire as _};
+use crate::{Refusal, wire};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -123,33 +123,12 @@ pub enum MemberChange {
     },
 }
 
-impl ClusterSize {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.u32(self.voters);
-        out.texts(self.removed_names.iter());
-    }
-
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self { voters: decode_size(read)?, removed_names: read.texts()?.into_iter().collect() })
-    }
-}
-
 impl Role {
     /// Whether it votes, or will once it has caught up. Only these count for the cluster's size.
     pub fn is_voting(self) -> bool {
         match self {
             Self::Voter | Self::Joining => true,
             Self::Learner | Self::Replica => false,
-        }
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        match read.u8()? {
-            0 => Ok(Self::Voter),
-            1 => Ok(Self::Learner),
-            2 => Ok(Self::Joining),
-            3 => Ok(Self::Replica),
-            _ => Err(DecodeError::Bad("role of a member")),
         }
     }
 }
@@ -170,16 +149,6 @@ impl StorageId {
         }
         Ok(())
     }
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.directory.to_le_bytes());
-        out.u64(self.incarnation);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let (low, high) = (read.u64()?, read.u64()?);
-        Ok(Self { directory: u128::from(high) << 64 | u128::from(low), incarnation: read.u64()? })
-    }
 }
 
 impl MemberInfo {
@@ -187,126 +156,50 @@ impl MemberInfo {
     pub fn has_started(&self) -> bool {
         !self.name.is_empty()
     }
-
-    /// Encodes it.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.id);
-        out.bytes(self.name.as_bytes());
-        out.texts(self.peer_urls.iter());
-        out.texts(self.client_urls.iter());
-        out.u8(self.role as u8);
-        self.storage.encode(out);
-    }
-
-    /// Decodes it.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            id: read.u64()?,
-            name: read.string()?,
-            peer_urls: read.texts()?,
-            client_urls: read.texts()?,
-            role: Role::decode(read)?,
-            storage: StorageId::decode(read)?,
-        })
-    }
 }
 
-const ADD: u8 = 1;
-const REMOVE: u8 = 2;
-const UPDATE: u8 = 3;
-const PROMOTE: u8 = 4;
-const PUBLISH: u8 = 5;
-const ALONE: u8 = 6;
-const ANNOUNCE: u8 = 7;
-const JOIN: u8 = 8;
-const RESIZE: u8 = 9;
-const JOIN_REPLICA: u8 = 10;
-const BECOME_REPLICA: u8 = 11;
+wire! { struct MemberInfo { id, name, peer_urls, client_urls, role, storage } }
+wire! { enum Role as u8 { Voter, Learner, Joining, Replica } else "role of a member" }
+wire! { struct StorageId { directory, incarnation } }
+wire! { struct ClusterSize { voters as Voters, removed_names } }
 
-impl MemberChange {
-    /// Encodes it.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Add { peer_urls, role, max_learners } => {
-                out.u8(ADD);
-                out.texts(peer_urls.iter());
-                out.u8(*role as u8);
-                out.u32(*max_learners);
-            }
-            Self::Remove => out.u8(REMOVE),
-            Self::Update { peer_urls } => {
-                out.u8(UPDATE);
-                out.texts(peer_urls.iter());
-            }
-            Self::Promote => out.u8(PROMOTE),
-            Self::Alone => out.u8(ALONE),
-            Self::Publish { name, client_urls, storage } => {
-                out.u8(PUBLISH);
-                out.bytes(name.as_bytes());
-                out.texts(client_urls.iter());
-                storage.encode(out);
-            }
-            Self::Announce { peer_urls } => {
-                out.u8(ANNOUNCE);
-                out.texts(peer_urls.iter());
-            }
-            Self::BecomeReplica => out.u8(BECOME_REPLICA),
-            Self::Join { is_replica, name, peer_urls } => {
-                out.u8(if *is_replica { JOIN_REPLICA } else { JOIN });
-                out.bytes(name.as_bytes());
-                out.texts(peer_urls.iter());
-            }
-            Self::Resize { voters } => {
-                out.u8(RESIZE);
-                out.u32(*voters);
-            }
+wire! {
+    enum MemberChange {
+        1 => Add { peer_urls, role as InitialRole, max_learners },
+        2 => Remove,
+        3 => Update { peer_urls },
+        4 => Promote,
+        5 => Publish { name, client_urls, storage },
+        6 => Alone,
+        7 => Announce { peer_urls },
+        8 => Join { is_replica: false, name, peer_urls },
+        9 => Resize { voters as Voters },
+        10 => Join { is_replica: true, name, peer_urls },
+        11 => BecomeReplica,
+    } else "change of a member"
+}
+
+/// Refuses the roles with which no member is added.
+struct InitialRole;
+
+impl Encoding<Role> for InitialRole {
+    fn decode(read: &mut Read) -> Result<Role, DecodeError> {
+        match Role::decode(read)? {
+            // A voter would hit an assertion on every member, and older versions lack replicas.
+            Role::Voter | Role::Replica => Err(DecodeError::Bad("role of a new member")),
+            role @ (Role::Learner | Role::Joining) => Ok(role),
         }
     }
-
-    /// Decodes it.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(match read.u8()? {
-            ADD => {
-                let peer_urls = read.texts()?;
-                let role = Role::decode(read)?;
-                // A voter would hit an assertion on every member, and older versions lack replicas.
-                if matches!(role, Role::Voter | Role::Replica) {
-                    return Err(DecodeError::Bad("role of a new member"));
-                }
-                let max_learners = read.u32()?;
-                Self::Add { peer_urls, role, max_learners }
-            }
-            REMOVE => Self::Remove,
-            UPDATE => Self::Update { peer_urls: read.texts()? },
-            PROMOTE => Self::Promote,
-            ALONE => Self::Alone,
-            PUBLISH => Self::Publish {
-                name: read.string()?,
-                client_urls: read.texts()?,
-                storage: StorageId::decode(read)?,
-            },
-            ANNOUNCE => Self::Announce { peer_urls: read.texts()? },
-            BECOME_REPLICA => Self::BecomeReplica,
-            tag @ (JOIN | JOIN_REPLICA) => Self::Join {
-                is_replica: tag == JOIN_REPLICA,
-                name: read.string()?,
-                peer_urls: read.texts()?,
-            },
-            RESIZE => Self::Resize { voters: decode_size(read)? },
-            _ => return Err(DecodeError::Bad("change of a member")),
-        })
-    }
 }
 
-fn decode_size(read: &mut Read) -> Result<u32, DecodeError> {
-    match read.u32()? {
-        0 => Err(DecodeError::Bad("size of a cluster")),
-        voters => Ok(voters),
+/// Refuses a cluster without voters.
+struct Voters;
+
+impl Encoding<u32> for Voters {
+    fn decode(read: &mut Read) -> Result<u32, DecodeError> {
+        match read.u32()? {
+            0 => Err(DecodeError::Bad("size of a cluster")),
+            voters => Ok(voters),
+        }
     }
 }

@@ -21,7 +21,7 @@ pub use crate::command::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write
 pub use crate::refusal::MirrorRefusal as Refusal;
 
 use crate::Revision;
-use crate::codec::{DecodeError, Read, Write as _};
+use crate::codec::{DecodeError, Read, Wire, Write as _};
 
 /// The state of a mirror, which is kept after its end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -46,8 +46,8 @@ pub struct Mirror {
     pub has_paused_ttls: bool,
 }
 
-impl Mirror {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+impl Wire for Mirror {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.u64(self.source);
         out.u64(self.complete_at.get());
         out.u64(self.ended_at.get());
@@ -61,7 +61,7 @@ impl Mirror {
         }
     }
 
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let (source, complete_at, ended_at) = (read.u64()?, read.revision()?, read.revision()?);
         let (is_frozen, flags @ 0..4) = (read.bool()?, read.u8()?) else {
             return Err(DecodeError::Bad("mirror"));

@@ -25,8 +25,7 @@ mod limits;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::codec::{DecodeError, Read, Write};
-use identity::{decode_limits, encode_limits};
+use crate::wire;
 use job::{Action, JobId, Kind};
 
 pub use identity::{Phase, StoreId, Tenant};
@@ -186,46 +185,13 @@ impl Change {
             },
         }
     }
+}
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Create(tenant) => {
-                out.u8(1);
-                tenant.encode(out);
-            }
-            Self::Set { id, is_open, is_suspended, limits } => {
-                out.u8(2);
-                out.u64(*id);
-                for setting in [is_open, is_suspended] {
-                    out.bool(setting.is_some());
-                    setting.iter().for_each(|value| out.bool(*value));
-                }
-                encode_limits(limits, out);
-            }
-            Self::Delete { id } => {
-                out.u8(3);
-                out.u64(*id);
-            }
-            Self::Job { id, action } => {
-                out.u8(4);
-                out.u64(id.0);
-                action.encode(out);
-            }
-        }
-    }
-
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(match read.u8()? {
-            1 => Self::Create(Tenant::decode(read)?),
-            2 => Self::Set {
-                id: read.u64()?,
-                is_open: read.bool()?.then(|| read.bool()).transpose()?,
-                is_suspended: read.bool()?.then(|| read.bool()).transpose()?,
-                limits: decode_limits(read)?,
-            },
-            3 => Self::Delete { id: read.u64()? },
-            4 => Self::Job { id: JobId(read.u64()?), action: Action::decode(read)? },
-            _ => return Err(DecodeError::Bad("change of a tenant")),
-        })
-    }
+wire! {
+    enum Change {
+        1 => Create(tenant),
+        2 => Set { id, is_open, is_suspended, limits },
+        3 => Delete { id },
+        4 => Job { id, action },
+    } else "change of a tenant"
 }

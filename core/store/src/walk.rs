@@ -12,11 +12,11 @@ use core::ops::Bound;
 
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
-use crate::codec::Write;
 use crate::codec::row::{
     ALARM, CLOCK_TIMES, DIR, HEAD, JOB, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, SIZE,
     TENANT,
 };
+use crate::codec::{Wire as _, Write};
 use crate::job::Job;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;

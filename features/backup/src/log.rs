@@ -1,7 +1,7 @@
 //! Writes and reads chunks of the log.
 
 use bytes::Bytes;
-use quorate_store::codec::{DecodeError, Read, Write as _};
+use quorate_store::codec::{DecodeError, Read, Wire as _, Write as _};
 
 use crate::catalog::LogChunk;
 use crate::error::BackupError;
@@ -25,7 +25,7 @@ impl LogEntries {
 
     /// The request that writes a chunk.
     pub(crate) fn put(chunk: &LogChunk, mut content: Vec<u8>, digest: Option<u64>) -> Request {
-        content.optional(digest);
+        digest.encode(&mut content);
         Request::Put(chunk.name(), content)
     }
 
@@ -35,7 +35,7 @@ impl LogEntries {
             let entries =
                 (chunk.first..=chunk.end.index).map(|_| Ok((read.varint()?, read.bytes()?)));
             let entries = entries.collect::<Result<_, DecodeError>>()?;
-            let digest = read.optional()?;
+            let digest = Option::decode(&mut read)?;
             read.finish().map(|()| Self { entries, digest })
         };
         decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))

@@ -129,7 +129,7 @@ impl Consensus {
             Input::Read(id) => self.reads.local = Some(*id),
             // A peer sends this only once.
             Input::Peer { from, frame } => {
-                if let Ok(Frame::Memory(bytes)) = Frame::decode(frame.clone()) {
+                if let Ok(Frame::Memory(bytes)) = Frame::from_bytes(frame.clone()) {
                     self.memory.state_bytes.insert(*from, bytes);
                 }
             }

@@ -60,8 +60,7 @@ impl Consensus {
         self.decide_stop(now);
         if let Some(stop) = self.stop.as_ref().filter(|stop| !stop.is_decided) {
             for member in self.voters().filter(|id| *id != self.member) {
-                let frame = Frame::StopRequest(stop.index).encode();
-                out.push(Effect::Send { member, frame });
+                out.push(Frame::StopRequest(stop.index).send_to(member));
             }
             self.log_up_to(now, stop.index);
         }
@@ -103,8 +102,7 @@ impl Consensus {
                 if is_ready { Presence::Waiting } else { Presence::Leaving }
             }
         };
-        let frame = Frame::StopResponse(presence).encode();
-        out.push(Effect::Send { member, frame });
+        out.push(Frame::StopResponse(presence).send_to(member));
     }
 
     pub(super) fn handle_stop_response(&mut self, now: Now, member: u64, presence: Presence) {

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use quorate_log::{Corrupt, Disk, Identity, LogError, file_exists, read_file, replace_file};
 use quorate_store::MemberInfo;
-use quorate_store::codec::{DecodeError, Read, Write as _};
+use quorate_store::codec::{DecodeError, Read, Wire, Write as _};
 use sha2::{Digest as _, Sha256};
 
-use super::messages::{decode_members, encode_members};
 use crate::open::has_no_state;
 
 /// The file in the data directory. It exists from the agreement until the member first starts.
@@ -60,11 +59,20 @@ impl Forming {
     fn member_id(&self, token: u64) -> u64 {
         hash(&[self.id().to_le_bytes(), token.to_le_bytes()].concat())
     }
+}
 
+impl Wire for Forming {
     fn encode(&self, out: &mut Vec<u8>) {
-        encode_members(&self.founders, out);
-        out.optional(self.restore.map(|point| point.generation));
-        out.optional(self.restore.map(|point| point.index));
+        self.founders.encode(out);
+        self.restore.map(|point| point.generation).encode(out);
+        self.restore.map(|point| point.index).encode(out);
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let founders = Vec::decode(read)?;
+        let restore = Option::decode(read)?.zip(Option::decode(read)?);
+        let restore = restore.map(|(generation, index)| RestorePoint { generation, index });
+        Ok(Self { founders, restore })
     }
 }
 
@@ -122,10 +130,7 @@ impl Agreement {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let (token, founders) = (read.u64()?, decode_members(read)?);
-        let restore = read.optional()?.zip(read.optional()?);
-        let restore = restore.map(|(generation, index)| RestorePoint { generation, index });
-        let forming = Forming { founders, restore };
+        let (token, forming) = (read.u64()?, Forming::decode(read)?);
         if read.u64()? == forming.member_id(token) {
             Ok(Self { token, forming })
         } else {

@@ -3,8 +3,8 @@
 //! Decoders ignore trailing bytes, so that later versions can add fields.
 
 use bytes::Bytes;
-use quorate_store::MemberInfo;
-use quorate_store::codec::{DecodeError, Read, Write as _};
+use quorate_store::codec::{DecodeError, Read, Wire};
+use quorate_store::{MemberInfo, wire};
 
 /// What a server says about itself, in a request and in its response.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -83,41 +83,29 @@ pub enum Verdict {
     Removed(String),
 }
 
+wire! { struct ServerStatus { name, peer_urls, known_urls, standing } }
+wire! {
+    enum Standing {
+        0 => Empty { token, size, forming },
+        1 => Retired,
+        2 => Member { cluster, member, members, has_leader, has_removed_caller, log_end },
+    } else "standing of a server"
+}
+
+wire! { struct Application { cluster, token, name, peer_urls, is_replica } }
+wire! {
+    enum Verdict {
+        0 => Admitted { member, members },
+        1 => UsedToken,
+        2 => Refused(reason),
+        3 => Removed(advice),
+    } else "verdict"
+}
+
 impl ServerStatus {
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.bytes(self.name.as_bytes());
-        out.texts(self.peer_urls.iter());
-        out.texts(self.known_urls.iter());
-        match &self.standing {
-            Standing::Empty { token, size, forming } => {
-                out.u8(0);
-                out.u64(*token);
-                out.u32(*size);
-                out.optional(*forming);
-            }
-            Standing::Retired => out.u8(1),
-            Standing::Member {
-                cluster,
-                member,
-                members,
-                has_leader,
-                has_removed_caller,
-                log_end,
-            } => {
-                out.u8(2);
-                out.u64(*cluster);
-                out.u64(*member);
-                out.count(members.len());
-                members.iter().for_each(|id| out.u64(*id));
-                out.bool(*has_leader);
-                out.bool(*has_removed_caller);
-                out.u64(log_end.0);
-                out.u64(log_end.1);
-            }
-        }
-        out
+        encode_message(self)
     }
 
     /// Decodes it.
@@ -125,42 +113,14 @@ impl ServerStatus {
     /// # Errors
     /// [`DecodeError`].
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut read = Read::new(bytes);
-        Ok(Self {
-            name: read.string()?,
-            peer_urls: read.texts()?,
-            known_urls: read.texts()?,
-            standing: match read.u8()? {
-                0 => Standing::Empty {
-                    token: read.u64()?,
-                    size: read.u32()?,
-                    forming: read.optional()?,
-                },
-                1 => Standing::Retired,
-                2 => Standing::Member {
-                    cluster: read.u64()?,
-                    member: read.u64()?,
-                    members: (0..read.count()?).map(|_| read.u64()).collect::<Result<_, _>>()?,
-                    has_leader: read.bool()?,
-                    has_removed_caller: read.bool()?,
-                    log_end: (read.u64()?, read.u64()?),
-                },
-                _ => return Err(DecodeError::Bad("standing of a server")),
-            },
-        })
+        Wire::decode(&mut Read::new(bytes))
     }
 }
 
 impl Application {
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.u64(self.cluster);
-        out.u64(self.token);
-        out.bytes(self.name.as_bytes());
-        out.texts(self.peer_urls.iter());
-        out.bool(self.is_replica);
-        out
+        encode_message(self)
     }
 
     /// Decodes it.
@@ -168,14 +128,7 @@ impl Application {
     /// # Errors
     /// [`DecodeError`], also for an empty name or the token 0.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut read = Read::new(bytes);
-        let application = Self {
-            cluster: read.u64()?,
-            token: read.u64()?,
-            name: read.string()?,
-            peer_urls: read.texts()?,
-            is_replica: read.bool()?,
-        };
+        let application: Self = Wire::decode(&mut Read::new(bytes))?;
         if application.token == 0 || application.name.is_empty() {
             Err(DecodeError::Bad("application"))
         } else {
@@ -187,24 +140,7 @@ impl Application {
 impl Verdict {
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        match self {
-            Self::Admitted { member, members } => {
-                out.u8(0);
-                out.u64(*member);
-                encode_members(members, &mut out);
-            }
-            Self::UsedToken => out.u8(1),
-            Self::Refused(reason) => {
-                out.u8(2);
-                out.bytes(reason.as_bytes());
-            }
-            Self::Removed(advice) => {
-                out.u8(3);
-                out.bytes(advice.as_bytes());
-            }
-        }
-        out
+        encode_message(self)
     }
 
     /// Decodes it.
@@ -212,22 +148,12 @@ impl Verdict {
     /// # Errors
     /// [`DecodeError`].
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut read = Read::new(bytes);
-        Ok(match read.u8()? {
-            0 => Self::Admitted { member: read.u64()?, members: decode_members(&mut read)? },
-            1 => Self::UsedToken,
-            2 => Self::Refused(read.string()?),
-            3 => Self::Removed(read.string()?),
-            _ => return Err(DecodeError::Bad("verdict")),
-        })
+        Wire::decode(&mut Read::new(bytes))
     }
 }
 
-pub(super) fn encode_members(members: &[MemberInfo], out: &mut Vec<u8>) {
-    out.count(members.len());
-    members.iter().for_each(|member| member.encode(out));
-}
-
-pub(super) fn decode_members(read: &mut Read) -> Result<Vec<MemberInfo>, DecodeError> {
-    (0..read.count()?).map(|_| MemberInfo::decode(read)).collect()
+fn encode_message(message: &impl Wire) -> Vec<u8> {
+    let mut out = Vec::new();
+    message.encode(&mut out);
+    out
 }

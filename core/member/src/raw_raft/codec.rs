@@ -10,30 +10,22 @@ use quorate_log::MAX_NUMBER;
 use quorate_store::codec::{DecodeError, Read, Write};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-const APPEND: u8 = 1;
-const APPEND_RESPONSE: u8 = 2;
-const HEARTBEAT: u8 = 3;
-const HEARTBEAT_RESPONSE: u8 = 4;
-const VOTE: u8 = 5;
-const VOTE_RESPONSE: u8 = 6;
-const PRE_VOTE: u8 = 7;
-const PRE_VOTE_RESPONSE: u8 = 8;
-const TIMEOUT_NOW: u8 = 9;
+/// The kinds of messages that members send each other, and their tags.
+const KINDS: [(u8, MessageType); 9] = [
+    (1, MessageType::MsgAppend),
+    (2, MessageType::MsgAppendResponse),
+    (3, MessageType::MsgHeartbeat),
+    (4, MessageType::MsgHeartbeatResponse),
+    (5, MessageType::MsgRequestVote),
+    (6, MessageType::MsgRequestVoteResponse),
+    (7, MessageType::MsgRequestPreVote),
+    (8, MessageType::MsgRequestPreVoteResponse),
+    (9, MessageType::MsgTimeoutNow),
+];
 
 /// Encodes a message after `head` reserved bytes; `None` for a kind that is not sent.
 pub(super) fn encode(message: &Message, head: usize) -> Option<Vec<u8>> {
-    let kind = match message.get_msg_type() {
-        MessageType::MsgAppend => APPEND,
-        MessageType::MsgAppendResponse => APPEND_RESPONSE,
-        MessageType::MsgHeartbeat => HEARTBEAT,
-        MessageType::MsgHeartbeatResponse => HEARTBEAT_RESPONSE,
-        MessageType::MsgRequestVote => VOTE,
-        MessageType::MsgRequestVoteResponse => VOTE_RESPONSE,
-        MessageType::MsgRequestPreVote => PRE_VOTE,
-        MessageType::MsgRequestPreVoteResponse => PRE_VOTE_RESPONSE,
-        MessageType::MsgTimeoutNow => TIMEOUT_NOW,
-        _ => return None,
-    };
+    let &(tag, _) = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type())?;
     let last = message.entries.last().map(|entry| entry.index);
     assert!(
         last.is_none_or(|last| last == message.index + message.entries.len() as u64),
@@ -42,7 +34,7 @@ pub(super) fn encode(message: &Message, head: usize) -> Option<Vec<u8>> {
     let data: usize = message.entries.iter().map(|e| e.data.len() + 24).sum();
     let mut out = Vec::with_capacity(head + 80 + message.context.len() + data);
     out.resize(head, 0);
-    out.u8(kind);
+    out.u8(tag);
     out.varint(message.term);
     out.varint(message.log_term);
     out.varint(message.index);
@@ -62,18 +54,9 @@ pub(super) fn encode(message: &Message, head: usize) -> Option<Vec<u8>> {
 /// The message that `from` sent to `to`.
 pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, DecodeError> {
     let mut read = Read::new(frame);
-    let kind = match read.u8()? {
-        APPEND => MessageType::MsgAppend,
-        APPEND_RESPONSE => MessageType::MsgAppendResponse,
-        HEARTBEAT => MessageType::MsgHeartbeat,
-        HEARTBEAT_RESPONSE => MessageType::MsgHeartbeatResponse,
-        VOTE => MessageType::MsgRequestVote,
-        VOTE_RESPONSE => MessageType::MsgRequestVoteResponse,
-        PRE_VOTE => MessageType::MsgRequestPreVote,
-        PRE_VOTE_RESPONSE => MessageType::MsgRequestPreVoteResponse,
-        TIMEOUT_NOW => MessageType::MsgTimeoutNow,
-        _ => return Err(DecodeError::Bad("kind of message")),
-    };
+    let tag = read.u8()?;
+    let row = KINDS.iter().find(|(other, _)| *other == tag);
+    let &(_, kind) = row.ok_or(DecodeError::Bad("kind of message"))?;
     let mut message = Message {
         from,
         to,

@@ -344,6 +344,7 @@ fn pattern_of(range: &KeyRange) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::Wire as _;
 
     #[test]
     fn patterns_round_trip_through_ranges() {

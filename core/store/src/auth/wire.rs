@@ -1,22 +1,21 @@
 //! Encoding of changes and rows: docs/formats/command.md and state.md.
 
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::tree::{self, Patterns};
 use super::{Access, Auth, Change, Login, Requester, Role, User};
-use crate::KeyRange;
 use crate::codec::row::{AUTH, ROLE, USER};
-use crate::codec::{DecodeError, Read, Write};
+use crate::codec::{DecodeError, Encoding, Read, Wire, Write};
 use crate::job::JobId;
+use crate::{KeyRange, wire};
 
-impl Requester {
-    /// Encodes the user's name and auth revision. If there is no user, the name is empty and the
-    /// revision is 0 for [`Self::Anonymous`], 1 for [`Self::Guest`], and the maximum for
-    /// [`Self::Member`]. For [`Self::Job`] it is 2, and the id follows.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+/// The user's name and auth revision. If there is no user, the name is empty and the revision is 0
+/// for [`Self::Anonymous`], 1 for [`Self::Guest`], and the maximum for [`Self::Member`]. For
+/// [`Self::Job`] it is 2, and the id follows.
+impl Wire for Requester {
+    fn encode(&self, out: &mut Vec<u8>) {
         let (name, revision) = match self {
             Self::Anonymous => ("", 0),
             Self::Member => ("", u64::MAX),
@@ -31,7 +30,7 @@ impl Requester {
         }
     }
 
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let name = read.bytes()?;
         let revision = read.u64()?;
         // A user's name is never empty, so the other requesters can use the revision as their tag.
@@ -49,153 +48,41 @@ impl Requester {
     }
 }
 
-const ENABLE: u8 = 1;
-const DISABLE: u8 = 2;
-const LOGIN: u8 = 3;
-const ADD_USER: u8 = 4;
-const DELETE_USER: u8 = 5;
-const SET_PASSWORD: u8 = 6;
-const GRANT_ROLE: u8 = 7;
-const REVOKE_ROLE: u8 = 8;
-const ADD_ROLE: u8 = 9;
-const DELETE_ROLE: u8 = 10;
-const GRANT_PERMISSION: u8 = 11;
-const REVOKE_PERMISSION: u8 = 12;
-const TREE_ENABLE: u8 = 21;
-const TREE_DISABLE: u8 = 22;
-const TREE_PUT_USER: u8 = 23;
-const TREE_DELETE_USER: u8 = 24;
-const TREE_CREATE_ROLE: u8 = 25;
-const TREE_UPDATE_ROLE: u8 = 26;
-const TREE_DELETE_ROLE: u8 = 27;
-
-impl Change {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Enable => out.u8(ENABLE),
-            Self::Disable => out.u8(DISABLE),
-            Self::Login(login) => {
-                texts(out, LOGIN, [&login.user, &login.token]);
-                out.u64(login.revision);
-            }
-            Self::AddUser { name, password } => {
-                texts(out, ADD_USER, [name]);
-                optional(out, password.as_deref());
-            }
-            Self::DeleteUser { name } => texts(out, DELETE_USER, [name]),
-            Self::SetPassword { name, password } => texts(out, SET_PASSWORD, [name, password]),
-            Self::GrantRole { user, role } => texts(out, GRANT_ROLE, [user, role]),
-            Self::RevokeRole { user, role } => texts(out, REVOKE_ROLE, [user, role]),
-            Self::AddRole { name } => texts(out, ADD_ROLE, [name]),
-            Self::DeleteRole { name } => texts(out, DELETE_ROLE, [name]),
-            Self::GrantPermission { role, range, access } => {
-                texts(out, GRANT_PERMISSION, [role]);
-                range.encode(out);
-                access.encode(out);
-            }
-            Self::RevokePermission { role, range } => {
-                texts(out, REVOKE_PERMISSION, [role]);
-                range.encode(out);
-            }
-            Self::Tree(write) => write.encode(out),
-        }
-    }
-
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(match read.u8()? {
-            ENABLE => Self::Enable,
-            DISABLE => Self::Disable,
-            LOGIN => Self::Login(Login {
-                user: Arc::from(read.string()?),
-                token: Arc::from(read.string()?),
-                revision: read.u64()?,
-            }),
-            ADD_USER => Self::AddUser { name: read.string()?, password: read_optional(read)? },
-            DELETE_USER => Self::DeleteUser { name: read.string()? },
-            SET_PASSWORD => Self::SetPassword { name: read.string()?, password: read.string()? },
-            GRANT_ROLE => Self::GrantRole { user: read.string()?, role: read.string()? },
-            REVOKE_ROLE => Self::RevokeRole { user: read.string()?, role: read.string()? },
-            ADD_ROLE => Self::AddRole { name: read.string()? },
-            DELETE_ROLE => Self::DeleteRole { name: read.string()? },
-            GRANT_PERMISSION => Self::GrantPermission {
-                role: read.string()?,
-                range: owned_range(read)?,
-                access: Access::decode(read)?,
-            },
-            REVOKE_PERMISSION => {
-                Self::RevokePermission { role: read.string()?, range: owned_range(read)? }
-            }
-            // The remaining tags are v2's. Its decoder refuses unknown ones.
-            tag => Self::Tree(tree::Write::decode(tag, read)?),
-        })
-    }
+wire! {
+    enum Change {
+        1 => Enable,
+        2 => Disable,
+        3 => Login(login),
+        4 => AddUser { name, password },
+        5 => DeleteUser { name },
+        6 => SetPassword { name, password },
+        7 => GrantRole { user, role },
+        8 => RevokeRole { user, role },
+        9 => AddRole { name },
+        10 => DeleteRole { name },
+        11 => GrantPermission { role, range as Copied, access },
+        12 => RevokePermission { role, range as Copied },
+    } else Tree
 }
 
-impl tree::Write {
+// These share their tags with the changes of v3 above.
+wire! {
+    enum tree::Write {
+        21 => Enable,
+        22 => Disable,
+        23 => PutUser { name, password, roles, grant, revoke },
+        24 => DeleteUser { name },
+        25 => CreateRole { name, permissions },
+        26 => UpdateRole { name, grant, revoke },
+        27 => DeleteRole { name },
+    } else "change of users"
+}
+
+wire! { struct Login { user, token, revision } }
+wire! { struct Patterns { read, write } }
+
+impl Wire for Access {
     fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Enable => out.u8(TREE_ENABLE),
-            Self::Disable => out.u8(TREE_DISABLE),
-            Self::PutUser { name, password, roles, grant, revoke } => {
-                texts(out, TREE_PUT_USER, [name]);
-                optional(out, password.as_deref());
-                for names in [roles, grant, revoke] {
-                    list(out, names);
-                }
-            }
-            Self::DeleteUser { name } => texts(out, TREE_DELETE_USER, [name]),
-            Self::CreateRole { name, permissions } => {
-                texts(out, TREE_CREATE_ROLE, [name]);
-                permissions.encode(out);
-            }
-            Self::UpdateRole { name, grant, revoke } => {
-                texts(out, TREE_UPDATE_ROLE, [name]);
-                grant.encode(out);
-                revoke.encode(out);
-            }
-            Self::DeleteRole { name } => texts(out, TREE_DELETE_ROLE, [name]),
-        }
-    }
-
-    fn decode(tag: u8, read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(match tag {
-            TREE_ENABLE => Self::Enable,
-            TREE_DISABLE => Self::Disable,
-            TREE_PUT_USER => Self::PutUser {
-                name: read.string()?,
-                password: read_optional(read)?,
-                roles: read.list(Read::string)?,
-                grant: read.list(Read::string)?,
-                revoke: read.list(Read::string)?,
-            },
-            TREE_DELETE_USER => Self::DeleteUser { name: read.string()? },
-            TREE_CREATE_ROLE => {
-                Self::CreateRole { name: read.string()?, permissions: Patterns::decode(read)? }
-            }
-            TREE_UPDATE_ROLE => Self::UpdateRole {
-                name: read.string()?,
-                grant: Patterns::decode(read)?,
-                revoke: Patterns::decode(read)?,
-            },
-            TREE_DELETE_ROLE => Self::DeleteRole { name: read.string()? },
-            _ => return Err(DecodeError::Bad("change of users")),
-        })
-    }
-}
-
-impl Patterns {
-    fn encode(&self, out: &mut Vec<u8>) {
-        list(out, &self.read);
-        list(out, &self.write);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self { read: read.list(Read::string)?, write: read.list(Read::string)? })
-    }
-}
-
-impl Access {
-    fn encode(self, out: &mut Vec<u8>) {
         assert!(self.read || self.write, "a permission permits something");
         out.u8(u8::from(self.read) | u8::from(self.write) << 1);
     }
@@ -205,6 +92,27 @@ impl Access {
             bits @ 1..=3 => Ok(Self { read: bits & 1 != 0, write: bits & 2 != 0 }),
             _ => Err(DecodeError::Bad("access")),
         }
+    }
+}
+
+/// All rows, for a command.
+impl Wire for Auth {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let mut rows = Vec::new();
+        self.rows(&mut |row| rows.push(row.to_vec()));
+        out.count(rows.len());
+        out.extend(rows.concat());
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let mut auth = Self::default();
+        for _ in 0..read.count()? {
+            match read.u8()? {
+                kind @ (AUTH | ROLE | USER) => auth.take_row(kind, read)?,
+                _ => return Err(DecodeError::Bad("row")),
+            }
+        }
+        Ok(auth)
     }
 }
 
@@ -223,25 +131,6 @@ impl Auth {
         for (name, user) in &self.users {
             out(&user_row(name, user));
         }
-    }
-
-    /// Encodes all rows for a command.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let mut rows = Vec::new();
-        self.rows(&mut |row| rows.push(row.to_vec()));
-        out.count(rows.len());
-        out.extend(rows.concat());
-    }
-
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let mut auth = Self::default();
-        for _ in 0..read.count()? {
-            match read.u8()? {
-                kind @ (AUTH | ROLE | USER) => auth.take_row(kind, read)?,
-                _ => return Err(DecodeError::Bad("row")),
-            }
-        }
-        Ok(auth)
     }
 
     pub(super) fn head_row(&self, has_guests: bool) -> Vec<u8> {
@@ -276,14 +165,14 @@ impl Auth {
         if kind == ROLE {
             let mut role = Role::new();
             for _ in 0..read.count()? {
-                role.insert(owned_range(read)?, Access::decode(read)?);
+                role.insert(Copied::decode(read)?, Access::decode(read)?);
             }
             // This also rebuilds the digest, the size and the rights, none of which is stored.
             self.set_role(&name, Some(role));
         } else {
-            let password = read_optional(read)?;
+            let password = Option::decode(read)?;
             let since = read.u64()?;
-            let user = User::new(password, read.list(Read::string)?);
+            let user = User::new(password, Vec::<String>::decode(read)?);
             self.set_user(&name, Some(User { since, ..user }));
         }
         Ok(())
@@ -291,8 +180,8 @@ impl Auth {
 }
 
 pub(super) fn role_row(name: &str, role: &Role) -> Vec<u8> {
-    let mut row = Vec::new();
-    texts(&mut row, ROLE, [name]);
+    let mut row = Vec::from([ROLE]);
+    row.bytes(name.as_bytes());
     row.count(role.len());
     for (range, access) in role {
         range.encode(&mut row);
@@ -302,44 +191,20 @@ pub(super) fn role_row(name: &str, role: &Role) -> Vec<u8> {
 }
 
 pub(super) fn user_row(name: &str, user: &User) -> Vec<u8> {
-    let mut row = Vec::new();
-    texts(&mut row, USER, [name]);
-    optional(&mut row, user.password.as_deref());
+    let mut row = Vec::from([USER]);
+    row.bytes(name.as_bytes());
+    user.password.encode(&mut row);
     row.u64(user.since);
-    list(&mut row, &user.roles);
+    user.roles.encode(&mut row);
     row
 }
 
 /// Copies a range, so that it does not keep the whole entry in memory.
-fn owned_range(read: &mut Read) -> Result<KeyRange, DecodeError> {
-    let mut owned_bytes = || read.bytes().map(|bytes| Bytes::copy_from_slice(&bytes));
-    Ok(KeyRange::from_parts(owned_bytes()?, owned_bytes()?))
-}
+struct Copied;
 
-/// Encodes a tag and strings.
-fn texts<const COUNT: usize>(out: &mut Vec<u8>, tag: u8, texts: [&str; COUNT]) {
-    out.u8(tag);
-    for text in texts {
-        out.bytes(text.as_bytes());
+impl Encoding<KeyRange> for Copied {
+    fn decode(read: &mut Read) -> Result<KeyRange, DecodeError> {
+        let mut owned_bytes = || read.bytes().map(|bytes| Bytes::copy_from_slice(&bytes));
+        Ok(KeyRange::from_parts(owned_bytes()?, owned_bytes()?))
     }
-}
-
-fn optional(out: &mut Vec<u8>, text: Option<&str>) {
-    out.bool(text.is_some());
-    if let Some(text) = text {
-        out.bytes(text.as_bytes());
-    }
-}
-
-fn read_optional(read: &mut Read) -> Result<Option<String>, DecodeError> {
-    read.bool()?.then(|| read.string()).transpose()
-}
-
-fn list<'a>(
-    out: &mut Vec<u8>,
-    texts: impl IntoIterator<Item = &'a String, IntoIter: ExactSizeIterator>,
-) {
-    let texts = texts.into_iter();
-    out.count(texts.len());
-    texts.for_each(|text| out.bytes(text.as_bytes()));
 }

@@ -3,8 +3,9 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Read, Write as _};
+use crate::codec::{DecodeError, Read, Tagged as _, Wire, Write as _};
 use crate::path::Path;
+use crate::wire;
 
 use super::Blob;
 
@@ -83,13 +84,6 @@ pub struct Condition {
     pub index: u64,
 }
 
-const SET: u8 = 1;
-const CREATE: u8 = 2;
-const UPDATE: u8 = 3;
-const COMPARE_AND_SWAP: u8 = 4;
-const DELETE: u8 = 5;
-const COMPARE_AND_DELETE: u8 = 6;
-
 impl Request {
     /// Size of the path and values, for the limit on requests.
     pub fn size_bytes(&self) -> usize {
@@ -105,81 +99,46 @@ impl Request {
         };
         self.path.as_bytes().len() + values
     }
-
-    /// Encodes a tag, the path, then the fields in the order of their declaration.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.u8(match &self.op {
-            Op::Set { .. } => SET,
-            Op::Create { .. } => CREATE,
-            Op::Update { .. } => UPDATE,
-            Op::CompareAndSwap { .. } => COMPARE_AND_SWAP,
-            Op::Delete { .. } => DELETE,
-            Op::CompareAndDelete { .. } => COMPARE_AND_DELETE,
-        });
-        out.bytes(self.path.as_bytes());
-        match &self.op {
-            Op::Set { dir, write } => {
-                out.bool(*dir);
-                write.encode(out);
-            }
-            Op::Create { dir, in_order, write } => {
-                out.bool(*dir);
-                out.bool(*in_order);
-                write.encode(out);
-            }
-            Op::Update { write } => write.encode(out),
-            Op::CompareAndSwap { condition, write } => {
-                condition.encode(out);
-                write.encode(out);
-            }
-            Op::Delete { dir, recursive } => {
-                out.bool(*dir);
-                out.bool(*recursive);
-            }
-            Op::CompareAndDelete { condition } => condition.encode(out),
-        }
-    }
-
-    /// Decodes it.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let tag = read.u8()?;
-        let path = Path::parse(read.bytes()?).map_err(|_| DecodeError::Bad("path"))?;
-        let op = match tag {
-            SET => Op::Set { dir: read.bool()?, write: Write::decode(read)? },
-            CREATE => Op::Create {
-                dir: read.bool()?,
-                in_order: read.bool()?,
-                write: Write::decode(read)?,
-            },
-            UPDATE => Op::Update { write: Write::decode(read)? },
-            COMPARE_AND_SWAP => Op::CompareAndSwap {
-                condition: Condition::decode(read)?,
-                write: Write::decode(read)?,
-            },
-            DELETE => Op::Delete { dir: read.bool()?, recursive: read.bool()? },
-            COMPARE_AND_DELETE => Op::CompareAndDelete { condition: Condition::decode(read)? },
-            _ => return Err(DecodeError::Bad("tree operation")),
-        };
-        Ok(Self { path, op })
-    }
 }
 
-impl Write {
+/// The path is between the tag and the fields of the operation.
+impl Wire for Request {
     fn encode(&self, out: &mut Vec<u8>) {
-        self.value.encode(out);
-        out.optional(self.ttl_s);
-        out.bool(self.refresh);
+        out.u8(self.op.tag());
+        self.path.encode(out);
+        self.op.encode_fields(out);
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self { value: Blob::decode(read)?, ttl_s: read.optional()?, refresh: read.bool()? })
+        let tag = read.u8()?;
+        Ok(Self { path: Path::decode(read)?, op: Op::decode_fields(tag, read)? })
     }
 }
 
-impl Condition {
+wire! {
+    enum Op {
+        1 => Set { dir, write },
+        2 => Create { dir, in_order, write },
+        3 => Update { write },
+        4 => CompareAndSwap { condition, write },
+        5 => Delete { dir, recursive },
+        6 => CompareAndDelete { condition },
+    } else "tree operation"
+}
+
+wire! { struct Write { value, ttl_s, refresh } }
+
+impl Wire for Path {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.bytes(self.as_bytes());
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        Self::parse(read.bytes()?).map_err(|_| DecodeError::Bad("path"))
+    }
+}
+
+impl Wire for Condition {
     fn encode(&self, out: &mut Vec<u8>) {
         out.bytes(self.value.as_deref().unwrap_or_default());
         out.u64(self.index);

@@ -5,21 +5,19 @@
 //! COMMAND-2: the bytes of a value are contiguous, after their length and CRC: the index refers to
 //! them in the log.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
 pub use crate::codec::DecodeError;
-use crate::codec::{Read, Write};
+use crate::codec::{Read, Tagged as _, Wire, Write};
 use crate::{
-    Alarm, AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, StoreId, UnixMs, auth,
-    tenant,
+    AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, StoreId, UnixMs, wire,
 };
 
 use super::check::MAX_DEPTH;
 use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
-    RequestLimits, Sort, SortTarget, Txn, mirror, tree,
+    RequestLimits, Sort, SortTarget, Txn,
 };
 
 /// The newest format that this program reads. A command is written in the oldest format that
@@ -75,12 +73,10 @@ impl Proposal {
         };
         let mut out = Vec::with_capacity(96 + operation.size_hint());
         out.u8(format);
-        out.u8(operation.kind());
+        out.u8(operation.tag());
         // The required cluster version: always 0 so far.
         out.extend_from_slice(&0u16.to_le_bytes());
-        out.u64(id.member);
-        out.u64(id.incarnation);
-        out.u64(id.counter);
+        id.encode(&mut out);
         assert_eq!(out.len(), TIME_AT, "COMMAND-1");
         // A placeholder for the cluster time, which only the leader knows: see `stamp`.
         out.u64(0);
@@ -89,7 +85,7 @@ impl Proposal {
             out.u64(store.0);
         }
         requester.encode(&mut out);
-        operation.encode(&mut out);
+        operation.encode_fields(&mut out);
         Self::with(out, operation)
     }
 
@@ -242,12 +238,12 @@ impl Command {
         if level > 0 {
             return Err(DecodeError::Newer(u8::try_from(level).unwrap_or(u8::MAX)));
         }
-        let id = RequestId { member: read.u64()?, incarnation: read.u64()?, counter: read.u64()? };
+        let id = RequestId::decode(&mut read)?;
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
         let store = if format >= TENANT_FORMAT { StoreId(read.u64()?) } else { StoreId::DEFAULT };
         let requester = Requester::decode(&mut read)?;
-        let operation = Operation::decode(kind, &mut read)?;
+        let operation = Operation::decode_fields(kind, &mut read)?;
         // Trailing bytes are refused: they could be a field whose meaning this version would
         // ignore.
         read.finish()?;
@@ -260,48 +256,33 @@ impl Command {
     }
 }
 
-const PUT: u8 = 1;
-const DELETE_RANGE: u8 = 2;
-const TXN: u8 = 3;
-const COMPACT: u8 = 4;
-const LEASE_GRANT: u8 = 5;
-const LEASE_REVOKE: u8 = 6;
-const TREE: u8 = 7;
-const EXPIRE: u8 = 8;
-const TICK: u8 = 9;
 const MEMBER: u8 = 10;
-const RANGE: u8 = 11;
-const ALARM: u8 = 12;
-const LEASE_RENEW: u8 = 13;
-const LEASE_ENDS: u8 = 14;
-const AUTH: u8 = 15;
-const MIRROR: u8 = 16;
-const LEASE_RENEW_BATCH: u8 = 17;
 const TENANT: u8 = 18;
 
-impl Operation {
-    fn kind(&self) -> u8 {
-        match self {
-            Self::Put(_) => PUT,
-            Self::DeleteRange(_) => DELETE_RANGE,
-            Self::Txn(_) => TXN,
-            Self::Compact { .. } => COMPACT,
-            Self::LeaseGrant { .. } => LEASE_GRANT,
-            Self::LeaseRevoke { .. } => LEASE_REVOKE,
-            Self::LeaseRenew { .. } => LEASE_RENEW,
-            Self::LeaseRenewBatch { .. } => LEASE_RENEW_BATCH,
-            Self::LeaseEnds { .. } => LEASE_ENDS,
-            Self::Alarm { .. } => ALARM,
-            Self::Tree(_) => TREE,
-            Self::Expire => EXPIRE,
-            Self::Tick => TICK,
-            Self::Member { .. } => MEMBER,
-            Self::Auth(_) => AUTH,
-            Self::Mirror(_) => MIRROR,
-            Self::Tenant(_) => TENANT,
-        }
-    }
+// The tag is the command's kind, which is in its header. 11 is a range, which only txns contain.
+wire! {
+    enum Operation {
+        1 => Put(put),
+        2 => DeleteRange(delete),
+        3 => Txn(txn),
+        4 => Compact { revision },
+        5 => LeaseGrant { id, ttl_s },
+        6 => LeaseRevoke { id },
+        7 => Tree(request),
+        8 => Expire,
+        9 => Tick,
+        MEMBER => Member { id, change },
+        12 => Alarm { alarm, by, raise },
+        13 => LeaseRenew { id },
+        14 => LeaseEnds { leases },
+        15 => Auth(change),
+        16 => Mirror(change),
+        17 => LeaseRenewBatch { ids },
+        TENANT => Tenant(change),
+    } else "command kind"
+}
 
+impl Operation {
     /// The first format that supports it.
     pub fn format(&self) -> u8 {
         match self {
@@ -329,88 +310,70 @@ impl Operation {
             _ => 64,
         }
     }
+}
 
+wire! { struct RequestId { member, incarnation, counter } }
+wire! { struct Put { key, value, lease, prev_kv, ignore_value, ignore_lease } }
+wire! { struct DeleteRange { range, prev_kv } }
+
+wire! {
+    struct Range {
+        range, sort, keys_only, count_only, limit, revision,
+        min_mod, max_mod, min_create, max_create,
+    }
+}
+wire! { struct Sort { target, descending } }
+wire! { enum SortTarget as u8 { Key, Version, Create, Mod, Value } else "sort target" }
+
+wire! { struct Compare { range, relation, operand } }
+wire! { enum Relation as u8 { Equal, Greater, Less, NotEqual } else "relation" }
+wire! {
+    enum Operand {
+        0 => Version(version),
+        1 => Create(revision),
+        2 => Mod(revision),
+        3 => Value(value),
+        4 => Lease(id),
+    } else "operand"
+}
+
+wire! {
+    enum Op {
+        1 => Put(put),
+        2 => DeleteRange(delete),
+        3 => Txn(txn),
+        11 => Range(range),
+    } else "operation"
+}
+
+impl Wire for Txn {
     fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Put(put) => put.encode(out),
-            Self::DeleteRange(delete) => delete.encode(out),
-            Self::Txn(txn) => txn.encode(out),
-            Self::Compact { revision } => out.i64(*revision),
-            Self::LeaseGrant { id, ttl_s } => {
-                out.i64(*id);
-                out.i64(*ttl_s);
-            }
-            Self::LeaseRevoke { id } | Self::LeaseRenew { id } => out.i64(*id),
-            Self::LeaseRenewBatch { ids } => {
-                out.count(ids.len());
-                ids.iter().for_each(|id| out.i64(*id));
-            }
-            Self::LeaseEnds { leases } => {
-                out.count(leases.len());
-                for (id, ends) in leases {
-                    out.i64(*id);
-                    out.u64(ends.0);
-                }
-            }
-            Self::Alarm { alarm, raise, by } => {
-                alarm.encode(out);
-                by.encode(out);
-                out.bool(*raise);
-            }
-            Self::Tree(request) => request.encode(out),
-            Self::Expire | Self::Tick => {}
-            Self::Member { id, change } => {
-                out.u64(*id);
-                change.encode(out);
-            }
-            Self::Auth(change) => change.encode(out),
-            Self::Mirror(change) => change.encode(out),
-            Self::Tenant(change) => change.encode(out),
-        }
+        self.compare.encode(out);
+        self.success.encode(out);
+        self.failure.encode(out);
     }
 
-    fn decode(kind: u8, read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(match kind {
-            PUT => Self::Put(Put::decode(read)?),
-            DELETE_RANGE => Self::DeleteRange(DeleteRange::decode(read)?),
-            TXN => Self::Txn(Box::new(Txn::decode(read, 0)?)),
-            COMPACT => Self::Compact { revision: read.i64()? },
-            LEASE_GRANT => Self::LeaseGrant { id: read.i64()?, ttl_s: read.i64()? },
-            LEASE_REVOKE => Self::LeaseRevoke { id: read.i64()? },
-            LEASE_RENEW => Self::LeaseRenew { id: read.i64()? },
-            LEASE_RENEW_BATCH => Self::LeaseRenewBatch { ids: read.list(Read::i64)? },
-            LEASE_ENDS => Self::LeaseEnds {
-                leases: read.list(|read| Ok((read.i64()?, ClusterTime(read.u64()?))))?,
-            },
-            ALARM => Self::Alarm {
-                alarm: Alarm::decode(read)?,
-                by: AlarmBy::decode(read)?,
-                raise: read.bool()?,
-            },
-            TREE => Self::Tree(tree::Request::decode(read)?),
-            EXPIRE => Self::Expire,
-            TICK => Self::Tick,
-            MEMBER => Self::Member { id: read.u64()?, change: MemberChange::decode(read)? },
-            AUTH => Self::Auth(auth::Change::decode(read)?),
-            MIRROR => Self::Mirror(mirror::Change::decode(read)?),
-            TENANT => Self::Tenant(tenant::Change::decode(read)?),
-            _ => return Err(DecodeError::Bad("command kind")),
-        })
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        // This bounds the recursion before `check` can see the txn.
+        if read.depth > MAX_DEPTH {
+            return Err(DecodeError::Bad("depth of nested txns"));
+        }
+        read.depth += 1;
+        let compare = Vec::decode(read)?;
+        let (success, failure) = (Vec::decode(read)?, Vec::decode(read)?);
+        read.depth -= 1;
+        Ok(Self { compare, success, failure })
     }
 }
 
-impl Blob {
-    /// Encodes CRC, length and bytes.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+/// CRC, length and bytes. Decoding records the offset of the bytes.
+impl Wire for Blob {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.u32(self.crc);
         out.bytes(&self.bytes);
     }
 
-    /// Decodes them, and records the offset of the bytes.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         // The checksum is not verified here. It is stored with the location, and checked by each
         // read.
         let crc = read.u32()?;
@@ -421,9 +384,9 @@ impl Blob {
     }
 }
 
-impl KeyRange {
-    /// Encodes start and end.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+/// Start and end.
+impl Wire for KeyRange {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.bytes(&self.start);
         match &self.end {
             KeyEnd::Point => out.bytes(b""),
@@ -436,182 +399,7 @@ impl KeyRange {
         }
     }
 
-    /// Decodes them.
-    ///
-    /// # Errors
-    /// [`DecodeError::Truncated`].
-    pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         Ok(Self::from_parts(read.bytes()?, read.bytes()?))
-    }
-}
-
-impl Put {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.bytes(&self.key);
-        self.value.encode(out);
-        out.i64(self.lease);
-        out.bool(self.prev_kv);
-        out.bool(self.ignore_value);
-        out.bool(self.ignore_lease);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            key: read.bytes()?,
-            value: Blob::decode(read)?,
-            lease: read.i64()?,
-            prev_kv: read.bool()?,
-            ignore_value: read.bool()?,
-            ignore_lease: read.bool()?,
-        })
-    }
-}
-
-impl DeleteRange {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.range.encode(out);
-        out.bool(self.prev_kv);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self { range: KeyRange::decode(read)?, prev_kv: read.bool()? })
-    }
-}
-
-impl Txn {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.count(self.compare.len());
-        self.compare.iter().for_each(|compare| compare.encode(out));
-        for branch in [&self.success, &self.failure] {
-            out.count(branch.len());
-            branch.iter().for_each(|op| op.encode(out));
-        }
-    }
-
-    fn decode(read: &mut Read, depth: usize) -> Result<Self, DecodeError> {
-        // This bounds the recursion before `check` can see the txn.
-        if depth > MAX_DEPTH {
-            return Err(DecodeError::Bad("depth of nested txns"));
-        }
-        Ok(Self {
-            compare: read.list(Compare::decode)?,
-            success: read.list(|read| Op::decode(read, depth + 1))?,
-            failure: read.list(|read| Op::decode(read, depth + 1))?,
-        })
-    }
-}
-
-impl Op {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Range(range) => {
-                out.u8(RANGE);
-                range.encode(out);
-            }
-            Self::Put(put) => {
-                out.u8(PUT);
-                put.encode(out);
-            }
-            Self::DeleteRange(delete) => {
-                out.u8(DELETE_RANGE);
-                delete.encode(out);
-            }
-            Self::Txn(txn) => {
-                out.u8(TXN);
-                txn.encode(out);
-            }
-        }
-    }
-
-    fn decode(read: &mut Read, depth: usize) -> Result<Self, DecodeError> {
-        Ok(match read.u8()? {
-            RANGE => Self::Range(Range::decode(read)?),
-            PUT => Self::Put(Put::decode(read)?),
-            DELETE_RANGE => Self::DeleteRange(DeleteRange::decode(read)?),
-            TXN => Self::Txn(Box::new(Txn::decode(read, depth)?)),
-            _ => return Err(DecodeError::Bad("operation")),
-        })
-    }
-}
-
-impl Compare {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.range.encode(out);
-        out.u8(self.relation as u8);
-        match &self.operand {
-            Operand::Version(number) => numbered(out, 0, *number),
-            Operand::Create(number) => numbered(out, 1, *number),
-            Operand::Mod(number) => numbered(out, 2, *number),
-            Operand::Value(bytes) => {
-                out.u8(3);
-                out.bytes(bytes);
-            }
-            Operand::Lease(number) => numbered(out, 4, *number),
-        }
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            range: KeyRange::decode(read)?,
-            relation: match read.u8()? {
-                0 => Relation::Equal,
-                1 => Relation::Greater,
-                2 => Relation::Less,
-                3 => Relation::NotEqual,
-                _ => return Err(DecodeError::Bad("relation")),
-            },
-            operand: match read.u8()? {
-                0 => Operand::Version(read.i64()?),
-                1 => Operand::Create(read.i64()?),
-                2 => Operand::Mod(read.i64()?),
-                3 => Operand::Value(read.bytes()?),
-                4 => Operand::Lease(read.i64()?),
-                _ => return Err(DecodeError::Bad("operand")),
-            },
-        })
-    }
-}
-
-fn numbered(out: &mut Vec<u8>, tag: u8, number: i64) {
-    out.u8(tag);
-    out.i64(number);
-}
-
-impl Range {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.range.encode(out);
-        out.u8(self.sort.target as u8);
-        out.bool(self.sort.descending);
-        out.bool(self.keys_only);
-        out.bool(self.count_only);
-        for number in [
-            self.limit,
-            self.revision,
-            self.min_mod,
-            self.max_mod,
-            self.min_create,
-            self.max_create,
-        ] {
-            out.i64(number);
-        }
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            range: KeyRange::decode(read)?,
-            sort: Sort {
-                target: SortTarget::from_number(read.u8()?.into())
-                    .ok_or(DecodeError::Bad("sort target"))?,
-                descending: read.bool()?,
-            },
-            keys_only: read.bool()?,
-            count_only: read.bool()?,
-            limit: read.i64()?,
-            revision: read.i64()?,
-            min_mod: read.i64()?,
-            max_mod: read.i64()?,
-            min_create: read.i64()?,
-            max_create: read.i64()?,
-        })
     }
 }

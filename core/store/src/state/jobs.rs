@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use quorate_planted::planted;
 
 use super::{ReplicatedState, Tenants};
-use crate::codec::DecodeError;
+use crate::codec::{DecodeError, Wire as _};
 use crate::job::{
     Action, Job, JobId, JobStep, Kind, MAX_FINISHED_JOBS, MAX_JOBS, MAX_TEXT_BYTES,
     MIN_COPY_QUOTA_BYTES, Outcome, Plan, Progress, Refusal, TTL_MS,

@@ -6,6 +6,7 @@
 use alloc::vec::Vec;
 
 use super::{ReplicatedState, Tenants};
+use crate::codec::Wire as _;
 use crate::digest::parts;
 use crate::job::Action;
 use crate::tenant::{Change, MAX_TENANTS, Phase, Refusal, StoreId, Tenant};

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::limits::{Limit, TenantLimits};
-use crate::codec::{DecodeError, Read, Write};
+use crate::codec::{DecodeError, Read, Wire, Write as _};
+use crate::wire;
 
 /// Identifies a job. The worker chooses it at random; it is not 0.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -91,64 +92,41 @@ impl Tenant {
     pub fn is_listed(&self) -> bool {
         !matches!(self.phase, Phase::Filling(_) | Phase::Prepared(_))
     }
-
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.id);
-        out.bytes(self.name.as_bytes());
-        out.u64(self.instance);
-        out.bool(self.is_open);
-        out.bool(self.is_suspended);
-        self.phase.encode(out);
-        encode_limits(&Limit::ALL.map(|limit| (limit, self.limits.get(limit))), out);
-    }
-
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let mut tenant = Self::new(read.u64()?, read.string()?);
-        tenant.instance = read.u64()?;
-        (tenant.is_open, tenant.is_suspended) = (read.bool()?, read.bool()?);
-        tenant.phase = Phase::decode(read)?;
-        tenant.limits.set(decode_limits(read)?);
-        Ok(tenant)
-    }
 }
 
-impl Phase {
-    fn encode(self, out: &mut Vec<u8>) {
-        let (code, job) = match self {
-            Self::Serving => return out.u8(0),
-            Self::Filling(job) => (1, job),
-            Self::Prepared(job) => (2, job),
-            Self::Held(job) => (3, job),
-            Self::Moved(job) => (4, job),
-        };
-        out.u8(code);
-        out.u64(job.0);
+wire! { struct JobId { 0 } }
+wire! { struct StoreId { 0 } }
+wire! { struct Tenant { id, name, instance, is_open, is_suspended, phase, limits } }
+
+wire! {
+    enum Phase {
+        0 => Serving,
+        1 => Filling(job),
+        2 => Prepared(job),
+        3 => Held(job),
+        4 => Moved(job),
+    } else "phase of a tenant"
+}
+
+wire! {
+    enum Limit as u8 {
+        QuotaBytes, HistoryBytes, Keys, Leases, KeysPerWrite, Watches, Connections, MemoryBytes,
+        LogBytesPerSecond,
+    } else "limit"
+}
+
+/// A list of limits with their values. Those that it lacks get their defaults.
+impl Wire for TenantLimits {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.count(Limit::ALL.len());
+        for limit in Limit::ALL {
+            (limit, self.get(limit)).encode(out);
+        }
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let phase = match read.u8()? {
-            0 => return Ok(Self::Serving),
-            1 => Self::Filling,
-            2 => Self::Prepared,
-            3 => Self::Held,
-            4 => Self::Moved,
-            _ => return Err(DecodeError::Bad("phase of a tenant")),
-        };
-        Ok(phase(JobId(read.u64()?)))
+        let mut limits = Self::default();
+        limits.set(Vec::decode(read)?);
+        Ok(limits)
     }
-}
-
-pub(super) fn encode_limits(limits: &[(Limit, u64)], out: &mut Vec<u8>) {
-    out.count(limits.len());
-    for (limit, value) in limits {
-        out.u8(*limit as u8);
-        out.u64(*value);
-    }
-}
-
-pub(super) fn decode_limits(read: &mut Read) -> Result<Vec<(Limit, u64)>, DecodeError> {
-    read.list(|read| {
-        let limit = Limit::ALL.get(usize::from(read.u8()?));
-        Ok((*limit.ok_or(DecodeError::Bad("limit"))?, read.u64()?))
-    })
 }

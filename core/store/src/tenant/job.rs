@@ -28,8 +28,8 @@ use core::fmt;
 pub use super::identity::JobId;
 use super::identity::{StoreId, Tenant};
 use super::limits::Limit;
-use crate::codec::{DecodeError, Read, Write};
-use crate::{ClusterTime, Revision, UnixMs};
+use crate::codec::{DecodeError, Encoding, Read, Wire, Write as _};
+use crate::{ClusterTime, Revision, UnixMs, wire};
 
 /// Time from the start or renewal of a job to its deadline, in milliseconds.
 pub const TTL_MS: u64 = 15_000;
@@ -172,22 +172,6 @@ impl Plan {
             Kind::MoveOut => false,
         }
     }
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.u8(self.kind as u8);
-        self.tenant.encode(out);
-        out.bytes(self.command.as_bytes());
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let kinds = [Kind::Restore, Kind::Clone, Kind::MoveIn, Kind::MoveOut];
-        let kind = kinds.get(usize::from(read.u8()?));
-        Ok(Self {
-            kind: *kind.ok_or(DecodeError::Bad("kind of a job"))?,
-            tenant: Tenant::decode(read)?,
-            command: read.string()?,
-        })
-    }
 }
 
 impl JobStep {
@@ -215,95 +199,55 @@ impl JobStep {
     }
 }
 
-impl Progress {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.bytes(self.activity.as_bytes());
-        out.u64(self.done);
-        out.u64(self.total);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self { activity: read.string()?, done: read.u64()?, total: read.u64()? })
-    }
-}
-
 impl Job {
     /// Whether it still fills or holds its store.
     pub fn is_running(&self) -> bool {
         self.step.outcome().is_none()
     }
+}
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.id.0);
-        self.plan.encode(out);
-        out.u64(self.store.0);
-        let code = JobStep::ALL.iter().position(|step| *step == self.step);
+wire! {
+    struct Job { id, plan, store, step, deadline as ZeroIfNone, progress, started_at, updated_at }
+}
+wire! { struct Plan { kind, tenant, command } }
+wire! { enum Kind as u8 { Restore, Clone, MoveIn, MoveOut } else "kind of a job" }
+wire! { struct Progress { activity, done, total } }
+
+wire! {
+    enum Action {
+        1 => Start(plan),
+        2 => Renew(progress),
+        3 => Prepare { revision, tenant },
+        4 => Commit { revision, bump_revision },
+        5 => Cancel,
+        6 => Expire,
+        7 => Serve,
+        8 => Abort,
+        9 => Acknowledge,
+    } else "action of a job"
+}
+
+impl Wire for JobStep {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let code = Self::ALL.iter().position(|step| step == self);
         out.u8(code.expect("no move out is superseded") as u8);
-        out.u64(self.deadline.map_or(0, |deadline| deadline.0));
-        self.progress.encode(out);
-        out.u64(self.started_at.0);
-        out.u64(self.updated_at.0);
     }
 
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self {
-            id: JobId(read.u64()?),
-            plan: Plan::decode(read)?,
-            store: StoreId(read.u64()?),
-            step: *(JobStep::ALL.get(usize::from(read.u8()?))).ok_or(DecodeError::Bad("step"))?,
-            deadline: Some(ClusterTime(read.u64()?)).filter(|deadline| deadline.0 > 0),
-            progress: Progress::decode(read)?,
-            started_at: UnixMs(read.u64()?),
-            updated_at: UnixMs(read.u64()?),
-        })
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        Self::ALL.get(usize::from(read.u8()?)).copied().ok_or(DecodeError::Bad("step"))
     }
 }
 
-impl Action {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Start(plan) => {
-                out.u8(1);
-                plan.encode(out);
-            }
-            Self::Renew(progress) => {
-                out.u8(2);
-                progress.encode(out);
-            }
-            Self::Prepare { revision, tenant } => {
-                out.u8(3);
-                out.u64(revision.get());
-                tenant.encode(out);
-            }
-            Self::Commit { revision, bump_revision } => {
-                out.u8(4);
-                out.u64(revision.get());
-                out.u64(*bump_revision);
-            }
-            Self::Cancel => out.u8(5),
-            Self::Expire => out.u8(6),
-            Self::Serve => out.u8(7),
-            Self::Abort => out.u8(8),
-            Self::Acknowledge => out.u8(9),
-        }
+/// Encodes the lack of a deadline as time 0.
+struct ZeroIfNone;
+
+impl Encoding<Option<ClusterTime>> for ZeroIfNone {
+    fn encode(deadline: &Option<ClusterTime>, out: &mut Vec<u8>) {
+        out.u64(deadline.map_or(0, |deadline| deadline.0));
     }
 
-    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(match read.u8()? {
-            1 => Self::Start(Box::new(Plan::decode(read)?)),
-            2 => Self::Renew(Progress::decode(read)?),
-            3 => Self::Prepare {
-                revision: read.revision()?,
-                tenant: Box::new(Tenant::decode(read)?),
-            },
-            4 => Self::Commit { revision: read.revision()?, bump_revision: read.u64()? },
-            5 => Self::Cancel,
-            6 => Self::Expire,
-            7 => Self::Serve,
-            8 => Self::Abort,
-            9 => Self::Acknowledge,
-            _ => return Err(DecodeError::Bad("action of a job")),
-        })
+    fn decode(read: &mut Read) -> Result<Option<ClusterTime>, DecodeError> {
+        Ok(Some(ClusterTime(read.u64()?)).filter(|deadline| deadline.0 > 0))
     }
 }
 

@@ -8,7 +8,7 @@ use std::vec::Vec;
 use bytes::Bytes;
 
 use super::*;
-use crate::codec::Read;
+use crate::codec::{Read, Wire as _};
 use crate::command::{
     Blob, Command, DeleteRange, Op as TxnOp, Operation, Proposal, Put, RequestId, Txn,
 };
