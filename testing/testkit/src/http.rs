@@ -1,27 +1,28 @@
-//! A blocking HTTP client, which can also send arbitrary bytes. Each request has its own
-//! connection, to a port on loopback.
+//! The HTTP/1 client of the tests. Each request has its own connection, to a port on loopback.
+//!
+//! | function | use |
+//! |---|---|
+//! | [`get`], [`form`], [`post`], [`call`], [`request`] | block until the response is complete |
+//! | [`open`] | blocks until its head has arrived, so the body may be a stream |
+//! | [`fetch`], [`exchange_async`] | do not block, for a member on the runtime of the test |
+//! | [`connect`], [`exchange`], [`exchange_and_end`] | send arbitrary bytes |
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpStream};
+mod response;
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::TIMEOUT;
-
-/// A response that was read until the end of the connection.
-#[derive(Debug)]
-pub struct HttpResponse {
-    /// The HTTP status code.
-    pub status: u16,
-    /// `X-Etcd-Index`; 0 if there is none.
-    pub index: i64,
-    /// The body, without the framing of chunks.
-    pub body: String,
-}
+pub use response::{HttpResponse, Response, parse};
+pub(crate) use response::{Next, is_timeout};
 
 /// Opens a connection with timeouts.
-pub fn connect(port: u16) -> Result<TcpStream> {
+pub fn connect(port: u16) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -66,7 +67,7 @@ pub fn to_end(stream: &mut TcpStream) -> Result<Vec<u8>> {
 }
 
 /// Ignores errors of closed connections.
-fn gone(error: std::io::Error) -> Result<()> {
+fn gone(error: io::Error) -> Result<()> {
     match error.kind() {
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => Ok(()),
         _ => Err(error.into()),
@@ -79,36 +80,77 @@ pub fn request(port: u16, head: &str, body: &[u8]) -> Result<HttpResponse> {
     parse(&exchange(port, &[head.as_bytes(), body].concat())?)
 }
 
-/// Parses a complete response.
-pub fn parse(bytes: &[u8]) -> Result<HttpResponse> {
-    let text = String::from_utf8_lossy(bytes);
-    let (head, body) =
-        text.split_once("\r\n\r\n").with_context(|| format!("no HTTP response: {text:?}"))?;
-    let header = |field: &str| {
-        let mut headers = head.lines().filter_map(|line| line.split_once(": "));
-        headers.find_map(|(name, value)| name.eq_ignore_ascii_case(field).then_some(value))
-    };
-    Ok(HttpResponse {
-        status: head.split(' ').nth(1).context("no status")?.parse()?,
-        index: header("x-etcd-index").unwrap_or("0").parse()?,
-        body: match header("transfer-encoding") {
-            Some("chunked") => unchunked(body),
-            _ => body.to_owned(),
-        },
-    })
+/// Sends a request, and reads the response's head. `Host` is added unless `headers` has it. The
+/// protocol is HTTP/1.0, so the body has no chunks and ends with the connection.
+///
+/// # Errors
+/// If the connection fails before the response's head is complete.
+pub fn open(
+    port: u16,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> io::Result<Response> {
+    let (mut stream, length) = (connect(port)?, body.len());
+    let mut head = format!("{method} {path} HTTP/1.0\r\nContent-Length: {length}\r\n");
+    if !headers.iter().any(|(name, _)| *name == "Host") {
+        head += &format!("Host: 127.0.0.1:{port}\r\n");
+    }
+    for (name, value) in headers {
+        head += &format!("{name}: {value}\r\n");
+    }
+    // The server may respond and close before it has read the whole request.
+    let _ = stream.write_all(&[head.as_bytes(), b"\r\n", body].concat());
+    Response::read(stream)
 }
 
-fn unchunked(mut rest: &str) -> String {
-    let mut body = String::new();
-    while let Some((size, after)) = rest.split_once("\r\n") {
-        let size = usize::from_str_radix(size, 16).unwrap_or(0);
-        let Some(piece) = after.get(..size).filter(|piece| !piece.is_empty()) else {
-            break;
-        };
-        body.push_str(piece);
-        rest = after.get(size + 2..).unwrap_or_default();
+/// Makes a unary call of the JSON gateway, such as `kv/put`.
+///
+/// # Errors
+/// The text of the error response, or of the connection's error.
+pub fn call(
+    port: u16,
+    headers: &[(&str, &str)],
+    path: &str,
+    message: &Value,
+) -> Result<Value, String> {
+    let (path, body) = (format!("/v3/{path}"), message.to_string());
+    let response = open(port, "POST", &path, headers, body.as_bytes());
+    let response = response.map_err(|error| error.to_string())?;
+    let (status, text) = (response.status, response.text());
+    match serde_json::from_str(&text) {
+        Ok(message) if status == 200 => Ok(message),
+        _ => Err(text),
     }
-    body
+}
+
+/// Sends `METHOD TARGET` with these header lines, which end with CRLF.
+///
+/// # Panics
+/// If the connection fails, or the response is not HTTP in UTF-8.
+pub async fn fetch(address: SocketAddr, line: &str, headers: &str, body: &str) -> HttpResponse {
+    let length = body.len();
+    let head = format!("{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}");
+    let request = format!("{head}Content-Length: {length}\r\n\r\n{body}");
+    parse(exchange_async(address, &request).await.as_bytes()).expect("a response")
+}
+
+/// Sends text, and reads until the server closes the connection.
+///
+/// # Panics
+/// If the connection fails, or the response is not UTF-8.
+pub async fn exchange_async(address: SocketAddr, text: &str) -> String {
+    let stream = tokio::net::TcpStream::connect(address).await;
+    exchange_over(stream.expect("the server listens"), text).await
+}
+
+/// Like [`exchange_async`], on any kind of connection.
+pub async fn exchange_over(mut stream: impl AsyncRead + AsyncWrite + Unpin, text: &str) -> String {
+    stream.write_all(text.as_bytes()).await.expect("the server reads");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("a response in UTF-8");
+    response
 }
 
 /// Sends a GET request.
@@ -124,6 +166,11 @@ pub fn read(port: u16, path: &str) -> Result<String> {
 /// Whether a server responds, and reports that it is healthy.
 pub fn is_healthy(port: u16) -> bool {
     get(port, "/health").is_ok_and(|response| response.status == 200)
+}
+
+/// Whether a server responds, and reports that it is ready.
+pub fn is_ready(port: u16) -> bool {
+    get(port, "/readyz").is_ok_and(|response| response.status == 200)
 }
 
 /// A value from `/metrics`. `name` includes the labels.

@@ -34,7 +34,6 @@ mod process;
 pub mod recording;
 mod rest;
 pub mod states;
-mod stream;
 mod wait;
 
 use std::time::Duration;
@@ -44,12 +43,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use crate::http::Response;
 pub use gate::Gate;
 pub use member::{Member, cluster, etcd_cluster, single, start_all, three, wait_for_rest};
 pub use port::{Port, url};
 pub use process::{Output, Process, ProcessGroup, program, program_path, run, server, tail};
 pub use rustix::process::Signal;
-pub use stream::{Response, request};
 pub use wait::{TIMEOUT, try_wait_for, wait_for, wait_until};
 
 /// Creates a directory that is deleted with the returned value, and also if this program is killed.

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::process::{Output, Process, program, run, server, tail};
-use crate::stream::{Response, request};
-use crate::{Port, base64, bytes, http, int, rest, scratch, wait_until};
+use crate::{Port, Response, base64, bytes, http, int, rest, scratch, wait_until};
 
 /// A member with its ports and data directory. It can be started and stopped repeatedly.
 ///
@@ -266,7 +265,7 @@ impl Member {
     /// Sends an HTTP request to the client port.
     #[track_caller]
     pub fn http(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
-        let response = request(self.client.number, method, path, headers, body.as_bytes());
+        let response = http::open(self.client.number, method, path, headers, body.as_bytes());
         response.expect("a response")
     }
 
@@ -284,7 +283,7 @@ impl Member {
     pub fn stream(&self, path: &str, body: &str) -> std::io::Result<Response> {
         let token = self.token.as_deref().map(|token| ("Authorization", token));
         let (port, path) = (self.client.number, format!("/v3/{path}"));
-        request(port, "POST", &path, token.as_slice(), body.as_bytes())
+        http::open(port, "POST", &path, token.as_slice(), body.as_bytes())
     }
 
     /// Makes a unary call of the JSON gateway, such as `kv/put`.
@@ -292,13 +291,8 @@ impl Member {
     /// # Errors
     /// The text of the error response, or of the connection's error.
     pub fn try_call(&self, path: &str, message: Value) -> Result<Value, String> {
-        let response = self.stream(path, &message.to_string());
-        let response = response.map_err(|error| error.to_string())?;
-        let (status, text) = (response.status, response.text());
-        match serde_json::from_str(&text) {
-            Ok(message) if status == 200 => Ok(message),
-            _ => Err(text),
-        }
+        let token = self.token.as_deref().map(|token| ("Authorization", token));
+        http::call(self.client.number, token.as_slice(), path, &message)
     }
 
     /// Like [`Self::try_call`], for a call that must succeed.

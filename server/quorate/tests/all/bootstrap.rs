@@ -12,8 +12,8 @@ use quorate_net::tls::Tls;
 use quorate_node::Plan;
 use quorate_store::command::{Blob, Operation, Put};
 use quorate_store::{MemberChange, Requester, Role};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use quorate_testkit::http;
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
 use quorate_embedded::{Member, ReservedUrl, SEGMENT_BYTES, block_on, with_node};
@@ -31,20 +31,15 @@ impl Running {
     }
 
     async fn put(&self, key: &str, value: &str) {
-        let response = self.send(&format!("PUT /v2/keys{key}?value={value}")).await;
-        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+        let line = format!("PUT /v2/keys{key}?value={value}");
+        let response = http::fetch(self.client, &line, "", "").await;
+        assert!(response.head.starts_with("HTTP/1.1 201"), "{response}");
     }
 
     async fn new_token(&self, size: usize) -> String {
-        let response = self.send(&format!("GET /new?size={size}")).await;
-        let body = response.split_once("\r\n\r\n").expect("a body").1;
-        assert!(body.starts_with(&format!("http://{}/", self.client)), "{response}");
-        body.to_owned()
-    }
-
-    async fn send(&self, line: &str) -> String {
-        let stream = TcpStream::connect(self.client).await.expect("it listens");
-        send(stream, &self.client.to_string(), line).await
+        let response = http::fetch(self.client, &format!("GET /new?size={size}"), "", "").await;
+        assert!(response.body.starts_with(&format!("http://{}/", self.client)), "{response}");
+        response.body
     }
 
     /// The v2 URL of a key.
@@ -72,16 +67,6 @@ async fn start(flags: &str) -> Member {
         ));
     });
     member.await
-}
-
-async fn send(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, line: &str) -> String {
-    let request = format!("{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    let written = stream.write_all(request.as_bytes()).await;
-    written.expect("it reads");
-    let mut response = String::new();
-    let read = stream.read_to_string(&mut response).await;
-    read.expect("it answers");
-    response
 }
 
 /// Settings of the member `name`, with its own peer URL, that joins by a token or fails.
@@ -174,7 +159,8 @@ fn peers_and_clients_can_connect_over_unix_sockets() {
         let _running = tokio::join!(start(&first), start(&second));
         let send_to = async |file: &str, line: &str| {
             let stream = UnixStream::connect(path(file)).await.expect("it listens");
-            send(stream, "localhost", line).await
+            let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+            http::exchange_over(stream, &head).await
         };
         let put = send_to("a.client", "PUT /v2/keys/x?value=1").await;
         assert!(put.starts_with("HTTP/1.1 201"), "{put}");

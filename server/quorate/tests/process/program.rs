@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_testkit::{Member, Output, Process, Signal, request, run, wait_until};
+use quorate_testkit::{Member, Output, Process, Signal, http, run, wait_until};
 use rustix::io::ioctl_fionbio;
 
 use crate::{new_member, quorate};
@@ -49,7 +49,7 @@ fn a_page_that_is_lost_right_after_its_use_stops_the_member_with_an_error() {
         let put = member.v2("PUT", &format!("keys/{number}"), &form).text();
         assert!(put.contains(VALUE), "{put}");
         truncate_segment(&member);
-        let Ok(response) = request(member.client.number, "GET", &path, &[], b"") else {
+        let Ok(response) = http::open(member.client.number, "GET", &path, &[], b"") else {
             break;
         };
         assert!(!response.text().contains(VALUE));
@@ -70,7 +70,7 @@ fn check_serves_with(output: impl AsFd) {
     });
     wait_until("a healthy member", || {
         assert!(process.is_running(), "it keeps running");
-        let health = request(member.client.number, "GET", "/health", &[], b"");
+        let health = http::open(member.client.number, "GET", "/health", &[], b"");
         health.is_ok_and(|response| response.text().contains("true"))
     });
     process.signal(Signal::TERM);

@@ -74,7 +74,7 @@ fn a_follower_with_a_hung_disk_serves_is_reported_and_then_sends_its_clients_els
     std::fs::write(hung.path("stall"), "")?;
     hung.put("key", "before the sync");
     let port = hung.client.number;
-    let is_ready = || http::get(port, "/readyz").is_ok_and(|response| response.status == 200);
+    let is_ready = || http::is_ready(port);
     wait_until("an unready member", || !is_ready());
     hung.process().wait_for_log("disk sync stalled");
     let finding = format!("writing the log on {}", hung.name);

@@ -1,6 +1,6 @@
 //! The deadlines of restores, clones and moves.
 
-use quorate_testkit::{Gate, Member, Output, Process, cluster, program, request, run};
+use quorate_testkit::{Gate, Member, Output, Process, cluster, http, program, run};
 
 /// The name of a v2 directory. A worker sends it last, and a move only while it holds the tenant.
 const MARKER: &str = "stalls-the-worker";
@@ -14,7 +14,7 @@ fn ctl(member: &Member, line: &str) -> Output {
 fn put(member: &Member, tenant: &str, path: &str) -> bool {
     let host = format!("{tenant}.tenants.test");
     let (port, path) = (member.client.number, format!("/v2/keys/{path}"));
-    let response = request(port, "PUT", &path, &[("Host", &host)], b"");
+    let response = http::open(port, "PUT", &path, &[("Host", &host)], b"");
     response.is_ok_and(|response| response.status < 300)
 }
 

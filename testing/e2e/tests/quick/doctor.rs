@@ -1,8 +1,6 @@
 //! `quoratectl doctor`, and the help and demo of `quorate`.
 
-use quorate_testkit::{
-    Member, Port, Process, cluster, program, request, run, wait_for, wait_until,
-};
+use quorate_testkit::{Member, Port, Process, cluster, http, program, run, wait_for, wait_until};
 
 #[test]
 fn an_unreachable_advertised_url_is_not_a_missing_leader() {
@@ -168,7 +166,7 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
         let log = demo.log();
         log.split_once("/ui/")?.0.rsplit_once(':')?.1.parse().ok()
     });
-    let get = |path| request(port, "GET", path, &[], b"").map(|response| response.text());
+    let get = |path| http::open(port, "GET", path, &[], b"").map(|response| response.text());
     wait_until("a writable console", || {
         get("/ui/").is_ok_and(|page| page.contains(r#"data-access="write""#))
     });

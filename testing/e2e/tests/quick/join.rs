@@ -50,9 +50,7 @@ fn wait_complete(servers: &mut [Member]) {
     let expected = format!("voters: {0} of {0}", servers.len());
     for server in servers.iter_mut() {
         let port = server.client.number;
-        server.wait_until("a ready voter", || {
-            http::get(port, "/readyz").is_ok_and(|response| response.status == 200)
-        });
+        server.wait_until("a ready voter", || http::is_ready(port));
     }
     wait_until(&expected, || {
         let output = servers[0].ctl(&["cluster", "status"]);
@@ -64,7 +62,7 @@ fn wait_complete(servers: &mut [Member]) {
 #[track_caller]
 fn wait_for_reason(server: &Member, reason: &str) {
     wait_until(reason, || {
-        let response = quorate_testkit::request(server.client.number, "GET", "/readyz", &[], b"");
+        let response = http::open(server.client.number, "GET", "/readyz", &[], b"");
         response.is_ok_and(|response| response.status == 503 && response.text().contains(reason))
     });
     assert_eq!(server.http("GET", "/livez", &[], "").status, 200);
@@ -529,9 +527,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
         wipe(replica);
         replica.restart();
         let port = replica.client.number;
-        replica.wait_until("a ready replica", || {
-            http::get(port, "/readyz").is_ok_and(|response| response.status == 200)
-        });
+        replica.wait_until("a ready replica", || http::is_ready(port));
         replica.put("forwarded", value);
         assert_eq!(voters[0].get("forwarded").as_deref(), Some(value));
         voters[1].put("read", value);

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use quorate_proto::time::{rfc3339, unix_ms};
-use quorate_testkit::{Member, Output, Response, base64, bytes, int, request, wait_until};
+use quorate_testkit::{Member, Output, Response, base64, bytes, http, int, wait_until};
 use serde_json::{Value, json};
 
 const DOMAIN: &str = "--tenant-domain=tenants.test";
@@ -71,16 +71,12 @@ impl Client<'_> {
         let form = ("Content-Type", "application/x-www-form-urlencoded");
         let headers = [("Host", &*host), form];
         let headers = &headers[..if path.starts_with("/v2") { 2 } else { 1 }];
-        request(self.0.client.number, method, path, headers, body.as_bytes())
+        http::open(self.0.client.number, method, path, headers, body.as_bytes())
     }
 
     fn try_call(self, path: &str, message: &Value) -> Result<Value, String> {
-        let response = self.http("POST", &format!("/v3/{path}"), &message.to_string());
-        let response = response.map_err(|error| error.to_string())?;
-        match (response.status, response.text()) {
-            (200, text) => serde_json::from_str(&text).map_err(|_| text),
-            (_, text) => Err(text),
-        }
+        let host = format!("{}.tenants.test", self.1);
+        http::call(self.0.client.number, &[("Host", &host)], path, message)
     }
 
     #[track_caller]

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_testkit::{Member, Output, Port, cluster, program, request, run, wait_until};
+use quorate_testkit::{Member, Output, Port, cluster, http, program, run, wait_until};
 
 const LONG_VALUE: &str = "long enough to stay in the log";
 
@@ -98,7 +98,7 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
 
     let alarm = br#"{"action": "ACTIVATE", "memberID": 1, "alarm": "CORRUPT"}"#;
     let (port, headers) = (member.client.number, [("quorate-tenant", "a")]);
-    request(port, "POST", "/v3/maintenance/alarm", &headers, alarm).unwrap();
+    http::open(port, "POST", "/v3/maintenance/alarm", &headers, alarm).unwrap();
     let findings = ctl(&member, "doctor").failure();
     assert!(findings.contains("a has a CORRUPT alarm"), "{findings}");
     ctl(&member, "--tenant=a alarm disarm").success();

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use quorate_testkit::os::use_own_mounts;
-use quorate_testkit::{Member, base64, int, request, run};
+use quorate_testkit::{Member, base64, http, int, run};
 use serde_json::{Value, json};
 
 /// The flag with which the members must start.
@@ -51,11 +51,8 @@ pub(crate) fn run_inside<T: Send>(members: &[Member], test: impl FnOnce() -> T +
 
 /// Does what would break any test if it were in the same store. Fails if a test pauses members.
 fn disturb(port: u16) -> Option<()> {
-    let call = |path: &str, message: Value| -> Option<Value> {
-        let (path, host) = (format!("/v3/{path}"), [("Host", "hostile.etcd.test")]);
-        let response = request(port, "POST", &path, &host, message.to_string().as_bytes()).ok()?;
-        (response.status == 200).then(|| serde_json::from_str(&response.text()).ok())?
-    };
+    let host = [("Host", "hostile.etcd.test")];
+    let call = |path: &str, message: Value| http::call(port, &host, path, &message).ok();
     let lease = call("lease/grant", json!({"TTL": 60}))?["ID"].take();
     for key in ["a", "foo", "/a", "/foo", "/doot/a"] {
         call("kv/put", json!({"key": base64(key), "lease": lease}))?;

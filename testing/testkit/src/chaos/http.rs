@@ -43,6 +43,8 @@ impl Http {
             let body = body.collect().await?.to_bytes().to_vec();
             Ok(HttpResponse {
                 status: head.status.as_u16(),
+                // The histories need only the index.
+                head: String::new(),
                 index,
                 body: String::from_utf8(body).context("a response that is not UTF-8")?,
             })

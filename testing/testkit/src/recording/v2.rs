@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use super::client::{Client, Next, Request, Response};
+use super::client::{Client, Request};
 use super::json::{compare, fields, items, string, strings};
+use crate::http::{Next, Response};
 use crate::{TIMEOUT, base64};
 
 /// How long a watch must send nothing to count as silent.
@@ -152,7 +153,7 @@ impl Context {
         response: &mut Response,
         span: Span,
     ) -> io::Result<Vec<String>> {
-        let (expect, text) = (&step["expect"], response.text()?);
+        let (expect, text) = (&step["expect"], response.checked_text()?);
         let mut differences = Vec::new();
         if let Some(expected) = expect.get("json") {
             let content_type = response.header("Content-Type").unwrap_or_default();

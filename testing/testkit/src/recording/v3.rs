@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::client::{Client, Next, Request, is_timeout};
+use super::client::{Client, Request};
 use super::json::{compare, fields, items, string};
+use crate::http::{Next, is_timeout};
 use crate::{TIMEOUT, base64, int};
 
 /// The values of the placeholders.
@@ -76,7 +77,7 @@ fn exchange(
         result => result?,
     };
     let Some(silence) = silence else {
-        let text = response.text()?;
+        let text = response.checked_text()?;
         return Ok(match serde_json::from_str(&text) {
             Ok(body) => (response.status, "json", body),
             Err(_) => (response.status, "text", text.trim().into()),

@@ -2,20 +2,13 @@
 
 use std::net::SocketAddr;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use quorate_testkit::http::{self, HttpResponse};
 
 use super::text::Scrape;
 use quorate_embedded::Member;
 
 /// Maximum attempts when waiting for something.
 const MAX_ATTEMPTS: usize = 2_000;
-
-pub(crate) struct HttpResponse {
-    pub(crate) status: u16,
-    head: String,
-    pub(crate) body: String,
-}
 
 /// Sends HTTP requests to a member.
 pub(crate) trait HttpClient {
@@ -75,29 +68,8 @@ impl HttpClient for Member {
     }
 }
 
-impl HttpResponse {
-    /// A header, by its lower-case name.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
-        let found = fields.find(|(field, _)| field.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value)
-    }
-}
-
 async fn fetch(address: SocketAddr, request: &str, headers: &str, body: &str) -> HttpResponse {
-    let (method, target) = request.split_once(' ').expect("METHOD TARGET");
-    let len = body.len();
-    let text = format!(
-        "{method} {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\
-         Content-Length: {len}\r\n\r\n{body}"
-    );
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
-    stream.write_all(text.as_bytes()).await.expect("it reads");
-    let mut received = Vec::new();
-    stream.read_to_end(&mut received).await.expect("it answers");
-    let received = String::from_utf8(received).expect("text");
-    let (head, body) = received.split_once("\r\n\r\n").expect("an answer");
-    let status = head.split(' ').nth(1).and_then(|word| word.parse().ok());
-    assert!(!head.to_ascii_lowercase().contains("transfer-encoding"), "{head}");
-    HttpResponse { status: status.expect("a status"), head: head.to_owned(), body: body.to_owned() }
+    let response = http::fetch(address, request, headers, body).await;
+    assert_eq!(response.header("transfer-encoding"), None, "{}", response.head);
+    response
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_daemon::config::ClusterState;
 use quorate_node::Node;
+use quorate_testkit::http;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -102,11 +103,8 @@ fn a_hello_that_a_proxy_has_stripped_of_its_upgrade_is_refused_with_that_reason(
             ("HTTP/1.1", "HTTP/1.0", "`Upgrade: quorate-1`"),
             ("quorate-1", "quorate-0", "incompatible versions"),
         ] {
-            let stream = TcpStream::connect(member.peer.address).await;
-            let (mut stream, request) = (stream.expect("it listens"), hello.replace(from, to));
-            stream.write_all(request.as_bytes()).await.expect("open");
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await.expect("text");
+            let response =
+                http::exchange_async(member.peer.address, &hello.replace(from, to)).await;
             assert!(response.contains(expected), "{response}");
         }
         member.stop().await;

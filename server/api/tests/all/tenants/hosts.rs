@@ -4,6 +4,7 @@ use quorate_embedded::{Member, block_on};
 use quorate_net::Url;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_store::tenant::Change;
+use quorate_testkit::http;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -27,13 +28,8 @@ async fn http1(member: &Member, requests: &[(&str, &str)]) -> String {
         text += &format!("GET {target} HTTP/1.1\r\n{headers}\r\n\r\n");
     }
     text += "GET /version HTTP/1.1\r\nConnection: close\r\n\r\n";
-    let socket = TcpStream::connect(member.client.address).await;
-    let mut socket = socket.expect("it listens");
-    socket.write_all(text.as_bytes()).await.expect("open");
-    let mut responses = String::new();
-    let read = timeout(HANG_TIMEOUT, socket.read_to_string(&mut responses)).await;
-    read.expect("no hang").expect("text");
-    responses
+    let responses = http::exchange_async(member.client.address, &text);
+    timeout(HANG_TIMEOUT, responses).await.expect("no hang")
 }
 
 /// Writes the name of each store to its key `k`, and to `/k` in v2.

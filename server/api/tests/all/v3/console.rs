@@ -5,28 +5,13 @@
 use quorate_daemon::config::Console;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorate_testkit::http::{self, HttpResponse};
 
 use quorate_embedded::{Member, block_on};
 
 /// Sends a request without a body, or a call with JSON, and returns the response.
-async fn send(member: &Member, line: &str, json: &str) -> String {
-    let address = member.url.strip_prefix("http://").expect("an http URL");
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
-    let length = json.len();
-    let request = format!(
-        "{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{json}"
-    );
-    let written = stream.write_all(request.as_bytes()).await;
-    written.expect("it reads");
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).await.expect("an answer");
-    String::from_utf8_lossy(&response).into_owned()
-}
-
-fn status(response: &str) -> &str {
-    response.split(' ').nth(1).expect("a status")
+async fn send(member: &Member, line: &str, json: &str) -> HttpResponse {
+    http::fetch(member.client.address, line, "", json).await
 }
 
 async fn start(console: Console) -> Member {
@@ -43,7 +28,8 @@ fn the_page_and_its_files_are_served_with_strict_headers() {
             ("/ui/frame.css", "text/css", ":root"),
         ] {
             let response = send(&member, &format!("GET {path}"), "").await;
-            assert_eq!(status(&response), "200", "{path}");
+            assert_eq!(response.status, 200, "{path}");
+            let response = response.to_string();
             for expected in [
                 kind,
                 part,
@@ -56,9 +42,8 @@ fn the_page_and_its_files_are_served_with_strict_headers() {
             }
             assert!(!response.contains("unsafe-"), "{path}");
         }
-        for (path, expected) in [("/ui", "308"), ("/ui/nothing", "404"), ("/ui/../main.js", "404")]
-        {
-            assert_eq!(status(&send(&member, &format!("GET {path}"), "").await), expected);
+        for (path, expected) in [("/ui", 308), ("/ui/nothing", 404), ("/ui/../main.js", 404)] {
+            assert_eq!(send(&member, &format!("GET {path}"), "").await.status, expected);
         }
         member.stop().await;
     });
@@ -68,21 +53,19 @@ fn the_page_and_its_files_are_served_with_strict_headers() {
 fn console_2_reads_unless_writes_are_allowed() {
     block_on(async {
         let put = r#"{"key":"YQ==","value":"Yg=="}"#;
-        for (console, read, write) in [
-            (Console::Off, "404", "404"),
-            (Console::Read, "200", "403"),
-            (Console::Write, "200", "200"),
-        ] {
+        for (console, read, write) in
+            [(Console::Off, 404, 404), (Console::Read, 200, 403), (Console::Write, 200, 200)]
+        {
             let member = start(console).await;
             let range = send(&member, "POST /ui/v3/kv/range", r#"{"key":"YQ=="}"#).await;
-            assert_eq!(status(&range), read, "{console:?}");
+            assert_eq!(range.status, read, "{console:?}");
             for (path, json) in [
                 ("/ui/v3/kv/put", put),
                 ("/ui/v3/lease/grant", r#"{"TTL":9}"#),
                 ("/ui/v3/auth/role/add", r#"{"name":"r"}"#),
             ] {
                 let response = send(&member, &format!("POST {path}"), json).await;
-                assert_eq!(status(&response), write, "{console:?} {path}: {response}");
+                assert_eq!(response.status, write, "{console:?} {path}: {response}");
             }
             let mut client = KvClient::new(member.channel().await);
             let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
@@ -98,9 +81,9 @@ fn console_2_the_periods_of_the_backup_are_a_read_but_its_verification_is_not() 
     block_on(async {
         let member = start(Console::Read).await;
         let periods = send(&member, "POST /ui/v3/inspect/backup/periods", "{}").await;
-        assert!(periods.contains("backup is off"), "{periods}");
+        assert!(periods.body.contains("backup is off"), "{periods}");
         let verify = send(&member, "POST /ui/v3/inspect/backups", r#"{"verify":true}"#).await;
-        assert_eq!(status(&verify), "403", "{verify}");
+        assert_eq!(verify.status, 403, "{verify}");
         member.stop().await;
     });
 }
@@ -110,7 +93,7 @@ fn console_3_refuses_what_it_could_not_log() {
     block_on(async {
         let member = start(Console::Write).await;
         let renewal = send(&member, "POST /ui/v3/lease/keepalive", r#"{"ID":7}"#).await;
-        assert_eq!(status(&renewal), "501", "{renewal}");
+        assert_eq!(renewal.status, 501, "{renewal}");
         member.stop().await;
     });
 }

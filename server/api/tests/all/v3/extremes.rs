@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorate_testkit::http::fetch;
 use tokio::time::timeout;
 
 use super::wire::{Wire, service_methods};
@@ -69,19 +68,9 @@ fn requests(descriptor: &MessageDescriptor) -> Vec<DynamicMessage> {
     requests
 }
 
-async fn http(member: &Member, request: &str) -> String {
-    let address = member.url.strip_prefix("http://").expect("a URL");
-    let mut socket = TcpStream::connect(address).await.expect("it listens");
-    let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    socket.write_all(head.as_bytes()).await.expect("it reads");
-    let mut response = String::new();
-    let _ = socket.read_to_string(&mut response).await;
-    response
-}
-
 async fn assert_healthy(member: Member) {
-    let response = http(&member, "PUT /v2/keys/last?value=1").await;
-    assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+    let response = fetch(member.client.address, "PUT /v2/keys/last?value=1", "", "").await;
+    assert!(response.head.starts_with("HTTP/1.1 201"), "{response}");
     member.stop().await;
 }
 
@@ -128,7 +117,8 @@ fn extreme_integers_in_every_v2_request_cause_no_panic() {
                 "DELETE /v2/keys/a?prevIndex=",
                 "DELETE /v2/members/",
             ] {
-                let _ = timeout(CALL_TIMEOUT, http(&member, &format!("{request}{number}"))).await;
+                let line = format!("{request}{number}");
+                let _ = timeout(CALL_TIMEOUT, fetch(member.client.address, &line, "", "")).await;
             }
         }
         assert_healthy(member).await;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
-use base64::Engine as _;
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use prost::Message;
@@ -17,9 +16,8 @@ use quorate_proto::etcdserverpb::{
     TxnRequest, request_op::Request as Op,
 };
 use quorate_store::Requester;
+use quorate_testkit::{base64, http};
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -368,14 +366,10 @@ fn range_stream_continues_for_any_number_of_messages() {
 
 /// Requests a range over HTTP/1.0, where the body ends with the connection.
 async fn as_json(member: &Member, request: serde_json::Value) -> serde_json::Value {
-    let address = member.url.strip_prefix("http://").expect("a URL");
-    let mut socket = TcpStream::connect(address).await.expect("it listens");
     let body = request.to_string();
-    let head = format!("POST /v3/kv/range HTTP/1.0\r\nContent-Length: {}", body.len());
-    let text = format!("{head}\r\n\r\n{body}");
-    socket.write_all(text.as_bytes()).await.expect("it is read");
-    let mut response = String::new();
-    socket.read_to_string(&mut response).await.expect("text");
+    let text =
+        format!("POST /v3/kv/range HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let response = http::exchange_async(member.client.address, &text).await;
     let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     assert!(head.starts_with("HTTP/1.0 200 OK"), "{head}");
     serde_json::from_str(body).expect("JSON")
@@ -387,7 +381,6 @@ fn gateway_merges_a_long_range_into_one_object() {
         let (member, client, revision) = filled().await;
         let mut client = client.max_decoding_message_size(usize::MAX);
         let decoded = client.range(all()).await.expect("a range").into_inner();
-        let base64 = |bytes: &Bytes| base64::engine::general_purpose::STANDARD.encode(bytes);
         let all = json!({ "key": "aw==", "range_end": "bA==" });
         let long = as_json(&member, all).await;
         assert_eq!(long["header"]["revision"], revision.to_string());

@@ -1,8 +1,5 @@
 //! What clients of a cluster see while it is a copy of another one.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
@@ -14,6 +11,7 @@ use quorate_proto::health::health_client::HealthClient;
 use quorate_proto::mirrorpb::mirror_client::MirrorClient;
 use quorate_proto::mirrorpb::{BeginRequest, EndRequest, Lease, Write, WriteRequest};
 use quorate_proto::mvccpb::KeyValue;
+use quorate_testkit::http;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -33,10 +31,8 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         let refused = read(&channel).await.expect_err("keys are missing");
         assert_eq!(refused.code(), Code::Unavailable);
         assert!(refused.message().contains("does not have all keys yet"));
-        let url = member.url.clone();
-        let v2 = tokio::task::spawn_blocking(move || http_get(&url, "/v2/keys/a"));
-        let v2 = v2.await.expect("no panic");
-        assert!(v2.contains("does not have all keys yet"), "{v2}");
+        let v2 = http::fetch(member.client.address, "GET /v2/keys/a", "", "").await;
+        assert!(v2.body.contains("does not have all keys yet"), "{v2}");
 
         let mut health = HealthClient::new(channel.clone());
         let status = health.check(HealthCheckRequest::default()).await.expect("a status");
@@ -123,13 +119,4 @@ async fn time_to_live(channel: &Channel) -> Result<i64, Status> {
     let request = LeaseTimeToLiveRequest { id: ID, keys: false };
     let mut client = LeaseClient::new(channel.clone());
     Ok(client.lease_time_to_live(request).await?.into_inner().ttl)
-}
-
-fn http_get(url: &str, path: &str) -> String {
-    let address = url.strip_prefix("http://").expect("a plain URL");
-    let mut stream = TcpStream::connect(address).expect("the member listens");
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").expect("a request");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response");
-    response
 }

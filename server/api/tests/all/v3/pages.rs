@@ -2,22 +2,17 @@
 //! allows it.
 
 use quorate_daemon::config::AllowList;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use quorate_testkit::http;
 
 use quorate_embedded::{Member, ReservedUrl, block_on};
 
 /// Sends a form, which browsers allow pages to do without a preflight request. Returns the status.
 async fn status(port: &ReservedUrl, line: &str, headers: &str) -> u16 {
-    let mut stream = TcpStream::connect(port.address).await.expect("it listens");
     let request = format!(
         "{line} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: 7\r\n\r\nvalue=x"
     );
-    stream.write_all(request.as_bytes()).await.expect("it reads");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.expect("text");
-    let status = response.split(' ').nth(1).expect("an answer");
-    status.parse().expect("a number")
+    let response = http::exchange_async(port.address, &request).await;
+    http::parse(response.as_bytes()).expect("a response").status
 }
 
 #[test]

@@ -10,9 +10,8 @@ use quorate_proto::etcdserverpb::{
     SnapshotRequest,
 };
 use quorate_util::{Restore, SnapshotCommand, UtilCommand};
+use quorate_testkit::http::fetch;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tonic::transport::Channel;
 
 use quorate_embedded::{Member, block_on};
@@ -21,19 +20,10 @@ use super::wire::Direct;
 
 /// Returns the body.
 async fn http(member: &Member, method: &str, path: &str, form: &str) -> String {
-    let address = member.url.strip_prefix("http://").expect("a URL");
-    let mut socket = TcpStream::connect(address).await.expect("it listens");
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-         Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
-        form.len()
-    );
-    socket.write_all(request.as_bytes()).await.expect("it is read");
-    let mut response = String::new();
-    socket.read_to_string(&mut response).await.expect("an answer");
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
-    assert!(head.starts_with("HTTP/1.1 20"), "{method} {path} {form}: {response}");
-    body.to_owned()
+    let kind = "Content-Type: application/x-www-form-urlencoded\r\n";
+    let response = fetch(member.client.address, &format!("{method} {path}"), kind, form).await;
+    assert!(response.head.starts_with("HTTP/1.1 20"), "{method} {path} {form}: {response}");
+    response.body
 }
 
 async fn save(channel: &Channel, path: &Path) {

@@ -115,7 +115,8 @@ fn until(stream: &mut TcpStream, words: &str) -> Result<String> {
 }
 
 fn silent(target: &Target) -> Result<String> {
-    let streams = (0..1_000).map(|_| http::connect(target.client)).collect::<Result<Vec<_>>>()?;
+    let streams =
+        (0..1_000).map(|_| http::connect(target.client)).collect::<Result<Vec<_>, _>>()?;
     super::write(target)?;
     Ok(format!("{} open, and a write beside them", streams.len()))
 }

@@ -1,6 +1,6 @@
 //! Requests that web pages and proxies cause.
 
-use quorate_testkit::{Member, Port, request};
+use quorate_testkit::{Member, Port, http};
 
 const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
@@ -17,7 +17,7 @@ fn status(port: &Port, line: &str, headers: &[(&str, &str)]) -> u16 {
     let (method, path) = line.split_once(' ').expect("a method and a path");
     let body = if path.contains("/v3") { r#"{"key":"YQ=="}"# } else { "" };
     let headers = [headers, &[FORM]].concat();
-    let response = request(port.number, method, path, &headers, body.as_bytes());
+    let response = http::open(port.number, method, path, &headers, body.as_bytes());
     response.expect("a response").status
 }
 

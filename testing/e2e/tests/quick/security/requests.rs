@@ -3,14 +3,13 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use quorate_testkit::{Member, TIMEOUT, base64, bytes, cluster, int, wait_until};
+use quorate_testkit::{Member, base64, bytes, cluster, http, int, wait_until};
 use serde_json::{Value, json};
 
 use super::{basic, log_in, member_with_users};
 
 fn connect(member: &Member, input: &[u8]) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", member.client.number)).expect("it listens");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    let mut stream = http::connect(member.client.number).expect("it listens");
     stream.write_all(input).expect("it reads");
     stream
 }

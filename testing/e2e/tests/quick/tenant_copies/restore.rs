@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_testkit::{Member, Process, int, program, request, run, wait_until};
+use quorate_testkit::{Member, Process, http, int, program, run, wait_until};
 use serde_json::{Value, json};
 
 use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
@@ -267,7 +267,7 @@ fn a_restore_ends_all_logins() {
     let status = |token: &Value| {
         let headers = [("Host", "a.tenants.test"), ("Authorization", token.as_str().unwrap())];
         let body = br#"{"key":"aw=="}"#;
-        request(member.client.number, "POST", "/v3/kv/put", &headers, body).unwrap().status
+        http::open(member.client.number, "POST", "/v3/kv/put", &headers, body).unwrap().status
     };
     let earlier = log_in();
     assert_eq!(status(&earlier), 200);

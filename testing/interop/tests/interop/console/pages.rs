@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
-use quorate_testkit::{Member, base64, cluster, request, run, wait_for};
+use quorate_testkit::{Member, base64, cluster, http, run, wait_for};
 use quorate_tools::needs::{CHROMIUM, needs};
 use serde_json::json;
 
@@ -40,7 +40,7 @@ fn logged_in(member: &Member, token: String) -> u16 {
         headers.retain(|(name, _)| *name != "Connection");
         headers.push(("Authorization", &token));
         let mut words = head.split(' ');
-        let response = request(port, words.next()?, words.next()?, &headers, &body).ok()?;
+        let response = http::open(port, words.next()?, words.next()?, &headers, &body).ok()?;
         let text = response.head.clone() + &response.text();
         stream.write_all(text.as_bytes()).ok()
     };

@@ -149,8 +149,7 @@ impl Site {
         let ready = try_wait_for("a ready member", TIMEOUT, || {
             let status = member.process().status();
             ensure!(status.is_none(), "it has ended with {status:?}");
-            let response = http::get(member.client.number, "/readyz");
-            Ok(response.is_ok_and(|page| page.status == 200).then_some(()))
+            Ok(http::is_ready(member.client.number).then_some(()))
         });
         ready.with_context(|| format!("{}:\n{}", member.name, member.log_tail()))
     }
