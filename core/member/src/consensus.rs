@@ -14,6 +14,7 @@ mod commands;
 mod duties;
 mod hand_over;
 mod lag;
+mod leadership;
 mod membership;
 mod memory;
 mod reads;
@@ -23,17 +24,17 @@ mod stop;
 mod time;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_store::command::{Operation, Proposal};
+use quorate_store::command::Operation;
 use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 
 use self::attempts::Attempts;
 use self::hand_over::HandOver;
 use self::lag::Lag;
-use self::membership::Probe;
+use self::leadership::Leadership;
 use self::memory::PeerMemory;
 use self::reads::Reads;
 use self::stall::Stall;
@@ -67,8 +68,6 @@ pub struct Consensus {
     format: u8,
     /// Newest command format that each connected member reads.
     formats: BTreeMap<u64, u8>,
-    /// Highest cluster time in the log, while this member leads.
-    last_stamp: ClusterTime,
     pub(crate) tick_ms: u64,
     next_tick: u64,
     pub(crate) election_ms: u64,
@@ -76,42 +75,18 @@ pub struct Consensus {
     /// Until when the lack of a leader counts as an election: see [`Status::is_electing`].
     election_deadline: u64,
     is_strict: bool,
-    /// Whether it led after the last step.
-    led: bool,
-    /// Commands that this leader cannot append yet.
-    pending: VecDeque<Proposal>,
-    /// Bytes of the pending commands that other members forwarded.
-    foreign_bytes: usize,
+    leadership: Leadership,
     attempts: Attempts,
     reads: Reads,
-    /// Index of a new leader's first entry, until it is applied. Until then, entries of earlier
-    /// leaders may be unapplied.
-    led_from: Option<u64>,
-    /// The read round that must be confirmed before this leader may act on its clock.
-    unconfirmed: Option<u64>,
     timers: Timers,
     job_timers: JobTimers,
-    /// Until then, the previous leader may have renewed leases (LEASECLOCK-3).
-    lease_grace_end: ClusterTime,
     stall: Stall,
     lag: Lag,
     memory: PeerMemory,
-    hand_over: Option<HandOver>,
     stop: Option<Stop>,
     members: Vec<MemberInfo>,
     /// The number of voters that the cluster keeps by itself, if any.
     size: Option<u32>,
-    /// When this leader may try again to hand over, so that it can be removed.
-    next_shrink: Monotonic,
-    /// Since when this leader would have heard each member.
-    watched_since: BTreeMap<u64, Monotonic>,
-    /// Last entry that may change the configuration; the next change waits until it is applied.
-    conf_index: u64,
-    probe: Probe,
-    /// The last entry of this leader that suspends a tenant; 0 for none.
-    suspension_index: u64,
-    /// Commit index at the last tick.
-    committed_before: u64,
     applied: u64,
     /// No more entries may be applied before they are durable here (CONSENSUS-4).
     pub(crate) awaits_sync: bool,
@@ -150,37 +125,24 @@ impl Consensus {
             time: boot.time,
             format: boot.format,
             formats: BTreeMap::new(),
-            last_stamp: time,
             tick_ms: boot.settings.tick_ms,
             next_tick: now.monotonic.0 + boot.settings.tick_ms,
             election_ms: boot.settings.tick_ms * boot.settings.election_ticks as u64,
             last_tick: now.monotonic.0,
             election_deadline: 0,
             is_strict: boot.settings.strict_reconfig,
-            led: false,
-            pending: VecDeque::new(),
-            foreign_bytes: 0,
+            leadership: Leadership::new(boot.settings.member, time),
             attempts: Attempts::default(),
             // Answers to rounds of an earlier run must not match.
             reads: Reads::after(boot.settings.incarnation << 40),
-            led_from: None,
-            unconfirmed: None,
             timers: std::mem::take(&mut boot.timers),
             job_timers: std::mem::take(&mut boot.job_timers),
-            lease_grace_end: ClusterTime(0),
             stall: Stall::default(),
             lag: Lag::default(),
             memory: PeerMemory::default(),
-            hand_over: None,
             stop: None,
             members: boot.members.clone(),
             size: boot.size,
-            next_shrink: Monotonic(0),
-            watched_since: BTreeMap::new(),
-            conf_index: 0,
-            probe: Probe::default(),
-            suspension_index: 0,
-            committed_before: 0,
             applied: boot.applied,
             awaits_sync: false,
             last_contact: BTreeMap::new(),
@@ -237,8 +199,7 @@ impl Consensus {
     /// Whether this member leads, has applied all entries of earlier leaders, trusts its state, and
     /// has confirmed its leadership since the process was last suspended.
     pub fn leads(&self) -> bool {
-        let is_ready = self.led_from.is_none() && self.unconfirmed.is_none();
-        is_ready && self.raft.knows_commit() && self.quarantine.is_none()
+        self.leadership.is_ready() && self.raft.knows_commit() && self.quarantine.is_none()
     }
 
     /// Whether this member leads and may act on its clocks between two ticks: the process was not
@@ -288,7 +249,7 @@ impl Consensus {
     /// acknowledge, because the frames of a turn leave after the turn has applied its entries,
     /// unless a command is paused.
     pub fn reads_at_once(&self) -> bool {
-        let has_applied = self.led_from.is_none() || planted!(LoneReadsBeforeApply);
+        let has_applied = self.leadership.led_from.is_none() || planted!(LoneReadsBeforeApply);
         let is_lone_voter = self.raft.is_lone_voter() || planted!(ReadsAsLoneVoter);
         has_applied && !self.raft.is_paused && self.raft.knows_commit() && is_lone_voter
     }
@@ -457,7 +418,7 @@ impl Consensus {
             }
             Input::Transfer { member } => self.raft.transfer(member),
             Input::HandOver => {
-                self.hand_over = Some(HandOver::default());
+                self.leadership.hand_over = Some(HandOver::default());
                 self.advance_hand_over(now);
             }
             Input::Fetched { first, entries } => {
@@ -467,7 +428,10 @@ impl Consensus {
             Input::Installing(installing) => self.raft.set_installing(installing),
             Input::Memory(state_bytes) => self.exchange_memory(state_bytes, out),
             Input::Stuck => self.apply_failed(),
-            Input::Forget { counter } => self.forget(counter),
+            Input::Forget { counter } => {
+                self.attempts.forget(counter);
+                self.leadership.forget(counter);
+            }
             Input::Retry(counters) => self.attempts.retry(&counters),
         }
         // Any input may unblock any of these, so all run after each step. The role comes first,
@@ -506,8 +470,8 @@ impl Consensus {
         self.follow_expirations(now, notice);
         // Once its own first entry is applied, a new leader knows all leases and their logged
         // times.
-        if self.led_from.is_some_and(|first| first <= notice.index) {
-            self.led_from = None;
+        if self.leadership.led_from.is_some_and(|first| first <= notice.index) {
+            self.leadership.led_from = None;
             self.take_leases_over(time);
             self.job_timers.take_over(time);
         }
@@ -524,7 +488,7 @@ impl Consensus {
             // stops. Otherwise they might restart with the old configuration, and request votes
             // from the removed member.
             if self.raft.is_leader() && voters != before {
-                self.propose_internal(now, &Operation::Tick);
+                self.leadership.propose_internal(now, &Operation::Tick);
             }
             self.set_members(members);
         }
@@ -539,13 +503,9 @@ impl Consensus {
             self.election_deadline = now.monotonic.0 + 2 * self.election_ms;
         }
         out.extend(self.attempts.note_term(self.raft.term()));
-        if leads != self.led {
-            self.led = leads;
+        if leads != self.leadership.is_active {
             // The library has just appended the empty entry with which a term begins.
-            self.led_from = leads.then(|| self.raft.last_index());
-            (self.unconfirmed, self.suspension_index) = (None, 0);
-            self.watched_since.clear();
-            self.probe = Probe::default();
+            self.leadership.change_role(leads.then(|| self.raft.last_index()));
             self.timers.change_role(leads);
             if leads {
                 assert!(
@@ -553,11 +513,10 @@ impl Consensus {
                     "a new leader has appended an entry of its term"
                 );
                 // CONSENSUS-2: entries of an earlier leader may be ahead of this member's clock.
-                self.last_stamp = self.raft.last_stamp().unwrap_or_default().max(self.time);
-                self.clock.raise(self.last_stamp, now.monotonic);
+                self.leadership.last_stamp =
+                    self.raft.last_stamp().unwrap_or_default().max(self.time);
+                self.clock.raise(self.leadership.last_stamp, now.monotonic);
                 self.delay_next_transfer(now);
-                // An unapplied entry of an earlier leader may change the configuration.
-                self.conf_index = self.raft.last_index();
             } else {
                 self.drop_on_step_down(out);
             }

@@ -6,8 +6,7 @@ use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, StoreId};
 
-use super::membership::Decision;
-use super::time::internal_proposal;
+use super::leadership::{Decision, internal_proposal};
 use super::{Consensus, Effect, NotDone};
 use crate::Halt;
 use crate::clocks::Now;
@@ -22,21 +21,11 @@ const FORWARD_BYTES: usize = 1 << 20;
 const FOREIGN_BYTES: usize = 64 << 20;
 
 impl Consensus {
-    pub(super) fn forget(&mut self, counter: u64) {
-        self.attempts.forget(counter);
-        let member = self.member;
-        self.pending.retain(|proposal| {
-            let id = proposal.id();
-            // Forwarded commands stay, and so do those that the leader has created (counter 0).
-            id.member != member || id.counter == 0 || id.counter > counter
-        });
-    }
-
     /// Called when this member no longer leads. Drops the commands that it created itself
     /// (FORWARD-2), and refuses those that other members forwarded (FORWARD-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
         let (member, newer) = (self.member, std::mem::take(&mut self.attempts.unsent));
-        for proposal in std::mem::take(&mut self.pending) {
+        for proposal in self.leadership.take_pending() {
             let id = proposal.id();
             if id.member != member {
                 self.refuse(id, NotDone::LeaderChanged, out);
@@ -46,7 +35,6 @@ impl Consensus {
             }
         }
         self.attempts.unsent.extend(newer);
-        self.foreign_bytes = 0;
     }
 
     /// Queues commands of this member's clients. Refuses those that not every member understands.
@@ -102,77 +90,62 @@ impl Consensus {
             }
             return Ok(());
         } else if may_send {
-            self.pending.append(&mut self.attempts.unsent);
+            self.leadership.pending.append(&mut self.attempts.unsent);
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
-        while !self.pending.is_empty()
+        while !self.leadership.pending.is_empty()
             && !self.raft.is_transferring()
             && !self.raft.is_throttled
             && !self.raft.is_backlogged()
         {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
-            let time = self.clock.at(now.monotonic).max(self.last_stamp);
+            let time = self.clock.at(now.monotonic).max(self.leadership.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            let before = (self.conf_index, self.suspension_index);
-            while let Some(proposal) = self.pending.front() {
+            let before = (self.leadership.conf_index, self.leadership.suspension_index);
+            while let Some(proposal) = self.leadership.pending.front() {
                 bytes += proposal.len();
                 if !batch.is_empty() && bytes > BATCH_BYTES {
                     break;
                 }
                 let (changes, is_internal) = (proposal.member_change(), proposal.id().counter == 0);
                 let waits = !planted!(ConcurrentChanges);
-                if changes.is_some() && self.conf_index > self.applied && waits {
+                if changes.is_some() && self.leadership.is_change_in_flight(self.applied) && waits {
                     // One change of the configuration at a time.
                     break;
                 }
                 // The index that this command will have.
                 let index = self.raft.last_index() + batch.len() as u64 + 1;
                 match proposal.stops_time() {
-                    Some(true) => self.suspension_index = index,
-                    Some(false) if self.is_suspending() => break,
+                    Some(true) => self.leadership.suspension_index = index,
+                    Some(false) if self.leadership.is_suspending(self.applied) => break,
                     Some(false) | None => {}
                 }
                 match changes.map(|change| self.decide_change(now, &change, index, is_internal)) {
                     Some(Decision::Wait) => break,
                     Some(Decision::Probe) => {
                         let probe = internal_proposal(self.member, now, StoreId::DEFAULT, &Tick);
-                        self.pending.push_front(probe);
+                        self.leadership.pending.push_front(probe);
                     }
                     Some(Decision::Refuse(reason)) => {
-                        self.refuse_first(reason, out);
+                        let id = self.leadership.drop_first();
+                        self.refuse(id, reason, out);
                         continue;
                     }
-                    Some(Decision::Append) => self.conf_index = index,
+                    Some(Decision::Append) => self.leadership.conf_index = index,
                     None => {}
                 }
-                batch.extend(self.pending.pop_front());
+                batch.extend(self.leadership.pending.pop_front());
             }
             if batch.is_empty() {
                 break;
             }
             if !self.append(time, batch)? {
                 // The change was not logged, so it must not block itself.
-                (self.conf_index, self.suspension_index) = before;
+                (self.leadership.conf_index, self.leadership.suspension_index) = before;
                 break;
             }
         }
         Ok(())
-    }
-
-    /// Refuses the command at the front of the queue.
-    fn refuse_first(&mut self, reason: NotDone, out: &mut Vec<Effect>) {
-        let proposal = self.pending.pop_front().expect("a command is queued");
-        if !self.is_local(&proposal) {
-            self.foreign_bytes = self.foreign_bytes.saturating_sub(proposal.len());
-        }
-        self.refuse(proposal.id(), reason, out);
-    }
-
-    /// Whether the lease clocks of a suspended or held tenant may still run. The revocations and
-    /// expiration times that they cause must precede the resumption in the log, so that the store
-    /// refuses them: afterwards they would end leases that have their full TTL again (promise P5).
-    fn is_suspending(&self) -> bool {
-        self.suspension_index > self.applied && !planted!(ResumesBeforeSuspended)
     }
 
     /// Returns whether the batch is in the log. If not, it waits at the front of the queue again.
@@ -182,7 +155,7 @@ impl Consensus {
         let mut leases = Vec::new();
         for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
             leases.extend(proposal.leases().iter().map(|id| (proposal.store(), *id, index)));
-            if !self.is_local(proposal) {
+            if !self.leadership.is_local(proposal) {
                 foreign += proposal.len();
             }
         }
@@ -193,7 +166,7 @@ impl Consensus {
             // again.
             for entry in entries.iter().rev() {
                 let proposal = Proposal::received(entry).expect("it was a proposal");
-                self.pending.push_front(proposal);
+                self.leadership.pending.push_front(proposal);
             }
             return Ok(false);
         }
@@ -209,9 +182,9 @@ impl Consensus {
             }
         }
         // CONSENSUS-2.
-        assert!(time >= self.last_stamp, "CONSENSUS-2");
-        self.last_stamp = time;
-        self.foreign_bytes = self.foreign_bytes.saturating_sub(foreign);
+        assert!(time >= self.leadership.last_stamp, "CONSENSUS-2");
+        self.leadership.last_stamp = time;
+        self.leadership.foreign_bytes = self.leadership.foreign_bytes.saturating_sub(foreign);
         for entry in entries {
             let id = Command::id_of(&entry).expect("it was a proposal");
             // The leader's own commands have no client (FORWARD-2).
@@ -220,10 +193,6 @@ impl Consensus {
             }
         }
         Ok(true)
-    }
-
-    fn is_local(&self, proposal: &Proposal) -> bool {
-        proposal.id().member == self.member
     }
 
     /// Forwards the commands of a follower's clients to the leader, in order.
@@ -244,7 +213,7 @@ impl Consensus {
                 let proposal = self.attempts.unsent.pop_front().expect("just seen");
                 let counter = proposal.id().counter;
                 assert!(
-                    counter > 0 && self.is_local(&proposal),
+                    counter > 0 && self.leadership.is_local(&proposal),
                     "FORWARD-2: only commands of this member's clients are forwarded"
                 );
                 let command = proposal.into_bytes();
@@ -279,11 +248,11 @@ impl Consensus {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if !self.is_understood(&proposal) {
                 self.refuse(id, NotDone::NotUnderstood, out);
-            } else if self.foreign_bytes + proposal.len() > FOREIGN_BYTES {
+            } else if self.leadership.foreign_bytes + proposal.len() > FOREIGN_BYTES {
                 self.refuse(id, NotDone::TooMany, out);
             } else {
-                self.foreign_bytes += proposal.len();
-                self.pending.push_back(proposal);
+                self.leadership.foreign_bytes += proposal.len();
+                self.leadership.pending.push_back(proposal);
             }
         }
     }

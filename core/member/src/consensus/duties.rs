@@ -1,9 +1,8 @@
 //! What the consensus layer does at each tick, and how the leader promotes learners.
 
 use quorate_store::command::Operation;
-use quorate_store::{MemberChange, MemberInfo, Role, StoreId};
+use quorate_store::{MemberChange, MemberInfo, Role};
 
-use super::time::internal_proposal;
 use super::{Consensus, Effect};
 use crate::Halt;
 use crate::clocks::Now;
@@ -15,7 +14,7 @@ impl Consensus {
         // After a suspension another member may lead: confirm leadership before this member expires
         // leases and TTLs.
         if slept > self.max_silence_ms() && self.raft.is_leader() && !self.raft.is_lone_voter() {
-            self.unconfirmed = Some(self.reads.last + 1);
+            self.leadership.unconfirmed = Some(self.reads.last + 1);
         }
         // Missed ticks count as one: a suspended process must not start an election when it
         // resumes.
@@ -32,8 +31,8 @@ impl Consensus {
         self.compare(now, out);
         self.request_state(now, out);
         self.advance_stop(now, out);
-        self.watch_members(now, slept);
-        self.expire_probe();
+        self.leadership.watch_members(now, &self.members, slept > self.election_ms);
+        self.leadership.expire_probe();
         // The rest acts on the clock or the state, which only an established leader may do.
         if !self.leads() {
             return Ok(());
@@ -45,7 +44,7 @@ impl Consensus {
         self.remove_gone_replica(now);
         // A learner under a steady load never has the newest commit. It must reach the previous
         // tick's.
-        self.committed_before = self.raft.committed();
+        self.leadership.committed_before = self.raft.committed();
         Ok(())
     }
 
@@ -53,7 +52,8 @@ impl Consensus {
     fn promote(&mut self, now: Now) {
         let is_joining = |member: &MemberInfo| member.role == Role::Joining;
         // One membership change at a time.
-        if !self.members.iter().any(is_joining) || self.conf_index > self.applied {
+        if !self.members.iter().any(is_joining) || self.leadership.is_change_in_flight(self.applied)
+        {
             return;
         }
         let ready = self.raft.progress().into_iter().find(|peer| {
@@ -61,16 +61,11 @@ impl Consensus {
             let member = members.find(|member| member.id == peer.member);
             member.is_some_and(|member| is_joining(member) && member.has_started())
                 && self.heard_from(now, peer.member)
-                && peer.matched >= self.committed_before
+                && peer.matched >= self.leadership.committed_before
         });
         if let Some(peer) = ready {
             let (id, change) = (peer.member, MemberChange::Promote);
-            self.propose_internal(now, &Operation::Member { id, change });
+            self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
-    }
-
-    pub(super) fn propose_internal(&mut self, now: Now, operation: &Operation) {
-        let proposal = internal_proposal(self.member, now, StoreId::DEFAULT, operation);
-        self.pending.push_back(proposal);
     }
 }

@@ -22,7 +22,7 @@ impl Consensus {
     pub(super) fn advance_hand_over(&mut self, now: Now) {
         let successors = self.successors(now);
         let share_ms = self.election_ms / successors.len().max(1) as u64;
-        let Some(attempt) = &mut self.hand_over else {
+        let Some(attempt) = &mut self.leadership.hand_over else {
             return;
         };
         let is_tried = |id: &u64| attempt.tried.contains(id);

@@ -7,32 +7,15 @@ use quorate_store::command::Operation;
 use quorate_store::{MemberChange, MemberInfo, Role};
 
 use super::Consensus;
+use super::leadership::Decision;
 use crate::clocks::{Monotonic, Now};
 use crate::conf::ClusterView;
-use crate::effect::NotDone;
 use crate::ordinal::split_ordinal;
 
 /// Election timeouts for which a member must be silent before a server of its name replaces it.
 const SILENT_ELECTIONS: u64 = 3;
 /// The same before a replica is removed. It joins again by itself if it returns.
 const GONE_ELECTIONS: u64 = 300;
-
-/// The entry that the leader has logged before a removal, to see whose disk works.
-#[derive(Debug, Default)]
-pub(super) struct Probe {
-    index: u64,
-    /// Until when a removal waits for it; `None` if none does.
-    deadline: Option<Monotonic>,
-}
-
-/// What the leader does with the membership change at the front of its queue.
-pub(super) enum Decision {
-    Append,
-    Refuse(NotDone),
-    /// Append an entry that changes nothing first, and decide again.
-    Probe,
-    Wait,
-}
 
 impl Consensus {
     /// Decides about a membership change that would become entry `index`. `is_internal` means
@@ -44,7 +27,7 @@ impl Consensus {
         index: u64,
         is_internal: bool,
     ) -> Decision {
-        let (result, needs_probe) = self.with_view(now, |view| {
+        let checked = self.with_view(now, |view| {
             let mut view = *view;
             if is_internal {
                 view.is_strict = !planted!(ShrinksBelowQuorum);
@@ -54,30 +37,7 @@ impl Consensus {
             hung.probe_index = u64::MAX;
             (view.check(*id, change), hung.check(*id, change).is_err())
         });
-        match (result, self.probe.deadline.take()) {
-            (Err(_), Some(deadline)) if now.monotonic < deadline => {
-                self.probe.deadline = Some(deadline);
-                Decision::Wait
-            }
-            (Err(reason), _) => Decision::Refuse(reason),
-            (Ok(()), None) if needs_probe && !planted!(RemovesBesideHungDisk) => {
-                let deadline = Some(Monotonic(now.monotonic.0 + self.election_ms));
-                self.probe = Probe { index, deadline };
-                Decision::Probe
-            }
-            (Ok(()), _) => Decision::Append,
-        }
-    }
-
-    /// Called once per tick. A later removal must not use the probe of one that has timed out.
-    pub(super) fn expire_probe(&mut self) {
-        if self.probe.deadline.is_some() && !self.is_change_queued() {
-            self.probe.deadline = None;
-        }
-    }
-
-    fn is_change_queued(&self) -> bool {
-        (self.pending.iter()).any(|proposal| proposal.member_change().is_some())
+        self.leadership.decide_change(now, checked, index, self.election_ms)
     }
 
     /// Runs a check of a membership change. Valid only on the leader.
@@ -91,7 +51,7 @@ impl Consensus {
             active: &others.clone().filter(is_active).collect::<Vec<_>>(),
             silent: &others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS)).collect::<Vec<_>>(),
             progress: &self.raft.progress(),
-            probe_index: self.probe.index,
+            probe_index: self.leadership.probe.index,
             synced_index: self.raft.last_synced(),
             last_index: self.raft.last_index(),
             is_strict: self.is_strict,
@@ -109,20 +69,9 @@ impl Consensus {
         }
     }
 
-    /// Notes since when this member has listened to each other one. Followers do not talk to each
-    /// other, and a suspended process hears nothing, so only the time as a running leader counts.
-    pub(super) fn watch_members(&mut self, now: Now, slept_ms: u64) {
-        let members = &self.members;
-        let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
-        self.watched_since.retain(|id, _| slept_ms <= self.election_ms && is_member(id));
-        for member in members {
-            self.watched_since.entry(member.id).or_insert(now.monotonic);
-        }
-    }
-
     /// Measured up to the last tick: this process may have been suspended since.
     fn is_silent(&self, member: u64, elections: u64) -> bool {
-        self.watched_since.get(&member).is_some_and(|watched| {
+        self.leadership.watched_since.get(&member).is_some_and(|watched| {
             let since =
                 self.last_contact.get(&member).map_or(watched, |contact| contact.max(watched));
             self.last_tick >= since.0 + elections * self.election_ms
@@ -131,7 +80,9 @@ impl Consensus {
 
     /// Whether a membership change that is proposed now would be the next one.
     fn may_change_members(&self) -> bool {
-        self.conf_index <= self.applied && !self.is_change_queued() && !self.raft.is_transferring()
+        !self.leadership.is_change_in_flight(self.applied)
+            && !self.leadership.is_change_queued()
+            && !self.raft.is_transferring()
     }
 
     /// Removes a replica that has been silent for long, if the members have `--join`.
@@ -142,7 +93,7 @@ impl Consensus {
             && self.may_change_members()
         {
             let (id, change) = (gone.id, MemberChange::Remove);
-            self.propose_internal(now, &Operation::Member { id, change });
+            self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
     }
 
@@ -167,19 +118,20 @@ impl Consensus {
         }
         if id != self.member {
             let change = MemberChange::Remove;
-            return self.propose_internal(now, &Operation::Member { id, change });
+            return self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
         // The successor removes this member, so clients do not wait for an election.
         let (mut successors, progress) = (self.successors(now), self.raft.progress());
-        let lagging = progress.iter().filter(|peer| peer.matched < self.committed_before);
+        let lagging =
+            progress.iter().filter(|peer| peer.matched < self.leadership.committed_before);
         lagging.for_each(|peer| successors.retain(|id| *id != peer.member));
         let lowest = voting.iter().find(|member| successors.contains(&member.id));
-        if let Some(lowest) = lowest.filter(|_| now.monotonic >= self.next_shrink) {
+        if let Some(lowest) = lowest.filter(|_| now.monotonic >= self.leadership.next_shrink) {
             self.raft.transfer(lowest.id);
             // If its disk hangs, writes must resume before the next attempt. This entry then shows
             // that it lags.
-            self.next_shrink = Monotonic(now.monotonic.0 + 2 * self.election_ms);
-            self.propose_internal(now, &Operation::Tick);
+            self.leadership.next_shrink = Monotonic(now.monotonic.0 + 2 * self.election_ms);
+            self.leadership.propose_internal(now, &Operation::Tick);
         }
     }
 }

@@ -163,7 +163,7 @@ impl Consensus {
         let is_idle = reads.rounds.is_empty();
         let has_reads =
             reads.local.is_some() || !reads.foreign.is_empty() || reads.is_probe_due && is_idle;
-        let must_confirm = self.unconfirmed.is_some() && is_idle;
+        let must_confirm = self.leadership.unconfirmed.is_some() && is_idle;
         if !has_reads && !must_confirm || !reads.has_room(now.monotonic) {
             return;
         }
@@ -206,10 +206,7 @@ impl Consensus {
     pub(super) fn confirmed(&mut self, now: Now, round: (u64, u64), out: &mut Vec<Effect>) {
         let (number, index) = round;
         assert!(index <= self.raft.committed(), "CONSENSUS-3: the index of a read is committed");
-        // Only a round that began after the suspension proves that this member still leads.
-        if self.unconfirmed.is_some_and(|from| number >= from) {
-            self.unconfirmed = None;
-        }
+        self.leadership.note_confirmed(number);
         // An abandoned round may still be confirmed. All rounds in flight are newer then.
         self.reads.confirm(now.monotonic, number, index, out);
     }

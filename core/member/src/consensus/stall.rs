@@ -109,7 +109,7 @@ impl Consensus {
             // A member that acknowledges this entry has a working disk. If the log takes no more,
             // its last entry is from the stall, too.
             self.stall.first = self.raft.last_index() + u64::from(!self.raft.is_backlogged());
-            self.propose_internal(now, &Operation::Tick);
+            self.leadership.propose_internal(now, &Operation::Tick);
         }
         if self.stall.ticks <= timeout_ticks {
             return;

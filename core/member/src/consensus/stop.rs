@@ -68,8 +68,11 @@ impl Consensus {
 
     /// Makes an idle leader append an entry, if its log ends before `index`.
     fn log_up_to(&mut self, now: Now, index: u64) {
-        if self.raft.is_leader() && self.raft.last_index() < index && self.pending.is_empty() {
-            self.propose_internal(now, &Operation::Tick);
+        if self.raft.is_leader()
+            && self.raft.last_index() < index
+            && self.leadership.pending.is_empty()
+        {
+            self.leadership.propose_internal(now, &Operation::Tick);
         }
     }
 

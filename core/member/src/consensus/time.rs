@@ -4,12 +4,13 @@
 use std::collections::VecDeque;
 
 use quorate_planted::planted;
-use quorate_store::command::{Operation, Proposal, RequestId};
+use quorate_store::command::{Operation, Proposal};
 use quorate_store::job::Action;
 use quorate_store::tenant::Change;
-use quorate_store::{ClusterTime, Requester, StoreId};
+use quorate_store::{ClusterTime, StoreId};
 
 use super::Consensus;
+use super::leadership::internal_proposal;
 use crate::clocks::Now;
 use crate::state_machine::Notice;
 use crate::timers::StoreTimers;
@@ -96,18 +97,6 @@ impl Expirations<'_> {
     }
 }
 
-/// A command that the leader creates itself.
-pub(super) fn internal_proposal(
-    member: u64,
-    now: Now,
-    store: StoreId,
-    operation: &Operation,
-) -> Proposal {
-    // Counter 0 marks a command that no client waits for (FORWARD-2).
-    let id = RequestId { member, ..RequestId::default() };
-    Proposal::for_store(store, &Requester::Member, id, now.wall, operation)
-}
-
 impl Consensus {
     pub(super) fn expire_leases_and_keys(&mut self, now: Now) {
         let (member, time) = (self.member, self.time(now));
@@ -118,7 +107,7 @@ impl Consensus {
             let deadline = timers.next_deadline;
             is_timed |= deadline.is_some() || !timers.leases.is_empty();
             next_deadline = deadline.map_or(next_deadline, |deadline| deadline.min(next_deadline));
-            let pending = &mut self.pending;
+            let pending = &mut self.leadership.pending;
             let mut due = Expirations { member, now, time, store, timers, pending };
             // These go before all waiting commands. If a client revokes a lease and grants a new
             // one with the same id, they would otherwise apply to the new lease (promise P5).
@@ -131,21 +120,21 @@ impl Consensus {
         // After a restart of all members, the clock continues from the last stamp in the log. An
         // idle cluster would lose all the time since its last write. With these stamps, a v2 TTL
         // expires late by at most half of the time that it had left then.
-        let half_ms = next_deadline.0.saturating_sub(self.last_stamp.0) / 2;
+        let half_ms = next_deadline.0.saturating_sub(self.leadership.last_stamp.0) / 2;
         let apart_ms = half_ms.clamp(STAMP_APART_MS, STAMP_EVERY_MS);
-        if is_timed && time.0 >= self.last_stamp.0.saturating_add(apart_ms) {
-            self.propose_internal(now, &Operation::Tick);
+        if is_timed && time.0 >= self.leadership.last_stamp.0.saturating_add(apart_ms) {
+            self.leadership.propose_internal(now, &Operation::Tick);
         }
     }
 
     pub(super) fn expire_jobs(&mut self, now: Now) {
         // The grace period begins when the first entry of this term is applied.
-        if self.led_from.is_some() {
+        if self.leadership.led_from.is_some() {
             return;
         }
         for id in self.job_timers.take_expired(self.time(now)) {
             let action = Action::Expire;
-            self.propose_internal(now, &Operation::Tenant(Change::Job { id, action }));
+            self.leadership.propose_internal(now, &Operation::Tenant(Change::Job { id, action }));
         }
     }
 
@@ -163,7 +152,8 @@ impl Consensus {
             }
             let timers = self.timers.entry(store);
             let had_full_round = timers.leases.is_round_in_flight();
-            (timers.leases).applied(notice.index, &changed.leases, time, self.lease_grace_end);
+            let grace_end = self.leadership.lease_grace_end;
+            timers.leases.applied(notice.index, &changed.leases, time, grace_end);
             timers.next_deadline = changed.next_deadline;
             timers.expiring = timers.expiring.saturating_sub(changed.expire_commands);
             // Nodes that were due at the entry's own time are left only if the round hit its limit.
@@ -172,7 +162,7 @@ impl Consensus {
             if changed.is_deleted || timers.is_idle() {
                 self.timers.0.remove(&store);
             } else if (had_full_round || has_overdue_nodes) && self.leads_at(now) {
-                let (timers, pending) = (self.timers.entry(store), &mut self.pending);
+                let (timers, pending) = (self.timers.entry(store), &mut self.leadership.pending);
                 let mut due = Expirations { member, now, time, store, timers, pending };
                 if had_full_round {
                     due.revoke_expired();
@@ -190,9 +180,9 @@ impl Consensus {
         let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
         // The previous leader may still renew leases for a while: see `leads_at`.
         let grace_ms = if needs_grace_period { 2 * self.election_ms } else { 0 };
-        self.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));
+        self.leadership.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));
         for timers in self.timers.0.values_mut() {
-            timers.leases.take_over(self.lease_grace_end);
+            timers.leases.take_over(self.leadership.lease_grace_end);
         }
     }
 }
