@@ -2,9 +2,9 @@
 
 use prost::Message;
 use quorate_load::{DIGITS, FILLER, Spread, Template};
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{Compare, LeaseGrantRequest, RangeRequest, TxnRequest};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, TxnRequest};
 
 use quorate_testkit::grpc;
 
@@ -118,7 +118,7 @@ pub(super) fn range(serializable: bool) -> Template {
 /// A range of the first keys, all of which must exist.
 pub(super) fn list() -> Template {
     let name = |number: u32| format!("/bench/{number:017}").into_bytes();
-    let message = RangeRequest { range_end: name(LISTED).into(), ..grpc::range(name(0)) };
+    let message = grpc::range_between(name(0), name(LISTED));
     let min_bytes = LISTED as usize * VALUE_BYTES;
     Template::grpc(RANGE, &message.encode_to_vec(), min_bytes)
 }
@@ -126,13 +126,7 @@ pub(super) fn list() -> Template {
 /// A put on the condition that the key exists.
 fn txn() -> Template {
     let put = grpc::put(key(), vec![b'v'; VALUE_BYTES]);
-    let compare = Compare {
-        result: CompareResult::Greater.into(),
-        target: CompareTarget::Create.into(),
-        key: key().into(),
-        target_union: Some(TargetUnion::CreateRevision(0)),
-        ..Compare::default()
-    };
+    let compare = grpc::compare(key(), CompareResult::Greater, TargetUnion::CreateRevision(0));
     let message = TxnRequest { compare: vec![compare], ..grpc::txn([Request::RequestPut(put)]) };
     Template::grpc("/etcdserverpb.KV/Txn", &message.encode_to_vec(), 0)
 }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_testkit::chaos::{self, Cluster, NetworkKind, Setup};
 use quorate_testkit::{Member, Signal, grpc, scratch, start_all, wait_for};
 use serde_json::json;
@@ -181,7 +180,7 @@ fn slow_disk(program: &Path, rounds: u32, role: Role) -> Result<Rows> {
 /// the read each need the entry of a put at `other_port`.
 async fn latencies_ms(port: u16, other_port: u16, rounds: u32) -> Result<[f64; 3]> {
     let (mut kv, mut other) = (grpc::kv(port)?, grpc::kv(other_port)?);
-    let create = WatchCreateRequest { key: "watched".into(), ..WatchCreateRequest::default() };
+    let create = grpc::watcher("watched");
     let mut watch = grpc::open_watch(port, create, false).await?;
     watch.message().await?.context("no watch was created")?;
     // One kind after the other: a request must not wait for a sync that another kind has caused.

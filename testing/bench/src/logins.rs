@@ -11,7 +11,7 @@ use prost::Message;
 use quorate_load::{DIGITS, Keys, Pace, Template, Until, Work};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
+    AuthEnableRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
 };
 use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
@@ -78,14 +78,9 @@ pub(super) fn add_tls_port(member: &mut Member, authority: &Authority) -> Result
 
 /// Adds users whose names are these numbers, and root, and enables authentication.
 fn add_users(side: &Side, users: Vec<u32>) -> Result<()> {
-    let add = |name: &str| AuthUserAddRequest {
-        name: name.into(),
-        password: PASSWORD.into(),
-        ..AuthUserAddRequest::default()
-    };
     let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    fill(side, auth("UserAdd", &add(DIGITS)), users)?;
-    fill(side, auth("UserAdd", &add("root")), vec![0])?;
+    fill(side, auth("UserAdd", &grpc::new_user(DIGITS, PASSWORD)), users)?;
+    fill(side, auth("UserAdd", &grpc::new_user("root", PASSWORD)), vec![0])?;
     fill(side, auth("UserGrantRole", &grant), vec![0])?;
     fill(side, auth("AuthEnable", &AuthEnableRequest {}), vec![0])?;
     Ok(())

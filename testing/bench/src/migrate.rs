@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use prost::Message as _;
-use quorate_proto::etcdserverpb::RangeRequest;
 
 use super::cases::{VALUE_BYTES, put_random};
 use super::pair::{self, Side};
@@ -20,7 +19,7 @@ pub(super) fn measure(server: &Path, etcd: &Path) -> Result<()> {
     println!("writing {KEYS} keys to etcd, in random order");
     let etcd = Side::start("etcd", etcd, 1)?;
     pair::fill_shuffled(&etcd, put_random(VALUE_BYTES), KEYS)?;
-    let all = RangeRequest { range_end: vec![0].into(), ..grpc::range(vec![0]) };
+    let all = grpc::range_between("\0", "\0");
     for _ in 0..ROUNDS {
         let range = etcd.discard("KV/Range", &all.encode_to_vec())?;
         let snapshot = etcd.discard("Maintenance/Snapshot", &[])?;

@@ -66,7 +66,7 @@ pub(super) fn measure(
 }
 
 fn all_keys() -> RangeRequest {
-    RangeRequest { range_end: "/bench0".into(), ..grpc::range("/bench/") }
+    grpc::range_between("/bench/", "/bench0")
 }
 
 /// The server's CPU time for `work`, in seconds.
@@ -144,11 +144,9 @@ fn replay(side: &mut Side, events: u32) -> Result<Rows> {
     const ROUNDS: u32 = 3;
     write_keys(side, put_random(LARGE_VALUE_BYTES), events)?;
     let create = WatchCreateRequest {
-        key: "/bench/".into(),
-        range_end: "/bench0".into(),
         start_revision: side.member.revision() + 1,
         prev_kv: true,
-        ..WatchCreateRequest::default()
+        ..grpc::watcher_between("/bench/", "/bench0")
     };
     write_keys(side, put_random(LARGE_VALUE_BYTES), events)?;
     let cpu = grpc::runtime()?.block_on(cpu_s(side, async {

@@ -13,11 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use prost::Message;
 use quorate_load::{Crowd, DIGITS, FILLER, Keys, Report, Spread, Template, Until, Work};
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, TxnRequest, WatchCreateRequest,
-};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, TxnRequest};
 use quorate_testkit::{grpc, os};
 use serde_json::json;
 
@@ -197,10 +195,7 @@ fn disturb(side: &Side, case: &str, divisor: u32) -> Result<Report> {
             // Thirteen digits of a key name 10,000 keys, which is the most that a write may delete.
             let piece = |number: u32| {
                 let key = |number: u32| format!("/bench/{number:013}");
-                let delete = DeleteRangeRequest {
-                    range_end: key(number + 1).into(),
-                    ..grpc::delete(key(number))
-                };
+                let delete = grpc::delete_between(key(number), key(number + 1));
                 call("KV/DeleteRange", &delete.encode_to_vec())
             };
             let mut total = Report::default();
@@ -281,11 +276,10 @@ fn port(side: &Side, client: usize) -> u16 {
 }
 
 fn crowd(targets: Vec<(u16, String)>) -> Result<Crowd> {
-    let watch = grpc::watch(WatchCreateRequest {
-        key: format!("/bench/{DIGITS}/").into(),
-        range_end: format!("/bench/{DIGITS}0").into(),
-        ..WatchCreateRequest::default()
-    });
+    let watch = grpc::watch(grpc::watcher_between(
+        format!("/bench/{DIGITS}/"),
+        format!("/bench/{DIGITS}0"),
+    ));
     let watch = call("Watch/Watch", &watch.encode_to_vec());
     Ok(Crowd::connect(&targets, WATCHES, &watch)?)
 }
@@ -293,13 +287,7 @@ fn crowd(targets: Vec<(u16, String)>) -> Result<Crowd> {
 /// A put with a condition on the key's revision, which always holds.
 fn update() -> Template {
     let key = format!("/bench/{DIGITS}/key");
-    let compare = Compare {
-        result: CompareResult::Less.into(),
-        target: CompareTarget::Mod.into(),
-        key: key.clone().into(),
-        target_union: Some(TargetUnion::ModRevision(i64::MAX)),
-        ..Compare::default()
-    };
+    let compare = grpc::compare(&key, CompareResult::Less, TargetUnion::ModRevision(i64::MAX));
     let txn = TxnRequest {
         compare: vec![compare],
         ..grpc::txn([Request::RequestPut(grpc::put(key, vec![FILLER; 1_000]))])

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use hyper_util::rt::TokioIo;
-use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, TxnRequest, WatchCreateRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, TxnRequest, WatchCreateRequest,
 };
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
@@ -76,10 +76,8 @@ async fn connect(port: u16, config: ClientConfig) -> Result<Channel> {
 
 async fn watch(channel: Channel, port: u16) -> Result<()> {
     let create = grpc::watch(WatchCreateRequest {
-        key: format!("/{port}/").into(),
-        range_end: format!("/{port}0").into(),
         prev_kv: true,
-        ..WatchCreateRequest::default()
+        ..grpc::watcher_between(format!("/{port}/"), format!("/{port}0"))
     });
     let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
     let mut responses = WatchClient::new(channel).watch(requests).await?;
@@ -99,7 +97,7 @@ async fn write(channel: Channel, prefix: String) -> Result<()> {
             revision = header.context("a header")?.revision;
         }
         if number % 8 == 0 {
-            kv.range(grpc::range(key.clone())).await?;
+            kv.range(grpc::range(&key)).await?;
             kv.delete_range(grpc::delete(key)).await?;
             let renewal = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
             let mut renewed = leases.lease_keep_alive(renewal).await?;
@@ -110,16 +108,11 @@ async fn write(channel: Channel, prefix: String) -> Result<()> {
 }
 
 fn swap(key: &str, revision: i64) -> TxnRequest {
-    let compare = Compare {
-        target: CompareTarget::Mod.into(),
-        key: key.to_owned().into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Compare::default()
-    };
-    let put = grpc::put(key.to_owned(), vec![b'v'; fastrand::usize(..2_000)]);
+    let compare = grpc::compare(key, CompareResult::Equal, TargetUnion::ModRevision(revision));
+    let put = grpc::put(key, vec![b'v'; fastrand::usize(..2_000)]);
     TxnRequest {
         compare: vec![compare],
-        failure: grpc::txn([Op::RequestRange(grpc::range(key.to_owned()))]).success,
+        failure: grpc::txn([Op::RequestRange(grpc::range(key))]).success,
         ..grpc::txn([Op::RequestPut(put)])
     }
 }

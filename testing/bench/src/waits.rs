@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, StatusRequest, WatchCreateRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+    StatusRequest,
 };
 use quorate_testkit::{chaos, grpc, os, scratch};
 use tokio::task::JoinSet;
@@ -98,7 +98,7 @@ async fn waits_beside(port: u16, work: impl Future<Output = Result<i64>>) -> Res
 
 /// Deletes all keys of the benchmark.
 pub(super) fn delete(side: &Side) -> Result<Rows> {
-    let request = DeleteRangeRequest { range_end: "/bench0".into(), ..grpc::delete("/bench/") };
+    let request = grpc::delete_between("/bench/", "/bench0");
     grpc::runtime()?.block_on(waits_beside(side.port(), async {
         let response = grpc::kv(side.port())?.delete_range(request).await?;
         Ok(response.into_inner().header.context("no header")?.revision)
@@ -108,11 +108,7 @@ pub(super) fn delete(side: &Side) -> Result<Rows> {
 /// Deletes this many keys, which have a watcher.
 pub(super) fn delete_watched(side: &mut Side, keys: u32) -> Result<Rows> {
     put_many(side, keys, 0)?;
-    let create = WatchCreateRequest {
-        key: "/bench/".into(),
-        range_end: "/bench0".into(),
-        ..WatchCreateRequest::default()
-    };
+    let create = grpc::watcher_between("/bench/", "/bench0");
     let runtime = grpc::runtime()?;
     let _watcher = runtime.block_on(grpc::open_watch(side.port(), create, false))?;
     delete(side)
@@ -167,7 +163,7 @@ pub(super) fn delete_in_cluster(side: &mut Side, keys: u32) -> Result<Rows> {
 /// Puts a key while the event of another one goes to this many connections.
 pub(super) fn fan_out(side: &mut Side, connections: u32) -> Result<Rows> {
     const ROUNDS: usize = 21;
-    let create = WatchCreateRequest { key: "watched".into(), ..WatchCreateRequest::default() };
+    let create = grpc::watcher("watched");
     // This runtime runs only between the rounds, so the watchers take no core from the server.
     let watchers = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut streams = Vec::new();
@@ -202,11 +198,10 @@ pub(super) fn many_watches(side: &mut Side, watches: u32) -> Result<Rows> {
     let (port, pid, is_over) = (side.port(), side.member.pid(), AtomicBool::new(false));
     let open = |stream: u32| async move {
         let create = |number| {
-            grpc::watch(WatchCreateRequest {
-                key: format!("/bench/{number:07}/").into(),
-                range_end: format!("/bench/{number:07}0").into(),
-                ..WatchCreateRequest::default()
-            })
+            grpc::watch(grpc::watcher_between(
+                format!("/bench/{number:07}/"),
+                format!("/bench/{number:07}0"),
+            ))
         };
         let requests = (stream..watches).step_by(STREAMS as usize).map(create);
         let (count, mut client) = (requests.len(), WatchClient::new(grpc::channel(port)?));

@@ -3,7 +3,6 @@
 use anyhow::{Result, ensure};
 use prost::Message;
 use quorate_load::{Keys, Pace, Spread, TIME, Template, Until, Work};
-use quorate_proto::etcdserverpb::WatchCreateRequest;
 
 use super::cases::{KEYS, VALUE_BYTES, put_of};
 use super::pair::{Side, run};
@@ -43,11 +42,6 @@ pub(super) fn measure(sides: &[Side], length: Length) -> Result<Vec<Figures>> {
 
 /// A watch of all keys.
 fn watch() -> Template {
-    let create = WatchCreateRequest {
-        key: "/bench/".into(),
-        range_end: "/bench0".into(),
-        ..WatchCreateRequest::default()
-    };
-    let message = grpc::watch(create);
+    let message = grpc::watch(grpc::watcher_between("/bench/", "/bench0"));
     Template::grpc("/etcdserverpb.Watch/Watch", &message.encode_to_vec(), 0)
 }

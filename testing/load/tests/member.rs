@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_load::{DIGITS, Generator, Keys, Pace, Spread, TIME, Template, Until, Work};
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
-use quorate_testkit::cluster;
+use quorate_testkit::{cluster, grpc};
 
 const TEN: Spread = Spread { connections: 5, clients: 2 };
 const TEN_CONNECTIONS: Spread = Spread { connections: 10, clients: 1 };
@@ -19,16 +17,12 @@ fn with_member(test: impl FnOnce(u16, &dyn Fn() -> i64)) {
 }
 
 fn put(value: &str) -> Template {
-    let message = PutRequest {
-        key: format!("/load/{DIGITS}").into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    };
+    let message = grpc::put(format!("/load/{DIGITS}"), value);
     Template::grpc("/etcdserverpb.KV/Put", &message.encode_to_vec(), 2)
 }
 
 fn range(min_response_bytes: usize) -> Template {
-    let message = RangeRequest { key: format!("/load/{DIGITS}").into(), ..RangeRequest::default() };
+    let message = grpc::range(format!("/load/{DIGITS}"));
     Template::grpc("/etcdserverpb.KV/Range", &message.encode_to_vec(), min_response_bytes)
 }
 
@@ -90,12 +84,7 @@ fn refused_requests_are_counted() {
 #[test]
 fn every_watcher_receives_every_put() {
     with_member(|port, _| {
-        let create = WatchCreateRequest {
-            key: "/load/".into(),
-            range_end: "/load0".into(),
-            ..WatchCreateRequest::default()
-        };
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let create = grpc::watch(grpc::watcher_between("/load/", "/load0"));
         let watch = Template::grpc("/etcdserverpb.Watch/Watch", &create.encode_to_vec(), 0);
         let put = put(TIME);
         let mut generator = Generator::connect(port, TEN, &put).expect("it listens");

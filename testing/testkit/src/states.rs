@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use fastrand::Rng;
+use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::{grpc, http};
@@ -23,8 +23,7 @@ pub struct State {
 impl State {
     /// Reads the state of a member, to which nobody may write meanwhile.
     pub async fn read(port: u16) -> Result<Self> {
-        let all = RangeRequest { range_end: "0".into(), ..grpc::range("/") };
-        let range = grpc::kv(port)?.range(all).await?.into_inner();
+        let range = grpc::kv(port)?.range(grpc::range_between("/", "0")).await?.into_inner();
         let revision = range.header.unwrap_or_default().revision;
         let tree = http::get(port, "/v2/keys/?recursive=true&sorted=true")?;
         ensure!((tree.status, tree.index) == (200, revision), "v2 is not at revision {revision}");
@@ -47,7 +46,7 @@ async fn write(port: u16, rng: &mut Rng) -> Result<()> {
     let (key, lease) = (format!("/keys/{}", rng.u8(..20)), rng.i64(1..4));
     let value = rng.u32(..).to_string().repeat(rng.usize(..30));
     let directory = format!("/v2/keys/tree/{}", rng.u8(..5));
-    let put = PutRequest { prev_kv: rng.bool(), ..grpc::put(key.clone(), value.clone()) };
+    let put = PutRequest { prev_kv: rng.bool(), ..grpc::put(&key, &value) };
     let post = |path, json: String| http::post(port, path, json.as_bytes()).map(drop);
     let form = |method, path: &str, form: &str| http::form(port, method, path, form).map(drop);
     let ops = match rng.u8(..12) {

@@ -18,12 +18,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_proto::etcdserverpb::{
-    AlarmRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
-    PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
-    WatchRequest, alarm_request::AlarmAction, kv_client::KvClient, lease_client::LeaseClient,
+    AlarmRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, SnapshotRequest,
+    alarm_request::AlarmAction, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, request_op, watch_client::WatchClient,
-    watch_request::RequestUnion,
 };
+use quorate_testkit::grpc;
 use text::Scrape;
 use tokio_stream::StreamExt as _;
 
@@ -151,24 +150,17 @@ fn calls_and_their_effects_are_counted() {
         let member = Member::start().await;
         let before = member.scrape().await;
         let mut kv = KvClient::new(member.channel().await);
-        let put = |key: &'static str| PutRequest {
-            key: key.into(),
-            value: "value".into(),
-            ..PutRequest::default()
-        };
+        let put = |key: &'static str| grpc::put(key, "value");
         kv.put(put("a")).await.expect("a put");
         kv.put(put("")).await.expect_err("no key");
-        let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        let range = grpc::range("a");
         kv.range(range.clone()).await.expect("a range");
-        let op = |request| RequestOp { request: Some(request) };
-        let success = vec![
-            op(request_op::Request::RequestPut(put("b"))),
-            op(request_op::Request::RequestRange(range)),
-        ];
-        let txn = TxnRequest { success, ..TxnRequest::default() };
+        let txn = grpc::txn([
+            request_op::Request::RequestPut(put("b")),
+            request_op::Request::RequestRange(range),
+        ]);
         kv.txn(txn).await.expect("a txn");
-        let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
-        kv.delete_range(delete).await.expect("a delete");
+        kv.delete_range(grpc::delete("a")).await.expect("a delete");
         let mut maintenance = MaintenanceClient::new(member.channel().await);
         let snapshot = maintenance.snapshot(SnapshotRequest {}).await;
         let mut snapshot = snapshot.expect("a snapshot").into_inner();
@@ -231,8 +223,7 @@ fn streams_and_leases_are_counted() {
     block_on(async {
         let member = Member::start().await;
         let channel = member.channel().await;
-        let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let request = grpc::watch(grpc::watcher("k"));
         let (send, mut sent) = tokio::sync::mpsc::channel(1);
         send.send(request).await.expect("room for one");
         let requests = futures_util::stream::poll_fn(move |context| sent.poll_recv(context));
@@ -240,8 +231,7 @@ fn streams_and_leases_are_counted() {
         let mut events = watch.expect("a stream").into_inner();
         events.next().await.expect("created").expect("no error");
         let mut kv = KvClient::new(channel.clone());
-        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
-        kv.put(put).await.expect("a put");
+        kv.put(grpc::put("k", "")).await.expect("a put");
         events.next().await.expect("an event").expect("no error");
         let watching = [
             ("grpc_method", "Watch"),

@@ -10,10 +10,11 @@ use quorate_client::{
 };
 use quorate_embedded::{Member, block_on};
 use quorate_proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserGrantRoleRequest, CompactionRequest, LeaseRevokeRequest,
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserGrantRoleRequest, CompactionRequest,
+    LeaseRevokeRequest,
 };
 use quorate_proto::inspect::TenantsRequest;
+use quorate_testkit::grpc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -29,8 +30,7 @@ fn builder(member: &Member) -> Builder {
 async fn start_with_root() -> Result<Member, Error> {
     let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
     let (client, root) = (builder(&member).build()?, || "root".to_owned());
-    let user = AuthUserAddRequest { name: root(), password: PASSWORD.into(), ..Default::default() };
-    client.write(user).await?;
+    client.write(grpc::new_user("root", PASSWORD)).await?;
     client.write(AuthRoleAddRequest { name: root() }).await?;
     let (user, role) = (root(), root());
     client.write(AuthUserGrantRoleRequest { user, role }).await?;
@@ -40,12 +40,7 @@ async fn start_with_root() -> Result<Member, Error> {
 
 /// Setting the password, also the same one, invalidates the user's tokens.
 async fn expire_tokens(client: &Client) -> Result<(), Error> {
-    let request = AuthUserChangePasswordRequest {
-        name: "root".into(),
-        password: PASSWORD.into(),
-        ..Default::default()
-    };
-    client.write(request).await.map(drop)
+    client.write(grpc::new_password("root", PASSWORD)).await.map(drop)
 }
 
 /// Appends a byte to the key `counter`, and retries after conflicts.

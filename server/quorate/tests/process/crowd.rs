@@ -5,15 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use h2::client::{Builder, Connection, SendRequest};
 use h2::{RecvStream, SendStream};
-use hyper::Request;
 use prost::Message;
-use quorate_proto::etcdserverpb::{
-    PutRequest, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
-};
-use quorate_testkit::Member;
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_testkit::{Member, grpc};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -108,11 +105,7 @@ impl Client {
         mut sender: SendRequest<Bytes>,
         ids: Vec<i64>,
     ) -> (SendStream<Bytes>, RecvStream, BytesMut) {
-        let request = Request::post("http://member/etcdserverpb.Watch/Watch")
-            .header("content-type", "application/grpc")
-            .body(())
-            .expect("a request");
-        let (response, mut requests) = sender.send_request(request, false).expect("open");
+        let (response, mut requests) = grpc::start(&mut sender, "/etcdserverpb.Watch/Watch", "");
         let left = ids.len();
         for id in ids {
             requests.send_data(creation(id), false).expect("open");
@@ -152,13 +145,8 @@ impl Client {
 
 async fn next(body: &mut RecvStream, received: &mut BytesMut) -> WatchResponse {
     loop {
-        if let Some(mut prefix) = received.get(1..5) {
-            let len = prefix.get_u32() as usize;
-            if received.len() >= 5 + len {
-                received.advance(5);
-                let message = received.split_to(len).freeze();
-                return WatchResponse::decode(message).expect("a response");
-            }
+        if let Some(message) = grpc::take_message(received) {
+            return WatchResponse::decode(message).expect("a response");
         }
         let data = body.data().await.expect("the stream goes on").expect("no error");
         let taken = body.flow_control().release_capacity(data.len());
@@ -173,19 +161,8 @@ fn group(id: i64) -> usize {
 
 fn creation(id: i64) -> Bytes {
     let prefix = format!("g/{:03}/a", group(id));
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            range_end: format!("{prefix}{id:05}").into(),
-            key: prefix.into(),
-            watch_id: id,
-            ..WatchCreateRequest::default()
-        })),
-    };
-    let mut frame = BytesMut::new();
-    frame.put_u8(0);
-    frame.put_u32(request.encoded_len() as u32);
-    request.encode(&mut frame).expect("there is room");
-    frame.freeze()
+    let watcher = grpc::watcher_between(&prefix, format!("{prefix}{id:05}"));
+    grpc::encode(&grpc::watch(WatchCreateRequest { watch_id: id, ..watcher }))
 }
 
 /// Writes each group's key equally often. Returns the revisions of each group.
@@ -198,11 +175,7 @@ async fn put_all(member: &Member) -> Vec<Vec<i64>> {
             let mut revisions = Vec::new();
             for put in (writer..PUTS).step_by(WRITERS) {
                 let put = put % GROUPS;
-                let request = PutRequest {
-                    key: format!("g/{put:03}/a").into(),
-                    value: vec![b'v'; VALUE_BYTES].into(),
-                    ..PutRequest::default()
-                };
+                let request = grpc::put(format!("g/{put:03}/a"), vec![b'v'; VALUE_BYTES]);
                 let response = client.put(request).await.expect("a put").into_inner();
                 revisions.push((put, response.header.expect("a header").revision));
             }

@@ -14,10 +14,8 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::StatusCode};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{
-    PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
-};
-use quorate_testkit::{Member, Port};
+use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request as Op};
+use quorate_testkit::{Member, Port, grpc};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tonic::transport::{Channel, Server};
@@ -134,7 +132,7 @@ fn traced<T>(message: T, trace: u8, is_sampled: bool) -> Request<T> {
 }
 
 fn put() -> PutRequest {
-    PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() }
+    grpc::put("a", "b")
 }
 
 /// Checks a request's place in its trace, and that its steps are within it.
@@ -170,7 +168,7 @@ async fn requests_continue_the_traces_of_their_clients() {
     assert_eq!(found["rpc.method"], text("etcdserverpb.KV/Put"));
     assert_eq!(found["rpc.response.status_code"], text("OK"));
 
-    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+    let range = grpc::range("a");
     let ranged = kv.range(traced(range, 3, true)).await;
     assert_eq!(ranged.expect("done").into_inner().count, 1);
     let span = collector.request().await;

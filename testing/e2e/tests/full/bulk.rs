@@ -138,7 +138,7 @@ async fn list(port: u16, keys: u32, stays: impl Fn(u32) -> bool) -> Result<()> {
     let mut expected = (0..keys).filter(|number| stays(*number));
     let mut from = key(0).into_bytes();
     loop {
-        let request = RangeRequest { range_end: "/bulk0".into(), limit: PAGE, ..grpc::range(from) };
+        let request = RangeRequest { limit: PAGE, ..grpc::range_between(from, "/bulk0") };
         let response = client.range(request).await?.into_inner();
         for kv in &response.kvs {
             let number = expected.next().context("a key too many")?;

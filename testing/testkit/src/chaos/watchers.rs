@@ -116,10 +116,8 @@ impl Watcher {
     async fn follow_v3(&mut self) -> Result<()> {
         let port = self.shared.endpoints[self.member].client_port;
         let create = WatchCreateRequest {
-            key: PREFIX.into(),
-            range_end: PREFIX_END.into(),
             start_revision: (self.last() + 1).cast_signed(),
-            ..WatchCreateRequest::default()
+            ..grpc::watcher_between(PREFIX, PREFIX_END)
         };
         let opened = grpc::open_watch(port, create, false);
         let Ok(Ok(mut responses)) = tokio::time::timeout(ACCEPTED, opened).await else {

@@ -1,13 +1,11 @@
 //! An expensive random request for each v3 method. No wildcard: a new method needs a request.
 
-use std::sync::LazyLock;
-
 use fastrand::Rng;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage};
+use prost_reflect::DynamicMessage;
 use quorate_proto::etcdserverpb::{request_op::Request as Op, *};
 use quorate_proto::method::*;
-use quorate_proto::{DESCRIPTORS, authpb, inspect, v3electionpb as election, v3lockpb as lock};
+use quorate_proto::{authpb, inspect, v3electionpb as election, v3lockpb as lock};
 
 use super::calls::Call;
 use crate::grpc;
@@ -229,9 +227,6 @@ impl Generator {
 }
 
 fn to_json(method: Method, message: &[u8]) -> Option<Vec<u8>> {
-    static POOL: LazyLock<DescriptorPool> =
-        LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("valid descriptors"));
-    let service = POOL.get_service_by_name(method.service())?;
-    let descriptor = service.methods().find(|rpc| rpc.name() == method.name())?;
-    serde_json::to_vec(&DynamicMessage::decode(descriptor.input(), message).ok()?).ok()
+    let input = grpc::descriptor(method.service(), method.name()).input();
+    serde_json::to_vec(&DynamicMessage::decode(input, message).ok()?).ok()
 }

@@ -6,9 +6,9 @@ use quorate_embedded::block_on;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::inspect::inspect_client::InspectClient;
 use quorate_proto::inspect::{ActivityRequest, MemberActivity};
+use quorate_testkit::grpc::put;
 
 use super::cluster::Cluster;
-use super::inspect::put;
 
 #[test]
 fn samples_of_another_member_count_its_requests_but_not_those_of_operators() {

@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::{
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
     watch_request::RequestUnion,
 };
+use quorate_testkit::grpc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -282,11 +283,7 @@ fn learner_serves_only_learner_methods_until_promoted() {
         let learner = cluster.start_member(1, ClusterState::Existing).await;
         let channel = learner.channel().await;
         let mut kv = KvClient::new(channel.clone());
-        let range = |serializable| RangeRequest {
-            key: "k".into(),
-            serializable,
-            ..RangeRequest::default()
-        };
+        let range = |serializable| RangeRequest { serializable, ..grpc::range("k") };
         let refusals = [
             kv.range(range(false)).await.map(drop),
             kv.put(PutRequest::default()).await.map(drop),
@@ -350,12 +347,7 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
         let mut renewals = renewals.expect("a stream").into_inner();
         let renewed = renewals.next().await.expect("an answer");
         assert_eq!(renewed.expect("a renewal").ttl, 60);
-        let create = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                key: "k".into(),
-                ..WatchCreateRequest::default()
-            })),
-        };
+        let create = grpc::watch(grpc::watcher("k"));
         let mut watches = WatchClient::new(channel.clone());
         let requests = || tokio_stream::iter([create.clone()]).chain(tokio_stream::pending());
         let bound = watches.watch(needing_leader(requests())).await;
@@ -389,12 +381,12 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
             (response.status, &response.body[..]),
             (503, r#"{"message":"During election"}"#)
         );
-        let local = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
+        let local = RangeRequest { serializable: true, ..grpc::range("k") };
         kv.range(local).await.expect("it reads its own");
         assert_eq!(last.fetch("GET /v2/keys/k").await.status, 404);
 
-        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
-        let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        let put = grpc::put("k", "");
+        let range = grpc::range("k");
         let (mut other_kv, new_member) = (kv.clone(), r#"{"peerURLs":["http://127.0.0.1:9"]}"#);
         let (put, range, written, read, added) = tokio::join!(
             kv.put(put),
@@ -450,8 +442,7 @@ fn a_follower_catches_up_before_it_answers_a_progress_request() {
             for member in &cluster.members {
                 member.node.reader().read_index().await.expect("a leader");
             }
-            let put = PutRequest { key: "k".into(), ..PutRequest::default() };
-            let header = kv.put(put).await.expect("a put").into_inner().header;
+            let header = kv.put(grpc::put("k", "")).await.expect("a put").into_inner().header;
             let written = header.expect("a header").revision;
             if join_all(cluster.members.iter().map(progress)).await == [written; 3] {
                 break;

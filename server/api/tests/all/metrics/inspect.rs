@@ -2,10 +2,8 @@
 
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, CompactionRequest, DeleteRangeRequest,
-    PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, auth_client::AuthClient,
-    kv_client::KvClient, request_op, watch_client::WatchClient, watch_request::RequestUnion,
+    WatchCreateRequest, auth_client::AuthClient, kv_client::KvClient, request_op,
+    watch_client::WatchClient,
 };
 use quorate_proto::inspect::inspect_client::InspectClient;
 use quorate_proto::inspect::{
@@ -13,22 +11,15 @@ use quorate_proto::inspect::{
     Usage, UsageRequest, Version, WatchesRequest, WritesRequest,
 };
 use quorate_testkit::TIMEOUT;
+use quorate_testkit::grpc::{self, by, log_in, put};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
 
 use super::cluster::Cluster;
 use crate::metrics::client::HttpClient as _;
 use quorate_embedded::{Member, block_on};
-
-pub(crate) fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    }
-}
 
 /// The connections that clients have opened, without that of `inspect`.
 async fn others(inspect: &mut InspectClient<Channel>) -> Vec<Client> {
@@ -112,14 +103,10 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
         for _ in 0..5 {
             kv.put(put("k1", "v")).await.expect("a put");
         }
-        let create = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                key: "k".into(),
-                range_end: "l".into(),
-                start_revision: 2,
-                ..WatchCreateRequest::default()
-            })),
-        };
+        let create = grpc::watch(WatchCreateRequest {
+            start_revision: 2,
+            ..grpc::watcher_between("k", "l")
+        });
         let requests = tokio_stream::once(create).chain(tokio_stream::pending());
         let mut watch = WatchClient::new(watching);
         let mut events = watch.watch(requests).await.expect("a watch").into_inner();
@@ -163,14 +150,8 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
 /// Writes 3,000 keys, so that they are read in several pieces.
 async fn fill(kv: &mut KvClient<Channel>) {
     for txn in 0..30 {
-        let puts = (0..100).map(|key| RequestOp {
-            request: Some(request_op::Request::RequestPut(put(
-                &format!("/many/{txn:02}/{key:02}"),
-                "0123456789",
-            ))),
-        });
-        let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
-        kv.txn(txn).await.expect("a txn");
+        let puts = (0..100).map(|key| put(format!("/many/{txn:02}/{key:02}"), "0123456789"));
+        kv.txn(grpc::txn(puts.map(request_op::Request::RequestPut))).await.expect("a txn");
     }
 }
 
@@ -211,12 +192,7 @@ fn names_are_listed_in_pages() {
         assert_eq!(list("/many/", 7).await.concat().len(), 30);
 
         // More deleted keys than are read at once.
-        let delete = DeleteRangeRequest {
-            key: "/many/".into(),
-            range_end: "/many/29".into(),
-            ..DeleteRangeRequest::default()
-        };
-        kv.delete_range(delete).await.expect("a delete");
+        kv.delete_range(grpc::delete_between("/many/", "/many/29")).await.expect("a delete");
         assert_eq!(list("/many/", 7).await, [["/many/29/"]]);
 
         let outside = NamesRequest {
@@ -241,8 +217,7 @@ fn space_and_writes_are_summed_by_prefix() {
         for (key, value) in [("/few/a", "1"), ("/few/a", "22"), ("/few/b", "3"), ("alone", "4")] {
             kv.put(put(key, value)).await.expect("a put");
         }
-        let delete = DeleteRangeRequest { key: "/few/b".into(), ..DeleteRangeRequest::default() };
-        kv.delete_range(delete).await.expect("a delete");
+        kv.delete_range(grpc::delete("/few/b")).await.expect("a delete");
 
         let response = inspect.usage(UsageRequest::default()).await;
         let response = response.expect("the usage").into_inner();
@@ -295,9 +270,8 @@ fn the_history_of_a_key_ends_at_the_compaction() {
         for value in ["1", "2"] {
             kv.put(put("k", value)).await.expect("a put");
         }
-        let delete = DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() };
-        kv.delete_range(delete).await.expect("a delete");
-        kv.put(put("k", &"long ".repeat(100))).await.expect("a put");
+        kv.delete_range(grpc::delete("k")).await.expect("a delete");
+        kv.put(put("k", "long ".repeat(100))).await.expect("a put");
 
         let mut read = async |limit, before_revision| {
             let request = HistoryRequest {
@@ -319,8 +293,7 @@ fn the_history_of_a_key_ends_at_the_compaction() {
         assert_eq!(read(0, 0).await, (all.to_vec(), false));
         assert_eq!(read(2, 0).await, (all[..2].to_vec(), true));
         assert_eq!(read(2, 4).await, (all[2..].to_vec(), false));
-        let compaction = CompactionRequest { revision: 3, physical: true };
-        kv.compact(compaction).await.expect("a compaction");
+        kv.compact(grpc::compaction(3)).await.expect("a compaction");
         assert_eq!(read(0, 0).await, (all[..3].to_vec(), false));
         member.stop().await;
     });
@@ -329,47 +302,9 @@ fn the_history_of_a_key_ends_at_the_compaction() {
 /// Creates root, and a user `ann` who has this permission for the keys below `a/`; then enables
 /// authentication.
 pub(crate) async fn add_users(channel: Channel, permission: Type) {
-    let mut auth = AuthClient::new(channel);
-    let role = || "reader".to_owned();
-    let add = AuthRoleAddRequest { name: role() };
-    auth.role_add(add).await.expect("a role");
-    let grant = AuthRoleGrantPermissionRequest {
-        name: role(),
-        perm: Some(Permission {
-            perm_type: permission.into(),
-            key: "a/".into(),
-            range_end: "a0".into(),
-        }),
-    };
-    auth.role_grant_permission(grant).await.expect("a permission");
-    for (name, role) in [("root", "root".to_owned()), ("ann", role())] {
-        let user = name.to_owned();
-        let add = AuthUserAddRequest {
-            name: user.clone(),
-            password: "pw".to_owned(),
-            ..AuthUserAddRequest::default()
-        };
-        auth.user_add(add).await.expect("a user");
-        let grant = AuthUserGrantRoleRequest { user, role };
-        auth.user_grant_role(grant).await.expect("a grant");
-    }
-    let enabled = auth.auth_enable(AuthEnableRequest {}).await;
-    enabled.expect("authentication");
-}
-
-/// Returns a token for a user of [`add_users`].
-pub(crate) async fn log_in(channel: &Channel, name: &str) -> String {
-    let request = AuthenticateRequest { name: name.to_owned(), password: "pw".to_owned() };
-    let response = AuthClient::new(channel.clone()).authenticate(request).await;
-    response.expect("a login").into_inner().token
-}
-
-/// A request of the user with this token.
-pub(crate) fn by<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    let token = token.parse().expect("a token is text");
-    request.metadata_mut().insert("token", token);
-    request
+    let permission =
+        Permission { perm_type: permission.into(), key: "a/".into(), range_end: "a0".into() };
+    grpc::enable_auth(&mut AuthClient::new(channel), "ann", "reader", permission).await;
 }
 
 #[test]
@@ -379,8 +314,8 @@ fn users_see_the_keys_that_they_may_read_and_only_root_sees_clients() {
         let channel = member.channel().await;
         add_users(channel.clone(), Type::Read).await;
         let mut inspect = InspectClient::new(channel.clone());
-        let auth = member.channel().await;
-        let (ann, root) = (log_in(&auth, "ann").await, log_in(&auth, "root").await);
+        let mut auth = AuthClient::new(member.channel().await);
+        let (ann, root) = (log_in(&mut auth, "ann").await, log_in(&mut auth, "root").await);
         let below = |prefix: &str| UsageRequest {
             prefix: prefix.to_owned().into(),
             ..UsageRequest::default()

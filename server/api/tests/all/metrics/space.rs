@@ -1,10 +1,11 @@
 //! The quota on live data and its alarm, in both APIs.
 
 use quorate_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RangeRequest, StatusRequest, alarm_request::AlarmAction,
-    kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
+    AlarmMember, AlarmRequest, AlarmType, LeaseGrantRequest, LeaseRevokeRequest, StatusRequest,
+    alarm_request::AlarmAction, kv_client::KvClient, lease_client::LeaseClient,
+    maintenance_client::MaintenanceClient,
 };
+use quorate_testkit::grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -28,12 +29,7 @@ impl Client {
     }
 
     async fn put(&mut self, key: &str, len: usize) -> Result<(), Status> {
-        let request = PutRequest {
-            key: key.to_owned().into(),
-            value: vec![b'v'; len].into(),
-            ..PutRequest::default()
-        };
-        self.kv.put(request).await.map(drop)
+        self.kv.put(grpc::put(key, vec![b'v'; len])).await.map(drop)
     }
 
     async fn fill(&mut self) {
@@ -55,14 +51,10 @@ impl Client {
     }
 
     async fn delete_all(&mut self) {
-        let all =
-            DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: false };
+        let all = grpc::delete_between("\0", "\0");
         let deleted = self.kv.delete_range(all).await.expect("deletes go on");
-        let request = CompactionRequest {
-            revision: deleted.into_inner().header.expect("a header").revision,
-            physical: true,
-        };
-        self.kv.compact(request).await.expect("compaction goes on");
+        let revision = deleted.into_inner().header.expect("a header").revision;
+        self.kv.compact(grpc::compaction(revision)).await.expect("compaction goes on");
     }
 }
 
@@ -101,7 +93,7 @@ fn quota_alarm_is_raised_and_clears_when_space_is_freed() {
         let status = client.maintenance.status(StatusRequest {}).await.expect("a status");
         let errors = status.into_inner().errors;
         assert_eq!(errors, [format!("memberID:{id}  alarm:NOSPACE")]);
-        let read = RangeRequest { key: "k3".into(), ..RangeRequest::default() };
+        let read = grpc::range("k3");
         let read = client.kv.range(read).await.expect("reads go on");
         assert_eq!(read.into_inner().kvs[0].value.len(), LARGE);
 

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, kv_client::KvClient, lease_client::LeaseClient,
-    request_op::Request as Op,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, auth_client::AuthClient,
+    kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
 };
 use quorate_proto::inspect::inspect_client::InspectClient;
 use quorate_proto::inspect::{UndoRequest, UndoResponse};
+use quorate_testkit::grpc::{self, by, log_in, put};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::inspect::{add_users, by, log_in, put};
+use super::inspect::add_users;
 use crate::metrics::client::HttpClient as _;
 use quorate_embedded::{Member, block_on};
 
@@ -41,9 +41,7 @@ impl Session {
 
     /// Writes at one revision, and returns it.
     async fn txn(&self, ops: Vec<Op>) -> i64 {
-        let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
-        let txn = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
-        let done = KvClient::new(self.channel.clone()).txn(txn).await;
+        let done = KvClient::new(self.channel.clone()).txn(grpc::txn(ops)).await;
         done.expect("a txn").into_inner().header.expect("a header").revision
     }
 
@@ -53,8 +51,7 @@ impl Session {
 
     /// All keys, with their values and leases.
     async fn keys(&self) -> BTreeMap<String, (String, i64)> {
-        let all =
-            RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+        let all = grpc::range_between("\0", "\0");
         let kv = KvClient::new(self.channel.clone());
         let found = kv.max_decoding_message_size(usize::MAX).range(all).await;
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
@@ -79,11 +76,7 @@ impl Session {
 }
 
 fn delete(prefix: &str) -> Op {
-    Op::RequestDeleteRange(DeleteRangeRequest {
-        key: prefix.to_owned().into(),
-        range_end: format!("{prefix}\u{7f}").into(),
-        ..DeleteRangeRequest::default()
-    })
+    Op::RequestDeleteRange(grpc::delete_between(prefix, format!("{prefix}\u{7f}")))
 }
 
 fn of(revision: i64) -> UndoRequest {
@@ -110,7 +103,7 @@ fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
         let session = Session::start().await;
         let value = "0123456789".repeat(50);
         for txn in 0..100 {
-            let puts = (0..100).map(|key| put(&format!("/many/{txn:02}/{key:02}"), &value));
+            let puts = (0..100).map(|key| put(format!("/many/{txn:02}/{key:02}"), &value));
             session.txn(puts.map(Op::RequestPut).collect()).await;
         }
         session.put("other", "1").await;
@@ -143,7 +136,7 @@ fn a_difference_of_a_hundred_pieces_is_complete() {
     block_on(async {
         let session = Session::start().await;
         for keys in (0..KEYS).collect::<Vec<_>>().chunks(1 << 14) {
-            let puts = keys.iter().map(|key| put(&format!("k{key:05x}"), ""));
+            let puts = keys.iter().map(|key| put(format!("k{key:05x}"), ""));
             session.txn(puts.map(Op::RequestPut).collect()).await;
         }
         let mistake = session.delete("k").await;
@@ -298,7 +291,7 @@ fn an_undo_requires_permission_for_all_its_keys() {
         session.txn(puts.to_vec()).await;
         let mistake = session.txn(vec![delete("a/"), delete("b/")]).await;
         add_users(session.channel.clone(), Type::Readwrite).await;
-        let ann = log_in(&session.channel, "ann").await;
+        let ann = log_in(&mut AuthClient::new(session.channel.clone()), "ann").await;
         let mut inspect = InspectClient::new(session.channel.clone());
         let mut undo = async |request| inspect.undo(by(&ann, request)).await;
         let all = UndoRequest { shown_revision: mistake, ..of(mistake) };
@@ -319,7 +312,7 @@ fn reading_is_not_enough_for_an_undo() {
         let session = Session::start().await;
         let created = session.put("a/1", "1").await;
         add_users(session.channel.clone(), Type::Read).await;
-        let ann = log_in(&session.channel, "ann").await;
+        let ann = log_in(&mut AuthClient::new(session.channel.clone()), "ann").await;
         let mut inspect = InspectClient::new(session.channel.clone());
         let denied = inspect.undo(by(&ann, of(created))).await;
         let denied = denied.expect_err("she may not delete it");
@@ -335,7 +328,7 @@ fn a_revision_that_cannot_be_read_is_refused() {
         for value in 2..=9 {
             session.put("k", &value.to_string()).await;
         }
-        let compaction = CompactionRequest { revision: 6, physical: true };
+        let compaction = grpc::compaction(6);
         let mut kv = KvClient::new(session.channel.clone());
         kv.compact(compaction).await.expect("a compaction");
         let nothing = "set either `revision`, or `to_revision` and `key`";

@@ -1,21 +1,19 @@
 //! A member with tenants, and a client that can send any host and header.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, request};
-use base64::Engine as _;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
 use h2::client::SendRequest;
-use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MethodDescriptor, SerializeOptions};
 use quorate_api::TenantDomain;
 use quorate_daemon::config::{Config, InitialCluster, parse_peer_urls};
 use quorate_embedded::Member;
 use quorate_node::Node;
 use quorate_store::tenant::{Change, Tenant};
 use quorate_store::{Operation, Requester};
+use quorate_testkit::{base64, bytes, grpc};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -67,28 +65,11 @@ pub(super) async fn set(node: &Node, id: u64, is_open: Option<bool>, is_suspende
     change(node, set).await;
 }
 
-pub(super) fn base64(text: &str) -> String {
-    base64::engine::general_purpose::STANDARD.encode(text)
-}
-
 /// Asserts that a call was refused with this text.
 #[track_caller]
 pub(super) fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
     let status = result.expect_err("a refusal");
     assert!(status.message().contains(text), "{status}");
-}
-
-/// The method named `Service/Method`.
-fn descriptor(name: &str) -> MethodDescriptor {
-    static POOL: LazyLock<DescriptorPool> =
-        LazyLock::new(|| DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors"));
-    let (service, method) = name.split_once('/').expect("Service/Method");
-    let mut services = POOL.services();
-    let service =
-        services.find(|candidate| [candidate.name(), candidate.full_name()].contains(&service));
-    let found =
-        service.and_then(|service| service.methods().find(|candidate| candidate.name() == method));
-    found.expect("a known method")
 }
 
 /// An HTTP/2 connection, and the host and headers of its requests. Clones share the connection.
@@ -104,7 +85,7 @@ pub(super) struct Responses {
     method: MethodDescriptor,
     headers: HeaderMap,
     body: RecvStream,
-    received: Vec<u8>,
+    received: BytesMut,
 }
 
 impl Client {
@@ -175,7 +156,8 @@ impl Client {
 
     /// Starts a call with one request. `Service/Method` names it.
     pub(super) async fn open(&self, name: &str, message: Value) -> Responses {
-        let method = descriptor(name);
+        let (service, method) = name.split_once('/').expect("Service/Method");
+        let method = grpc::descriptor(service, method);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let request = self.request("POST", &path);
         let request = request.header("content-type", "application/grpc").body(());
@@ -183,12 +165,10 @@ impl Client {
         let sent = sender.send_request(request.expect("a request"), false);
         let (response, mut body) = sent.expect("open");
         let message = DynamicMessage::deserialize(method.input(), message).expect("a request");
-        let length = u32::try_from(message.encoded_len()).expect("short");
-        let framed = [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat();
-        body.send_data(framed.into(), true).expect("open");
+        body.send_data(grpc::encode(&message), true).expect("open");
         let response = timeout(HANG_TIMEOUT, response).await.expect("no hang");
         let (head, body) = response.expect("a response").into_parts();
-        Responses { method, headers: head.headers, body, received: Vec::new() }
+        Responses { method, headers: head.headers, body, received: BytesMut::new() }
     }
 
     /// Returns the first response to a call.
@@ -210,9 +190,7 @@ impl Client {
     /// Reads the key `k`. The text is empty if it does not exist.
     pub(super) async fn get(&self) -> Result<String, Status> {
         let range = self.call("KV/Range", json!({"key": base64("k")})).await?;
-        let value = range["kvs"][0]["value"].as_str().unwrap_or_default();
-        let value = base64::engine::general_purpose::STANDARD.decode(value);
-        Ok(String::from_utf8(value.expect("base64")).expect("text"))
+        Ok(String::from_utf8(bytes(&range["kvs"][0]["value"])).expect("text"))
     }
 
     /// Watches the key `k`.
@@ -254,13 +232,8 @@ impl Responses {
     /// The next response, or the status after the last one.
     pub(super) async fn next(&mut self) -> Result<Value, Status> {
         loop {
-            let prefix = self.received.get(1..5);
-            let length = prefix.map(|bytes| u32::from_be_bytes(bytes.try_into().expect("4 bytes")));
-            if let Some(end) = length.map(|length| 5 + length as usize)
-                && self.received.len() >= end
-            {
-                let message = DynamicMessage::decode(self.method.output(), &self.received[5..end]);
-                self.received.drain(..end);
+            if let Some(message) = grpc::take_message(&mut self.received) {
+                let message = DynamicMessage::decode(self.method.output(), message);
                 let options = SerializeOptions::new().use_proto_field_name(true);
                 let json = (message.expect("a message"))
                     .serialize_with_options(serde_json::value::Serializer, &options);

@@ -11,10 +11,11 @@ use quorate_embedded::{SEGMENT_BYTES, block_on, router, with_node};
 use quorate_net::{ClientInfo, Handler as _, ListenUrl, Parsed, Url};
 use quorate_node::Node;
 use quorate_store::tenant::Change;
+use quorate_testkit::base64;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::client::{ANONYMOUS, base64, change, create, start_with};
+use super::client::{ANONYMOUS, change, create, start_with};
 
 const UNPROTECTED: &str = "this cluster has tenants";
 const EXPOSED: &str = "could act as the operator at http://0.0.0.0:1";

@@ -2,9 +2,8 @@
 
 use quorate_embedded::{Member, block_on};
 use quorate_net::Url;
-use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_store::tenant::Change;
-use quorate_testkit::http;
+use quorate_testkit::{base64, grpc, http};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,7 +15,7 @@ use super::client::{
 };
 use super::jobs::{move_out, restore};
 
-use crate::v3::http2::{connect, framed};
+use crate::v3::http2::connect;
 
 const MALFORMED: &str = "invalid tenant host name";
 
@@ -72,7 +71,7 @@ fn a_host_selects_its_tenant_or_is_refused_in_all_apis() {
             match expected {
                 Ok(name) => {
                     assert_eq!(grpc.unwrap(), name, "{host}");
-                    let value = format!("\"{}\"", super::client::base64(name));
+                    let value = format!("\"{}\"", base64(name));
                     assert!(gateway.contains(&value), "{host}: {gateway}");
                     assert!(v2.contains(&format!("\"of-{name}\"")), "{host}: {v2}");
                 }
@@ -120,8 +119,8 @@ fn a_list_of_endpoints_selects_a_store_only_if_all_of_them_do() {
                     .header("content-type", "application/grpc");
                 let sent = sender.send_request(request.body(()).unwrap(), false);
                 let (response, mut body) = sent.unwrap();
-                let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
-                body.send_data(framed(&range), true).unwrap();
+                let range = grpc::range("k");
+                body.send_data(grpc::encode(&range), true).unwrap();
                 let (head, mut body) = response.await.unwrap().into_parts();
                 let status = tonic::Status::from_header_map(&head.headers);
                 match expected {

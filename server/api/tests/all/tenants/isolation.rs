@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
 use quorate_api::grpc::{Policy, Tenancy};
 use quorate_daemon::config::{JwtKeys, TokenKind};
 use quorate_embedded::block_on;
@@ -10,11 +9,12 @@ use quorate_node::Access;
 use quorate_proto::method::Method;
 use quorate_store::Store;
 use quorate_store::tenant::Change;
+use quorate_testkit::base64;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use super::client::{Client, assert_refused, base64, change, create, start, start_with};
+use super::client::{Client, assert_refused, change, create, start, start_with};
 
 const OPERATOR_ONLY: &str = "only the cluster operator";
 
@@ -108,9 +108,8 @@ async fn snapshot(client: &Client) -> Vec<u8> {
     let mut responses = client.open("Maintenance/Snapshot", json!({})).await;
     let mut file = Vec::new();
     while let Ok(response) = responses.next().await {
-        let blob = response["blob"].as_str().expect("a blob");
-        let blob = base64::engine::general_purpose::STANDARD.decode(blob);
-        file.extend(blob.expect("base64"));
+        assert!(response["blob"].is_string(), "a blob");
+        file.extend(quorate_testkit::bytes(&response["blob"]));
     }
     file
 }

@@ -7,12 +7,13 @@ use quorate_node::{Access, Unavailable};
 use quorate_store::command::{Blob, DeleteRange, Put};
 use quorate_store::tenant::{Change, Limit};
 use quorate_store::{KeyRange, Operation, Requester, tree};
+use quorate_testkit::base64;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::client::{Client, HANG_TIMEOUT, assert_refused, base64, change, create, start};
+use super::client::{Client, HANG_TIMEOUT, assert_refused, change, create, start};
 
 /// Sets a limit of the tenant `a`.
 pub(super) async fn set(member: &Member, limit: Limit, value: u64) {
@@ -51,7 +52,7 @@ fn writes_beyond_the_rate_of_the_log_are_refused_but_reads_and_keep_alives_conti
         let [a, b, operator] = connect(&member).await;
         a.ok("Lease/LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
         set(&member, Limit::LogBytesPerSecond, 1).await;
-        let nothing = json!({"key": base64(&"x".repeat(100_000))});
+        let nothing = json!({"key": base64("x".repeat(100_000))});
         a.ok("KV/DeleteRange", nothing.clone()).await;
         let text = "log-bytes-per-second limit of 1 was exceeded";
         assert_refused(a.call("KV/DeleteRange", nothing).await, text);
@@ -267,11 +268,11 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         let compares = json!({"compare": vec![compare; 100]});
         assert_refused(a.call("KV/Txn", compares).await, "too many values");
         let puts = |flag: &str| {
-            let put = |key| json!({"request_put": {"key": base64(&format!("p{key}")), flag: true}});
+            let put = |key| json!({"request_put": {"key": base64(format!("p{key}")), flag: true}});
             json!({"success": (0..20).map(put).collect::<Vec<_>>()})
         };
         for key in 0..20 {
-            let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
+            let put = json!({"key": base64(format!("p{key}")), "value": "eHh4".repeat(350_000)});
             operator.ok("KV/Put", put).await;
         }
         assert_refused(a.call("KV/Txn", puts("prev_kv")).await, "would exceed 16");
@@ -315,7 +316,7 @@ fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
                 assert_refused(result, "the txn is too expensive")
             }
         }
-        let key = |number: usize| base64(&format!("k{number}"));
+        let key = |number: usize| base64(format!("k{number}"));
         operator.ok("Auth/RoleAdd", json!({"name": "r"})).await;
         let grants = (0..700).map(|number| {
             let grant = json!({"name": "r", "perm": {"permType": "WRITE", "key": key(number)}});
@@ -362,7 +363,7 @@ fn open_requests_and_watches_count_as_memory_until_they_end() {
         set(&member, Limit::MemoryBytes, 1 << 20).await;
         let [a, b, operator] = connect(&member).await;
         a.ok("Lease/LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
-        let create = json!({"create_request": {"key": base64(&"k".repeat(16_000))}});
+        let create = json!({"create_request": {"key": base64("k".repeat(16_000))}});
         let mut streams = Vec::new();
         loop {
             let mut stream = a.open("Watch/Watch", create.clone()).await;
@@ -409,7 +410,7 @@ fn a_revision_beyond_the_limit_on_unread_events_ends_only_the_watches_that_need_
         let operator = operator.in_tenant("a");
         set(&member, Limit::MemoryBytes, 128 << 20).await;
         for key in 0..140 {
-            let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
+            let put = json!({"key": base64(format!("p{key}")), "value": "eHh4".repeat(350_000)});
             operator.ok("KV/Put", put).await;
         }
         let (key, end) = (base64("p"), base64("q"));

@@ -5,9 +5,10 @@ use axum::http::Request;
 use quorate_embedded::{block_on, respond};
 use quorate_node::{Access, Unavailable};
 use quorate_store::tenant::{Change, Limit, TenantLimits};
+use quorate_testkit::base64;
 use serde_json::json;
 
-use super::client::{Client, assert_refused, base64, change, create, start, start_with};
+use super::client::{Client, assert_refused, change, create, start, start_with};
 use super::limits::set;
 use crate::metrics::client::HttpClient as _;
 

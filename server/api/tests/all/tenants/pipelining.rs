@@ -2,6 +2,7 @@
 
 use quorate_embedded::block_on;
 use quorate_store::StoreId;
+use quorate_testkit::grpc::frame;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -15,11 +16,6 @@ const SETTINGS: u8 = 4;
 const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-
-fn frame(kind: u8, flags: u8, stream: u64, payload: &[u8]) -> Vec<u8> {
-    let (length, stream) = (payload.len().to_be_bytes(), stream.to_be_bytes());
-    [&length[5..], &[kind, flags], &stream[4..], payload].concat()
-}
 
 /// All that the client sends: serializable reads of the key `k`.
 fn input() -> Vec<u8> {
@@ -36,7 +32,7 @@ fn input() -> Vec<u8> {
         first.extend([0x40, name.len() as u8].into_iter().chain(name.bytes()));
         first.extend([value.len() as u8].into_iter().chain(value.bytes()));
     }
-    for stream in (1..2 * REQUESTS).step_by(2) {
+    for stream in (1..2 * REQUESTS as u32).step_by(2) {
         let headers = if stream == 1 { &first[..] } else { &others };
         input.extend(frame(HEADERS, END_HEADERS, stream, headers));
         input.extend(frame(DATA, END_STREAM, stream, b"\0\0\0\0\x05\x0a\x01k\x38\x01"));

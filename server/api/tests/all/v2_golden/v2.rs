@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use axum::http::{Request, Response};
-use base64::Engine as _;
 use futures_util::StreamExt as _;
+use quorate_testkit::base64;
 
 use super::session::{Session, bytes};
 
@@ -70,8 +70,7 @@ async fn send(session: &Session, method: &str, request: &str) -> Response<Body> 
     let pairs = pairs.join("&");
     let mut builder = Request::builder().method(method).header("host", "localhost");
     if let Some(user) = user {
-        let encoded = base64::engine::general_purpose::STANDARD.encode(user);
-        builder = builder.header("authorization", format!("Basic {encoded}"));
+        builder = builder.header("authorization", format!("Basic {}", base64(user)));
     }
     for (name, value) in [("accept", accept), ("last-event-id", last_id)] {
         if let Some(value) = value {

@@ -6,21 +6,16 @@ use std::time::Duration;
 
 use axum::http::Request;
 use bytes::Bytes;
-use h2::RecvStream;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchRequest, request_op,
-};
+use quorate_proto::etcdserverpb::{RangeResponse, request_op};
+use quorate_testkit::grpc;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::http2::{framed, grpc};
 use quorate_embedded::{Member, block_on};
 
 const VALUE_BYTES: usize = 1_000_000;
@@ -54,23 +49,7 @@ async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender
 }
 
 async fn put(client: &mut KvClient<Channel>, key: &str, len: usize) {
-    let put = PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'v'; len].into(),
-        ..PutRequest::default()
-    };
-    client.put(put).await.expect("a put");
-}
-
-async fn read_body(mut body: RecvStream) -> Vec<u8> {
-    let mut all = Vec::new();
-    while let Some(piece) = body.data().await {
-        let piece = piece.expect("no reset");
-        let released = body.flow_control().release_capacity(piece.len());
-        released.expect("it was received");
-        all.extend_from_slice(&piece);
-    }
-    all
+    client.put(grpc::put(key, vec![b'v'; len])).await.expect("a put");
 }
 
 /// Size of the responses that clients have not read, in bytes, from the metrics.
@@ -78,7 +57,7 @@ async fn buffered(member: &Member) -> usize {
     let (mut sender, _ended) = super::http2::connect(member).await;
     let request = Request::get("http://localhost/metrics").body(());
     let (response, _) = sender.send_request(request.expect("a request"), true).expect("open");
-    let text = read_body(response.await.expect("an answer").into_body()).await;
+    let text = grpc::read_body(response.await.expect("an answer").into_body()).await;
     let text = String::from_utf8(text).expect("text");
     let mut lines = text.lines();
     let value = lines.find_map(|line| line.strip_prefix("quorate_buffered_answer_bytes "));
@@ -93,26 +72,15 @@ fn unread_responses_delay_calls_but_not_watches() {
         let mut other = KvClient::new(member.channel().await);
         put(&mut other, "large", VALUE_BYTES).await;
         let (mut sender, widen) = connect_narrow(&member).await;
-        let creation = framed(&WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                key: "watched".into(),
-                ..WatchCreateRequest::default()
-            })),
-        });
-        let (response, mut requests) =
-            sender.send_request(grpc("/etcdserverpb.Watch/Watch"), false).expect("open");
+        let creation = grpc::encode(&grpc::watch(grpc::watcher("watched")));
+        let (response, mut requests) = grpc::start(&mut sender, "/etcdserverpb.Watch/Watch", "");
         requests.send_data(creation, false).expect("open");
         let mut events = response.await.expect("an answer").into_body();
         events.data().await.expect("created").expect("created");
 
-        let range = framed(&RangeRequest { key: "large".into(), ..RangeRequest::default() });
-        let mut responses = Vec::new();
-        for _ in 0..CALLS {
-            let request = grpc("/etcdserverpb.KV/Range");
-            let (response, mut body) = sender.send_request(request, false).expect("open");
-            body.send_data(range.clone(), true).expect("open");
-            responses.push(response);
-        }
+        let range = grpc::range("large");
+        let mut responses: Vec<_> =
+            (0..CALLS).map(|_| send(&mut sender, "Range", &range)).collect();
         // One write sent all requests, so all have arrived when the first is answered.
         let mut begun = Vec::new();
         for response in responses.drain(..4) {
@@ -128,7 +96,7 @@ fn unread_responses_delay_calls_but_not_watches() {
             begun.push(response.await.expect("an answer").into_body());
         }
         for body in begun {
-            let message = read_body(body).await;
+            let message = grpc::read_body(body).await;
             let response = RangeResponse::decode(&message[5..]).expect("an answer");
             assert_eq!(response.kvs[0].value.len(), VALUE_BYTES);
         }
@@ -140,14 +108,13 @@ fn unread_responses_delay_calls_but_not_watches() {
 }
 
 fn send(sender: &mut SendRequest<Bytes>, method: &str, message: &impl Message) -> ResponseFuture {
-    let request = grpc(&format!("/etcdserverpb.KV/{method}"));
-    let (response, mut body) = sender.send_request(request, false).expect("open");
-    body.send_data(framed(message), true).expect("open");
+    let (response, mut body) = grpc::start(sender, &format!("/etcdserverpb.KV/{method}"), "");
+    body.send_data(grpc::encode(message), true).expect("open");
     response
 }
 
 async fn receive(response: ResponseFuture) -> Vec<u8> {
-    let body = async { read_body(response.await.expect("a response").into_body()).await };
+    let body = async { grpc::read_body(response.await.expect("a response").into_body()).await };
     let body = timeout(Duration::from_secs(60), body).await;
     body.expect("the call is not blocked")
 }
@@ -161,14 +128,8 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
         for number in 0..keys {
             put(&mut other, &format!("k{number}"), value_bytes).await;
         }
-        let range =
-            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
-        let txn = TxnRequest {
-            success: vec![RequestOp {
-                request: Some(request_op::Request::RequestRange(range.clone())),
-            }],
-            ..TxnRequest::default()
-        };
+        let range = grpc::range_between("k", "l");
+        let txn = grpc::txn([request_op::Request::RequestRange(range.clone())]);
         let (mut sender, widen) = connect_narrow(&member).await;
         let start = |_| match method {
             "Txn" => send(&mut sender, method, &txn),
@@ -181,15 +142,11 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
 
         // Each takes a turn of the member, in which the long reads could continue.
         for number in 0..100 {
-            let put = PutRequest { key: format!("s{number}").into(), ..PutRequest::default() };
+            let put = grpc::put(format!("s{number}"), "");
             receive(send(&mut sender, "Put", &put)).await;
         }
         for (range_end, count) in [("", 1), ("t", 100)] {
-            let get = RangeRequest {
-                key: "s0".into(),
-                range_end: range_end.into(),
-                ..RangeRequest::default()
-            };
+            let get = grpc::range_between("s0", range_end);
             let response = receive(send(&mut sender, "Range", &get)).await;
             let response = RangeResponse::decode(&response[5..]).expect("a response");
             assert_eq!(response.kvs.len(), count);
@@ -231,10 +188,10 @@ fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
         let mut other = KvClient::new(member.channel().await);
         put(&mut other, "large", VALUE_BYTES).await;
         let (mut sender, _widen) = connect_narrow(&member).await;
-        let range = RangeRequest { key: "large".into(), ..RangeRequest::default() };
+        let range = grpc::range("large");
         let calls: Vec<_> = (0..5_000).map(|_| send(&mut sender, "Range", &range)).collect();
         // A call is refused once enough of the earlier ones are known to be long.
-        let short = RangeRequest { key: "missing".into(), ..RangeRequest::default() };
+        let short = grpc::range("missing");
         let mut answered = 0;
         let refusal = loop {
             match send(&mut sender, "Range", &short).await {
@@ -263,8 +220,7 @@ fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
             put(&mut other, &format!("k0{number}"), 500).await;
             put(&mut other, &format!("k1{number}"), LARGE_BYTES).await;
         }
-        let range =
-            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+        let range = grpc::range_between("k", "l");
         let (mut sender, _widen) = connect_narrow(&member).await;
         let mut bodies = Vec::new();
         for _ in 0..STREAMS {
@@ -283,7 +239,7 @@ fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
             tokio::task::yield_now().await;
         }
 
-        let put = PutRequest { key: "short".into(), ..PutRequest::default() };
+        let put = grpc::put("short", "");
         // Each takes a turn of the member, in which the long reads could continue.
         for _ in 0..100 {
             receive(send(&mut sender, "Put", &put)).await;

@@ -3,8 +3,8 @@
 //! `cargo xtask interop console::` uses it in a browser.
 
 use quorate_daemon::config::Console;
-use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_testkit::grpc;
 use quorate_testkit::http::{self, HttpResponse};
 
 use quorate_embedded::{Member, block_on};
@@ -68,8 +68,7 @@ fn console_2_reads_unless_writes_are_allowed() {
                 assert_eq!(response.status, write, "{console:?} {path}: {response}");
             }
             let mut client = KvClient::new(member.channel().await);
-            let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-            let found = client.range(request).await.expect("it serves").into_inner();
+            let found = client.range(grpc::range("a")).await.expect("it serves").into_inner();
             assert_eq!(found.count, i64::from(console == Console::Write), "{console:?}");
             member.stop().await;
         }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use quorate_testkit::grpc;
 
 use quorate_embedded::{Member, block_on};
 
@@ -14,10 +15,7 @@ fn keys_that_exceed_the_memory_are_refused_until_some_are_deleted() {
         let member =
             Member::start_with(|config| config.member.memory_limit_bytes = Some(1 << 20)).await;
         let (mut kv, inspector) = (KvClient::new(member.channel().await), member.node.inspector());
-        let put = |number: u32| PutRequest {
-            key: format!("{number:04000}").into(),
-            ..PutRequest::default()
-        };
+        let put = |number: u32| grpc::put(format!("{number:04000}"), "");
         let mut number = 0;
         let refusal = loop {
             number += 1;
@@ -30,12 +28,7 @@ fn keys_that_exceed_the_memory_are_refused_until_some_are_deleted() {
             "{refusal} at {number}"
         );
         assert!(inspector.local_status().await.is_memory_short);
-        let all = DeleteRangeRequest {
-            key: "0".into(),
-            range_end: "1".into(),
-            ..DeleteRangeRequest::default()
-        };
-        kv.delete_range(all).await.expect("a deletion");
+        kv.delete_range(grpc::delete_between("0", "1")).await.expect("a deletion");
         while kv.put(put(0)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -49,14 +42,8 @@ fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {
         let bound = 20_000;
         let member = Member::start_with(|config| config.member.history_memory_bytes = bound).await;
         let mut kv = KvClient::new(member.channel().await);
-        let mut put = async |round: i64| {
-            let put = PutRequest {
-                key: "k".into(),
-                value: round.to_string().into(),
-                ..PutRequest::default()
-            };
-            kv.put(put).await.expect("a put")
-        };
+        let mut put =
+            async |round: i64| kv.put(grpc::put("k", round.to_string())).await.expect("a put");
         for round in 2..=1_000 {
             put(round).await;
         }
@@ -69,11 +56,7 @@ fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {
         assert!(oldest.get() > 250 && oldest < latest, "{oldest} of {latest}");
         let mut kv = KvClient::new(member.channel().await);
         for revision in [oldest, latest] {
-            let range = RangeRequest {
-                key: "k".into(),
-                revision: revision.to_wire(),
-                ..RangeRequest::default()
-            };
+            let range = RangeRequest { revision: revision.to_wire(), ..grpc::range("k") };
             let found = kv.range(range).await.expect("a range").into_inner();
             assert_eq!(found.kvs[0].value, revision.to_string());
         }

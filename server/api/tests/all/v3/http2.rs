@@ -5,9 +5,8 @@ use bytes::Bytes;
 use h2::client::{Connection, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use prost::Message;
-use quorate_proto::etcdserverpb::{
-    PutRequest, PutResponse, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
-};
+use quorate_proto::etcdserverpb::PutResponse;
+use quorate_testkit::grpc;
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, yield_now};
 
@@ -23,23 +22,8 @@ pub(crate) async fn connect(member: &Member) -> (SendRequest<Bytes>, Ended) {
     (sender, tokio::spawn(connection))
 }
 
-pub(crate) fn grpc(path: &str) -> Request<()> {
-    let request = Request::post(format!("http://member{path}"));
-    let request = request.header("content-type", "application/grpc").body(());
-    request.expect("a request")
-}
-
-pub(crate) fn framed(message: &impl Message) -> Bytes {
-    let len = u32::try_from(message.encoded_len()).expect("short");
-    [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()].concat().into()
-}
-
 async fn body(response: Response<RecvStream>) -> Vec<u8> {
-    let (mut body, mut all) = (response.into_body(), Vec::new());
-    while let Some(piece) = body.data().await {
-        all.extend_from_slice(&piece.expect("it is whole"));
-    }
-    all
+    grpc::read_body(response.into_body()).await
 }
 
 /// Sends a request's body in two parts, so that the server reads the first one separately.
@@ -56,14 +40,9 @@ fn a_call_is_answered_however_its_request_is_cut() {
     block_on(async {
         let member = Member::start().await;
         let (mut sender, _ended) = connect(&member).await;
-        let put = framed(&PutRequest {
-            key: "cut".into(),
-            value: vec![b'v'; 100_000].into(),
-            ..PutRequest::default()
-        });
+        let put = grpc::encode(&grpc::put("cut", vec![b'v'; 100_000]));
         for (revision, cut) in [(2, 1), (3, 5), (4, 50_000), (5, put.len())] {
-            let request = grpc("/etcdserverpb.KV/Put");
-            let (response, requests) = sender.send_request(request, false).expect("open");
+            let (response, requests) = grpc::start(&mut sender, "/etcdserverpb.KV/Put", "");
             send_cut(requests, put.clone(), cut).await;
             let response = body(response.await.expect("an answer")).await;
             let response = PutResponse::decode(&response[5..]).expect("one message");
@@ -162,16 +141,11 @@ fn event_source_receives_keepalives_during_a_quarantine() {
 fn a_watch_ends_with_its_stream_or_its_connection() {
     block_on(async {
         let member = Member::start().await;
-        let creation = framed(&WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                key: "k".into(),
-                ..WatchCreateRequest::default()
-            })),
-        });
+        let creation = grpc::encode(&grpc::watch(grpc::watcher("k")));
         for resets in [true, false] {
             let (mut sender, ended) = connect(&member).await;
-            let request = grpc("/etcdserverpb.Watch/Watch");
-            let (response, mut requests) = sender.send_request(request, false).expect("open");
+            let (response, mut requests) =
+                grpc::start(&mut sender, "/etcdserverpb.Watch/Watch", "");
             requests.send_data(creation.clone(), false).expect("open");
             let mut response = response.await.expect("an answer").into_body();
             response.data().await.expect("created").expect("created");

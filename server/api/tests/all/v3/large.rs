@@ -11,14 +11,14 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
-    TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op,
+    HashKvRequest, PutRequest, RangeRequest, SnapshotRequest, WatchCreateRequest, WatchResponse,
+    request_op,
 };
 use quorate_proto::inspect::inspect_client::InspectClient;
 use quorate_proto::inspect::{NamesRequest, UsageRequest, WritesRequest};
 use quorate_store::Requester;
+use quorate_testkit::grpc;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
@@ -30,20 +30,16 @@ fn key(number: usize) -> Bytes {
 }
 
 fn put(number: usize) -> PutRequest {
-    PutRequest { key: key(number), ..PutRequest::default() }
+    grpc::put(key(number), "")
 }
 
 /// Watches all keys from a revision on.
 async fn watch(member: &Member, start_revision: i64) -> Streaming<WatchResponse> {
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: "/k/".into(),
-            range_end: "/k0".into(),
-            start_revision,
-            fragment: true,
-            ..WatchCreateRequest::default()
-        })),
-    };
+    let request = grpc::watch(WatchCreateRequest {
+        start_revision,
+        fragment: true,
+        ..grpc::watcher_between("/k/", "/k0")
+    });
     let mut client = WatchClient::new(member.channel().await);
     let responses = client.watch(stream::iter([request])).await;
     let mut responses = responses.expect("a stream").into_inner();
@@ -94,18 +90,12 @@ fn every_read_returns_all_of_410_000_keys() {
         let member = Member::start_with(|config| config.member.max_txn_ops = 10_000).await;
         let channel = member.channel().await;
         let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-        let operation =
-            |number| RequestOp { request: Some(request_op::Request::RequestPut(put(number))) };
         for first in (0..KEYS).step_by(10_000) {
-            let txn = TxnRequest {
-                success: (first..first + 10_000).map(operation).collect(),
-                ..TxnRequest::default()
-            };
-            kv.txn(txn).await.unwrap();
+            let puts = (first..first + 10_000).map(put).map(request_op::Request::RequestPut);
+            kv.txn(grpc::txn(puts)).await.unwrap();
         }
 
-        let all =
-            RangeRequest { key: "/k/".into(), range_end: "/k0".into(), ..RangeRequest::default() };
+        let all = grpc::range_between("/k/", "/k0");
         let rows = kv.range(all.clone()).await.unwrap().into_inner().kvs;
         assert!(rows.into_iter().map(|row| row.key).eq((0..KEYS).map(key)));
         let descending = RangeRequest { sort_order: 2, ..all.clone() };
@@ -132,12 +122,7 @@ fn every_read_returns_all_of_410_000_keys() {
         assert!(blobs.count().await > KEYS / 4_100);
 
         // One revision with an event for every key.
-        let delete = DeleteRangeRequest {
-            key: all.key,
-            range_end: all.range_end,
-            ..DeleteRangeRequest::default()
-        };
-        kv.delete_range(delete).await.unwrap();
+        kv.delete_range(grpc::delete_between(all.key, all.range_end)).await.unwrap();
         let mut responses = watch(&member, 2).await;
         let mut expected = (0..KEYS).chain(0..KEYS).map(key).peekable();
         while expected.peek().is_some() {

@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use prost::Message;
 use quorate_api::grpc::Api;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, request_op::Request as Op,
+    CompactionRequest, RangeRequest, RangeResponse, request_op::Request as Op,
 };
 use quorate_store::Requester;
-use quorate_testkit::{base64, http};
+use quorate_testkit::{base64, grpc, http};
 use serde_json::json;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -44,25 +43,14 @@ fn value(number: usize) -> Bytes {
 }
 
 async fn fill(client: &mut KvClient<Channel>, numbers: impl Iterator<Item = usize>) {
-    let puts: Vec<RequestOp> = numbers
-        .map(|number| {
-            Op::RequestPut(PutRequest {
-                key: key(number),
-                value: value(number),
-                ..PutRequest::default()
-            })
-        })
-        .map(|put| RequestOp { request: Some(put) })
-        .collect();
-    for success in puts.chunks(100) {
-        let txn = TxnRequest { success: success.to_vec(), ..TxnRequest::default() };
-        client.txn(txn).await.expect("puts");
+    let puts: Vec<_> = numbers.map(|number| grpc::put(key(number), value(number))).collect();
+    for puts in puts.chunks(100) {
+        client.txn(grpc::txn(puts.iter().cloned().map(Op::RequestPut))).await.expect("puts");
     }
 }
 
 async fn compact(client: &mut KvClient<Channel>, revision: i64) {
-    let request = CompactionRequest { revision, physical: true };
-    client.compact(request).await.expect("a compaction");
+    client.compact(grpc::compaction(revision)).await.expect("a compaction");
 }
 
 /// A member with many keys, some of them deleted or overwritten, and its revision.
@@ -70,12 +58,7 @@ async fn filled() -> (Member, KvClient<Channel>, i64) {
     let member = Member::start().await;
     let mut client = KvClient::new(member.channel().await);
     fill(&mut client, 0..KEYS).await;
-    let delete = DeleteRangeRequest {
-        key: key(5_000),
-        range_end: key(9_000),
-        ..DeleteRangeRequest::default()
-    };
-    client.delete_range(delete).await.expect("a delete");
+    client.delete_range(grpc::delete_between(key(5_000), key(9_000))).await.expect("a delete");
     fill(&mut client, (0..KEYS).step_by(3)).await;
     let revision = member.node.reader().revision().to_wire();
     (member, client, revision)
@@ -87,11 +70,8 @@ fn services(member: &Member, keys: usize, bytes: usize) -> Api {
 }
 
 fn call(request: &RangeRequest) -> Request<Body> {
-    let mut frame = BytesMut::new();
-    frame.put_u8(0);
-    frame.put_u32(request.encoded_len() as u32);
-    request.encode(&mut frame).expect("room");
-    Request::post("/etcdserverpb.KV/Range").body(Body::from(frame.freeze())).expect("a request")
+    let body = Body::from(grpc::encode(request));
+    Request::post("/etcdserverpb.KV/Range").body(body).expect("a request")
 }
 
 /// The body of a response, its trailers, and its number of pieces.
@@ -117,7 +97,7 @@ async fn read_range(services: &Api, request: &RangeRequest) -> (Bytes, HeaderMap
 }
 
 fn all() -> RangeRequest {
-    RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
+    grpc::range_between("k", "l")
 }
 
 fn variants(revision: i64) -> Vec<RangeRequest> {
@@ -183,7 +163,7 @@ fn range_within_the_limits_is_not_split() {
         let (unsplit, ..) = read_range(&services(&member, usize::MAX, usize::MAX), &all()).await;
         let message = unsplit.len() - PREFIX_BYTES;
         let one = RangeRequest { key: key(4), range_end: Bytes::new(), ..all() };
-        let dead = DeleteRangeRequest { key: "j".into(), ..DeleteRangeRequest::default() };
+        let dead = grpc::delete("j");
         for (request, keys, bytes, pieces) in [
             (all(), 1_200, message, 1),
             (all(), 1_199, message, 3),
@@ -195,8 +175,7 @@ fn range_within_the_limits_is_not_split() {
             assert_eq!(found, pieces, "{keys} keys, {bytes} bytes");
         }
         // Deleted keys count, because they take time.
-        let put = PutRequest { key: "j".into(), ..PutRequest::default() };
-        client.put(put).await.expect("a put");
+        client.put(grpc::put("j", "")).await.expect("a put");
         client.delete_range(dead).await.expect("a delete");
         let from = RangeRequest { key: "j".into(), ..all() };
         let (_, _, found) = read_range(&services(&member, 1_200, usize::MAX), &from).await;
@@ -219,8 +198,7 @@ fn writes_between_pieces_are_applied_but_not_listed() {
             }
             // Changes before and after the current position: new keys, new values, deletes.
             fill(&mut client, [number, KEYS + number, KEYS - 1 - number].into_iter()).await;
-            let delete = DeleteRangeRequest { key: key(number * 97), ..Default::default() };
-            client.delete_range(delete).await.expect("a delete");
+            client.delete_range(grpc::delete(key(number * 97))).await.expect("a delete");
             number += 1;
         }
         assert!(number > 30);

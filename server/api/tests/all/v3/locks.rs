@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest, kv_client::KvClient,
-    lease_client::LeaseClient, request_op::Request as Op,
+    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, TxnRequest,
+    kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
 };
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{
@@ -15,6 +14,7 @@ use quorate_proto::v3electionpb::{
 };
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use quorate_testkit::grpc;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -31,9 +31,7 @@ struct Client {
 impl Client {
     async fn new(member: &Member, lease: i64) -> Self {
         let channel = member.channel().await;
-        let grant = LeaseGrantRequest { id: lease, ttl: 600 };
-        let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
-        granted.expect("a lease");
+        grpc::grant(&channel, lease, 600).await;
         Self { channel, lease }
     }
 
@@ -59,8 +57,7 @@ impl Client {
 
     /// Waits until the keys below `l/` satisfy `are_so`.
     async fn until(&self, are_so: impl Fn(&[String]) -> bool) {
-        let below =
-            RangeRequest { key: "l/".into(), range_end: "l0".into(), ..RangeRequest::default() };
+        let below = grpc::range_between("l/", "l0");
         let mut client = KvClient::new(self.channel.clone());
         loop {
             let found = client.range(below.clone()).await.expect("a range");
@@ -76,19 +73,10 @@ impl Client {
 
     /// Writes on the condition that the lock is still held. Returns whether it succeeded.
     async fn writes(&self, granted: &LockResponse) -> bool {
-        let guard = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Create.into(),
-            key: granted.key.clone(),
-            target_union: Some(TargetUnion::CreateRevision(granted.create_revision)),
-            ..Compare::default()
-        };
-        let put = PutRequest { key: "data".into(), ..PutRequest::default() };
-        let txn = TxnRequest {
-            compare: vec![guard],
-            success: vec![RequestOp { request: Some(Op::RequestPut(put)) }],
-            failure: Vec::new(),
-        };
+        let created = TargetUnion::CreateRevision(granted.create_revision);
+        let guard = grpc::compare(&granted.key, CompareResult::Equal, created);
+        let put = Op::RequestPut(grpc::put("data", ""));
+        let txn = TxnRequest { compare: vec![guard], ..grpc::txn([put]) };
         let response = KvClient::new(self.channel.clone()).txn(txn).await;
         response.expect("a txn").into_inner().succeeded
     }

@@ -4,35 +4,19 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest,
-    HashKvRequest, HashRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, TxnRequest,
+    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest,
     alarm_request::AlarmAction,
-    compare::{CompareTarget, TargetUnion},
+    compare::{CompareResult, TargetUnion},
     request_op::Request as Op,
 };
+use quorate_testkit::grpc::{self, put};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use quorate_embedded::{Member, block_on};
 
 use super::wire::Direct;
-
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    }
-}
-
-fn delete(key: &str, range_end: &str) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        prev_kv: false,
-    }
-}
 
 struct Client {
     kv: KvClient<Channel>,
@@ -50,8 +34,7 @@ impl Client {
     }
 
     async fn compact(&mut self, revision: i64) {
-        let request = CompactionRequest { revision, physical: true };
-        self.kv.compact(request).await.expect("a compaction");
+        self.kv.compact(grpc::compaction(revision)).await.expect("a compaction");
     }
 
     async fn hash(&mut self, revision: i64) -> u32 {
@@ -92,9 +75,9 @@ fn hash_kv_matches_etcd() {
         assert_eq!(client.hash(0).await, 381_214_347);
         assert_eq!(client.hash(5).await, 2_081_741_263);
 
-        client.kv.delete_range(delete("k2", "")).await.expect("k2");
+        client.kv.delete_range(grpc::delete("k2")).await.expect("k2");
         client.put("k2", "reborn").await;
-        client.kv.delete_range(delete("k3", "")).await.expect("k3");
+        client.kv.delete_range(grpc::delete("k3")).await.expect("k3");
         let mut leases = LeaseClient::new(member.channel().await);
         let grant = LeaseGrantRequest { id: 77, ttl: 1_000 };
         leases.lease_grant(grant).await.expect("a lease");
@@ -107,7 +90,7 @@ fn hash_kv_matches_etcd() {
         client.compact(12).await;
         assert_eq!(client.hash(0).await, 4_145_848_015);
         assert_eq!(client.hash(13).await, 2_080_334_769);
-        client.kv.delete_range(delete("k", "l")).await.expect("k*");
+        client.kv.delete_range(grpc::delete_between("k", "l")).await.expect("k*");
         assert_eq!(client.hash(0).await, 606_726_833);
         let before = client.hash(14).await;
         client.compact(14).await;
@@ -126,20 +109,16 @@ fn hash_kv_matches_etcd() {
 }
 
 fn txn() -> TxnRequest {
-    let op = |request| RequestOp { request: Some(request) };
+    let again = TargetUnion::Value("again".into());
+    let success = [
+        Op::RequestPut(put("a", "1")),
+        Op::RequestPut(put("b", "2")),
+        Op::RequestDeleteRange(grpc::delete("k4")),
+    ];
     TxnRequest {
-        compare: vec![Compare {
-            key: "k1".into(),
-            target: CompareTarget::Value.into(),
-            target_union: Some(TargetUnion::Value("again".into())),
-            ..Compare::default()
-        }],
-        success: vec![
-            op(Op::RequestPut(put("a", "1"))),
-            op(Op::RequestPut(put("b", "2"))),
-            op(Op::RequestDeleteRange(delete("k4", ""))),
-        ],
-        failure: vec![op(Op::RequestPut(put("c", "3")))],
+        compare: vec![grpc::compare("k1", CompareResult::Equal, again)],
+        failure: grpc::txn([Op::RequestPut(put("c", "3"))]).success,
+        ..grpc::txn(success)
     }
 }
 
@@ -198,9 +177,8 @@ fn range_stream_equals_range() {
             let value = (number * 7 % 200).to_string();
             client.put(&format!("k{number:03}"), &value).await;
         }
-        client.kv.delete_range(delete("k150", "k160")).await.expect("some");
-        let all =
-            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+        client.kv.delete_range(grpc::delete_between("k150", "k160")).await.expect("some");
+        let all = grpc::range_between("k", "l");
         let requests = [
             all.clone(),
             RangeRequest { limit: 10, ..all.clone() },
@@ -211,14 +189,9 @@ fn range_stream_equals_range() {
             // A target without an order sorts in ascending order.
             RangeRequest { sort_target: 4, ..all.clone() },
             RangeRequest { sort_target: 4, limit: 100, keys_only: true, ..all.clone() },
-            RangeRequest { key: "k007".into(), ..RangeRequest::default() },
-            RangeRequest { key: "nothing".into(), ..RangeRequest::default() },
-            RangeRequest {
-                key: "\0".into(),
-                range_end: "\0".into(),
-                limit: 11,
-                ..RangeRequest::default()
-            },
+            grpc::range("k007"),
+            grpc::range("nothing"),
+            RangeRequest { limit: 11, ..grpc::range_between("\0", "\0") },
         ];
         for request in requests {
             let unary = client.kv.range(request.clone()).await.expect("a range");
@@ -236,7 +209,7 @@ fn a_range_that_needs_all_keys_first_is_not_streamed() {
     block_on(async {
         let member = Member::start().await;
         let mut client = Client::of(&member).await;
-        let one = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        let one = grpc::range("k");
         let refused = [
             (
                 RangeRequest { sort_order: 2, ..one.clone() },
@@ -266,8 +239,7 @@ fn a_compaction_ends_a_stream_that_it_overtakes() {
         for number in 0..50 {
             client.put(&format!("k{number:02}"), "value").await;
         }
-        let request =
-            RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+        let request = grpc::range_between("k", "l");
         // Without a socket, a piece is only created when the test requests it.
         let services = quorate_api::grpc::Api::new(member.node.clone(), std::time::Duration::MAX);
         let mut stream = KvClient::new(Direct(services))

@@ -2,16 +2,14 @@
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::{
-    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RangeResponse,
-};
+use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeResponse};
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_check_response::ServingStatus;
 use quorate_proto::health::health_client::HealthClient;
 use quorate_proto::mirrorpb::mirror_client::MirrorClient;
 use quorate_proto::mirrorpb::{BeginRequest, EndRequest, Lease, Write, WriteRequest};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_testkit::http;
+use quorate_testkit::{grpc, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -105,14 +103,12 @@ fn writes(after: i64, revision: i64) -> WriteRequest {
 }
 
 async fn read(channel: &Channel) -> Result<RangeResponse, Status> {
-    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    let found = KvClient::new(channel.clone()).range(range).await?;
+    let found = KvClient::new(channel.clone()).range(grpc::range("a")).await?;
     Ok(found.into_inner())
 }
 
 async fn put(channel: &Channel) -> Result<(), Status> {
-    let put = PutRequest { key: "b".into(), ..PutRequest::default() };
-    KvClient::new(channel.clone()).put(put).await.map(drop)
+    KvClient::new(channel.clone()).put(grpc::put("b", "")).await.map(drop)
 }
 
 async fn time_to_live(channel: &Channel) -> Result<i64, Status> {

@@ -2,23 +2,22 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use base64::Engine as _;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage};
+use prost_reflect::DynamicMessage;
 use quorate_api::grpc::{Permission, Policy};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchResponse};
+use quorate_proto::etcdserverpb::{PutRequest, WatchResponse};
 use quorate_proto::method::{Method, StreamMethod};
+use quorate_testkit::{base64, grpc};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 
-use super::http2::{connect, framed, grpc};
-use super::users::{enable, log_in};
+use super::http2::connect;
+use super::users::enable;
 use quorate_embedded::{Member, block_on, respond};
 
 const ANONYMOUS: &str = "user name is empty";
@@ -28,7 +27,7 @@ const LEASE: i64 = 7;
 
 /// A valid request in JSON that names the key `x` or its lease. The user al has no rights for them.
 fn request(method: Method) -> Value {
-    let key = base64::engine::general_purpose::STANDARD.encode("x");
+    let key = base64("x");
     let leader = json!({"name": key, "key": key, "rev": 2, "lease": LEASE});
     match method.name() {
         "Range" | "RangeStream" | "Put" | "DeleteRange" | "History" => json!({"key": key}),
@@ -53,17 +52,11 @@ fn request(method: Method) -> Value {
 
 /// Calls a method over gRPC. Returns the text of its refusal, which is empty after a success.
 async fn call_grpc(connection: &mut SendRequest<Bytes>, method: Method, token: &str) -> String {
-    let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
-    let service = pool.get_service_by_name(method.service()).expect("known");
-    let descriptor = service.methods().find(|one| one.name() == method.name());
-    let message = DynamicMessage::deserialize(descriptor.expect("known").input(), request(method));
-    let mut head = grpc(&format!("/{}/{}", method.service(), method.name()));
-    if !token.is_empty() {
-        let token = token.parse().expect("text");
-        head.headers_mut().insert("token", token);
-    }
-    let (response, mut body) = connection.send_request(head, false).expect("open");
-    let message = framed(&message.expect("a valid request"));
+    let input = grpc::descriptor(method.service(), method.name()).input();
+    let message = DynamicMessage::deserialize(input, request(method));
+    let path = format!("/{}/{}", method.service(), method.name());
+    let (response, mut body) = grpc::start(connection, &path, token);
+    let message = grpc::encode(&message.expect("a valid request"));
     body.send_data(message, true).expect("open");
     let (head, mut body) = response.await.expect("a response").into_parts();
     let status = match body.data().await.map(|data| data.expect("not reset")) {
@@ -97,14 +90,12 @@ async fn call_gateway(member: &Member, path: &str, method: Method, token: &str) 
 async fn start() -> (Member, String) {
     let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
     let channel = member.channel().await;
-    let grant = LeaseGrantRequest { ttl: 600, id: LEASE };
-    let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
-    granted.expect("a lease");
-    let put = PutRequest { key: "x".into(), lease: LEASE, ..PutRequest::default() };
+    grpc::grant(&channel, LEASE, 600).await;
+    let put = PutRequest { lease: LEASE, ..grpc::put("x", "") };
     KvClient::new(channel.clone()).put(put).await.expect("a key");
     let mut auth = AuthClient::new(channel);
     enable(&mut auth).await;
-    let token = log_in(&mut auth, "al").await;
+    let token = grpc::log_in(&mut auth, "al").await;
     (member, token)
 }
 
@@ -146,13 +137,13 @@ fn permission_for_a_snapshot_is_checked_when_its_request_has_arrived() {
     block_on(async {
         let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
         let (mut connection, _ended) = connect(&member).await;
-        let head = grpc("/etcdserverpb.Maintenance/Snapshot");
-        let (response, mut body) = connection.send_request(head, false).expect("open");
+        let (response, mut body) =
+            grpc::start(&mut connection, "/etcdserverpb.Maintenance/Snapshot", "");
         // Once a later call on the connection has ended, the server has begun this one.
         let status = Method::find("/etcdserverpb.Maintenance/Status").expect("a method");
         assert_eq!(call_grpc(&mut connection, status, "").await, "");
         enable(&mut AuthClient::new(member.channel().await)).await;
-        body.send_data(framed(&()), true).expect("open");
+        body.send_data(grpc::encode(&()), true).expect("open");
         let response = response.await.expect("a response");
         let status = Status::from_header_map(response.headers()).expect("a refusal");
         assert!(status.message().contains(ANONYMOUS), "{status}");

@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, PutRequest,
-    SnapshotRequest,
+    CompactionRequest, HashKvRequest, PutRequest, RangeRequest, SnapshotRequest,
 };
 use quorate_util::{Restore, SnapshotCommand, UtilCommand};
+use quorate_testkit::grpc;
 use quorate_testkit::http::fetch;
 use tempfile::TempDir;
 use tonic::transport::Channel;
@@ -71,15 +70,13 @@ fn restore(file: &Path, data_dir: &Path) {
 }
 
 fn put(key: &str, value: String, lease: i64) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..PutRequest::default() }
+    PutRequest { lease, ..grpc::put(key, value) }
 }
 
 /// Writes through both APIs: directories, TTLs, sets, swaps, refreshes, deletes, a lease.
 async fn fill(member: &Member, channel: &Channel) {
     let mut kv = KvClient::new(channel.clone());
-    let request = LeaseGrantRequest { id: 77, ttl: 5000 };
-    let granted = LeaseClient::new(channel.clone()).lease_grant(request).await;
-    granted.expect("a lease");
+    grpc::grant(channel, 77, 5000).await;
     for n in 0..300 {
         let value = "v".repeat(n * 7);
         kv.put(put(&format!("k{}", n % 90), value, 0)).await.expect("a put");
@@ -99,10 +96,8 @@ async fn fill(member: &Member, channel: &Channel) {
         http(member, method, path, body).await;
     }
     kv.put(put("/a/b/file", "by v3".into(), 77)).await.expect("a put");
-    let delete = DeleteRangeRequest { key: "k7".into(), ..DeleteRangeRequest::default() };
-    kv.delete_range(delete).await.expect("a delete");
-    let compaction = CompactionRequest { revision: 250, physical: true };
-    kv.compact(compaction).await.expect("a compaction");
+    kv.delete_range(grpc::delete("k7")).await.expect("a delete");
+    kv.compact(grpc::compaction(250)).await.expect("a compaction");
     // The last change is not visible in v3.
     http(member, "PUT", "/v2/keys/last", "dir=true").await;
 }
@@ -204,11 +199,8 @@ fn a_snapshot_is_of_one_revision_while_writes_and_compactions_go_on() {
         let restored = Member::start_on(data_dir).await;
         let mut kv = KvClient::new(restored.channel().await);
         for n in 0..1_000 {
-            let request = quorate_proto::etcdserverpb::RangeRequest {
-                key: format!("k{}", n % 50).into(),
-                revision: n as i64 + 2,
-                ..Default::default()
-            };
+            let request =
+                RangeRequest { revision: n as i64 + 2, ..grpc::range(format!("k{}", n % 50)) };
             let found = kv.range(request).await.expect("history").into_inner();
             assert_eq!(found.kvs[0].value.len(), 1_000 + n);
             assert_eq!(found.header.expect("a header").revision, 1_001);
@@ -245,11 +237,7 @@ fn snapshots_beyond_the_limit_are_refused_until_others_end() {
     block_on(async {
         let member = Member::start().await;
         // More than a snapshot buffers, so it lasts until it is read.
-        let put = PutRequest {
-            key: "key".into(),
-            value: vec![0; 1_000_000].into(),
-            ..PutRequest::default()
-        };
+        let put = grpc::put("key", vec![0; 1_000_000]);
         let mut kv = KvClient::new(member.channel().await);
         kv.put(put).await.unwrap();
         let api = quorate_api::grpc::Api::new(member.node.clone(), std::time::Duration::MAX);

@@ -3,30 +3,29 @@
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use h2::RecvStream;
 use jsonwebtoken::{EncodingKey, Header};
 use quorate_daemon::config::{Config, JwtKeys, LoginConfig, TokenKind};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
-    AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest,
-    RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest, WatchResponse,
-    auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
-    maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest, AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    LeaseLeasesRequest, PutRequest, SnapshotRequest, WatchResponse, auth_client::AuthClient,
+    kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
+    watch_client::WatchClient,
 };
 use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_testkit::grpc::{self, by, log_in};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
-use super::http2::{connect, framed, grpc, send_cut};
+use super::http2::{connect, send_cut};
 use quorate_embedded::{Member, block_on};
 
 pub(super) const SECRET: &str = "known to all members";
@@ -38,28 +37,18 @@ fn cheap(tokens: TokenKind) -> LoginConfig {
     LoginConfig { tokens, bcrypt_cost: 4, ..Config::default().member.logins }
 }
 
-/// Adds a token to a request.
-pub(super) fn by<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    if !token.is_empty() {
-        let token = token.parse().expect("a token is text");
-        request.metadata_mut().insert("token", token);
-    }
-    request
-}
-
 fn put(key: &str, lease: i64) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), lease, ..PutRequest::default() }
+    PutRequest { lease, ..grpc::put(key, "") }
 }
 
-pub(super) fn get(key: &str) -> RangeRequest {
-    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
+/// Full access to `a` up to `b`.
+fn permission() -> Permission {
+    Permission { perm_type: 2, key: "a".into(), range_end: "b".into() }
 }
 
 /// Grants the role r access to `a` up to `b`.
 async fn grant(auth: &mut AuthClient<Channel>, token: &str) {
-    let perm = Permission { perm_type: 2, key: "a".into(), range_end: "b".into() };
-    let grant = AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(perm) };
+    let grant = AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(permission()) };
     let granted = auth.role_grant_permission(by(token, grant)).await;
     granted.expect("granted");
 }
@@ -73,27 +62,7 @@ async fn grant_role(auth: &mut AuthClient<Channel>, token: &str, user: &str, rol
 
 /// Adds root, and al with full access to `a` up to `b`, then enables authentication.
 pub(super) async fn enable(auth: &mut AuthClient<Channel>) {
-    for name in ["root", "al"] {
-        let user = AuthUserAddRequest {
-            name: name.to_owned(),
-            password: "pw".to_owned(),
-            ..AuthUserAddRequest::default()
-        };
-        auth.user_add(user).await.expect("a user");
-    }
-    let name = "r".to_owned();
-    let add = AuthRoleAddRequest { name };
-    auth.role_add(add).await.expect("a role");
-    grant(auth, "").await;
-    grant_role(auth, "", "root", "root").await;
-    grant_role(auth, "", "al", "r").await;
-    auth.auth_enable(AuthEnableRequest {}).await.expect("root is there");
-}
-
-pub(super) async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
-    let request = AuthenticateRequest { name: name.to_owned(), password: "pw".to_owned() };
-    let response = auth.authenticate(request).await.expect("a login");
-    response.into_inner().token
+    grpc::enable_auth(auth, "al", "r", permission()).await;
 }
 
 /// Signed tokens, with a secret in this directory.
@@ -106,12 +75,6 @@ pub(super) fn signed(directory: &TempDir) -> LoginConfig {
         private: Some(secret),
         ttl: Duration::from_secs(600),
     }))
-}
-
-/// A request to watch a key.
-fn watch(key: &str) -> WatchRequest {
-    let create = WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() };
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
 fn refused<T: std::fmt::Debug>(response: Result<T, Status>) -> (Code, String) {
@@ -147,15 +110,15 @@ fn every_kind_of_call_checks_permissions() {
         enable(&mut auth).await;
         let (root, al) = (log_in(&mut auth, "root").await, log_in(&mut auth, "al").await);
         assert_eq!(refused(kv.put(by("", put("a", 0))).await), unnamed());
-        assert_eq!(refused(kv.range(by("", get("a"))).await), unnamed());
+        assert_eq!(refused(kv.range(by("", grpc::range("a"))).await), unnamed());
         assert_eq!(refused(kv.put(by(&al, put("x", 0))).await), denied());
-        assert_eq!(refused(kv.range(by(&al, get("x"))).await), denied());
-        assert_eq!(refused(kv.range_stream(by(&al, get("x"))).await), denied());
+        assert_eq!(refused(kv.range(by(&al, grpc::range("x"))).await), denied());
+        assert_eq!(refused(kv.range_stream(by(&al, grpc::range("x"))).await), denied());
         kv.put(by(&al, put("a", 0))).await.expect("his own");
-        kv.range(by(&al, get("a"))).await.expect("his own");
+        kv.range(by(&al, grpc::range("a"))).await.expect("his own");
         let snapshot = maintenance.snapshot(by(&al, SnapshotRequest {})).await;
         assert_eq!(refused(snapshot), denied());
-        let (code, text) = refused(kv.range(by("nobody's", get("a"))).await);
+        let (code, text) = refused(kv.range(by("nobody's", grpc::range("a"))).await);
         assert_eq!((code, &*text), (Code::Unauthenticated, "etcdserver: invalid auth token"));
 
         let grant = |id| LeaseGrantRequest { id, ttl: 600 };
@@ -177,7 +140,7 @@ fn every_kind_of_call_checks_permissions() {
         assert_eq!(refused(keep(&al).await), denied());
         assert_eq!(keep(&root).await.expect("root may").ttl, 600);
 
-        early.send(watch("a")).await.expect("it is read");
+        early.send(grpc::watch(grpc::watcher("a"))).await.expect("it is read");
         let response = watching.next().await.expect("an answer").expect("a response");
         let reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
         assert_eq!((response.canceled, &*response.cancel_reason), (true, reason));
@@ -227,7 +190,7 @@ fn watch_ends_when_its_permission_is_revoked() {
         let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel.clone()));
         let mut watches = WatchClient::new(channel);
         let mut begin = async |token: &str, keys: &[&str]| {
-            let requests: Vec<_> = keys.iter().map(|key| watch(key)).collect();
+            let requests: Vec<_> = keys.iter().map(|key| grpc::watch(grpc::watcher(key))).collect();
             let requests = by(token, tokio_stream::iter(requests));
             let mut stream = watches.watch(requests).await.expect("a stream").into_inner();
             for _ in keys {
@@ -276,11 +239,7 @@ fn watch_ends_when_its_permission_is_revoked() {
                     revoked.expect("revoked");
                 }
                 "password" => {
-                    let change = AuthUserChangePasswordRequest {
-                        name: name(),
-                        password: "pw".to_owned(),
-                        ..AuthUserChangePasswordRequest::default()
-                    };
+                    let change = grpc::new_password("al", "pw");
                     let changed = auth.user_change_password(by(&root, change)).await;
                     changed.expect("changed");
                 }
@@ -344,28 +303,13 @@ fn a_signed_token_ends_with_the_password_and_not_before() {
         };
         auth.user_add(by(&root, other)).await.expect("a user");
         kv.put(by(&al, put("a", 0))).await.expect("another user is no matter of his");
-        let change = AuthUserChangePasswordRequest {
-            name: "al".to_owned(),
-            password: "new".to_owned(),
-            ..AuthUserChangePasswordRequest::default()
-        };
+        let change = grpc::new_password("al", "new");
         auth.user_change_password(by(&root, change)).await.expect("changed");
         let old = (Code::InvalidArgument, "etcdserver: revision of auth store is old".to_owned());
         assert_eq!(refused(kv.put(by(&al, put("a", 0))).await), old);
-        assert_eq!(refused(kv.range(by(&al, get("a"))).await), old);
+        assert_eq!(refused(kv.range(by(&al, grpc::range("a"))).await), old);
         member.stop().await;
     });
-}
-
-/// The gRPC status, from the trailers or the headers.
-async fn grpc_status(response: axum::http::Response<RecvStream>) -> String {
-    let mut fields = response.headers().clone();
-    let mut body = response.into_body();
-    while let Some(piece) = body.data().await {
-        piece.expect("it is whole");
-    }
-    fields.extend(body.trailers().await.expect("whole").unwrap_or_default());
-    fields["grpc-status"].to_str().expect("a number").to_owned()
 }
 
 /// Complete and partial requests are handled separately, and both must check the token.
@@ -382,7 +326,7 @@ fn token_is_checked_however_the_request_is_framed() {
         let key = EncodingKey::from_secret(SECRET.as_bytes()).expect("a key");
         let expired = jsonwebtoken::encode(&Header::default(), &long_ago, &key);
         let expired = expired.expect("a token");
-        let message = framed(&put("a", 0));
+        let message = grpc::encode(&put("a", 0));
         let (mut sender, _ended) = connect(&member).await;
         for (token, code) in [
             (Some(&*right), Code::Ok),
@@ -391,19 +335,15 @@ fn token_is_checked_however_the_request_is_framed() {
             (None, Code::InvalidArgument),
         ] {
             for is_one_frame in [true, false] {
-                let mut request = grpc("/etcdserverpb.KV/Put");
-                if let Some(token) = token {
-                    let token = token.parse().expect("visible text");
-                    request.headers_mut().insert("token", token);
-                }
-                let (response, mut body) = sender.send_request(request, false).expect("open");
+                let (response, mut body) =
+                    grpc::start(&mut sender, "/etcdserverpb.KV/Put", token.unwrap_or_default());
                 if is_one_frame {
                     body.send_data(message.clone(), true).expect("open");
                 } else {
                     send_cut(body, message.clone(), 5).await;
                 }
-                let status = grpc_status(response.await.expect("an answer")).await;
-                assert_eq!(status, (code as i32).to_string(), "{token:?} {is_one_frame}");
+                let (status, _) = grpc::status(response).await.expect("an answer");
+                assert_eq!(status, code as i32, "{token:?} {is_one_frame}");
             }
         }
         member.stop().await;
@@ -417,29 +357,24 @@ fn a_refused_stream_has_its_status_in_the_first_header_block() {
         let member =
             Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
         let channel = member.channel().await;
-        let grant = LeaseGrantRequest { id: 7, ttl: 600 };
-        let mut leases = LeaseClient::new(channel.clone());
-        leases.lease_grant(grant).await.expect("a lease");
+        grpc::grant(&channel, 7, 600).await;
         let mut kv = KvClient::new(channel.clone());
         kv.put(put("x", 7)).await.expect("a put");
         let mut auth = AuthClient::new(channel.clone());
         enable(&mut auth).await;
         let al = log_in(&mut auth, "al").await;
         let (mut sender, _ended) = connect(&member).await;
-        let renewal = framed(&LeaseKeepAliveRequest { id: 7 });
-        let election = framed(&LeaderRequest { name: "x".into() });
+        let renewal = grpc::encode(&LeaseKeepAliveRequest { id: 7 });
+        let election = grpc::encode(&LeaderRequest { name: "x".into() });
         for (path, message) in [
             ("/etcdserverpb.Lease/LeaseKeepAlive", renewal),
-            ("/etcdserverpb.KV/RangeStream", framed(&get("x"))),
-            ("/etcdserverpb.Maintenance/Snapshot", framed(&())),
+            ("/etcdserverpb.KV/RangeStream", grpc::encode(&grpc::range("x"))),
+            ("/etcdserverpb.Maintenance/Snapshot", grpc::encode(&())),
             ("/v3electionpb.Election/Observe", election),
         ] {
             for (token, code) in [("expired", Code::Unauthenticated), (&al, Code::PermissionDenied)]
             {
-                let mut request = grpc(path);
-                let header = token.parse().expect("visible text");
-                request.headers_mut().insert("token", header);
-                let (response, body) = sender.send_request(request, false).expect("open");
+                let (response, body) = grpc::start(&mut sender, path, token);
                 send_cut(body, message.clone(), 0).await;
                 let status = Status::from_header_map(response.await.expect("open").headers());
                 let is_recipe = path.ends_with("Observe");
@@ -448,7 +383,7 @@ fn a_refused_stream_has_its_status_in_the_first_header_block() {
             }
         }
         // A watch is refused in a response, and its stream stays open.
-        let requests = by("expired", tokio_stream::iter([watch("x")]));
+        let requests = by("expired", tokio_stream::iter([grpc::watch(grpc::watcher("x"))]));
         let opened = WatchClient::new(channel).watch(requests).await;
         let response = opened.expect("a stream").into_inner().message().await;
         let reason = response.expect("open").expect("a response").cancel_reason;

@@ -9,6 +9,7 @@ use quorate_node::Node;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_store::{AlarmKind, Operation, Requester};
+use quorate_testkit::grpc;
 use tokio::sync::oneshot;
 
 use quorate_embedded::{Member, block_on};
@@ -87,8 +88,7 @@ fn physical_compaction_does_not_mistake_the_previous_purge_for_its_own() {
 fn nospace_alarm_is_raised_before_the_write_is_refused() {
     block_on(async {
         let member = Member::start_with(|config| config.member.quota_bytes = Some(10_000)).await;
-        let put =
-            PutRequest { key: "key".into(), value: vec![0; 6_000].into(), ..PutRequest::default() };
+        let put = grpc::put("key", vec![0; 6_000]);
         let mut client = KvClient::new(member.channel().await);
         client.put(put.clone()).await.unwrap();
         let operation = Operation::Put(quorate_proto::convert::put(put).unwrap());

@@ -6,20 +6,19 @@ use std::time::{Duration, SystemTime};
 
 use jsonwebtoken::{EncodingKey, Header};
 use quorate_proto::etcdserverpb::{
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserRevokeRoleRequest,
-    LeaseGrantRequest, RangeRequest, auth_client::AuthClient, kv_client::KvClient,
-    lease_client::LeaseClient,
+    AuthUserDeleteRequest, AuthUserRevokeRoleRequest, auth_client::AuthClient, kv_client::KvClient,
 };
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_testkit::grpc::{self, by, log_in};
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::users::{SECRET, by, enable, get, log_in, signed};
+use super::users::{SECRET, enable, signed};
 use quorate_embedded::{Member, block_on};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,9 +38,7 @@ impl Queue {
         let member = Member::start_with(|config| config.member.logins = signed(&directory)).await;
         let channel = member.channel().await;
         for id in 1..=4 {
-            let grant = LeaseGrantRequest { id, ttl: 600 };
-            let mut leases = LeaseClient::new(channel.clone());
-            leases.lease_grant(grant).await.expect("a lease");
+            grpc::grant(&channel, id, 600).await;
         }
         let mut auth = AuthClient::new(channel.clone());
         enable(&mut auth).await;
@@ -65,7 +62,7 @@ impl Queue {
     }
 
     async fn len(&self) -> i64 {
-        let range = RangeRequest { range_end: "a0".into(), ..get("a/") };
+        let range = grpc::range_between("a/", "a0");
         let mut kv = KvClient::new(self.channel.clone());
         let response = kv.range(by(&self.root, range)).await;
         response.expect("a range").into_inner().count
@@ -119,7 +116,7 @@ fn calls_that_outlast_their_token_leave_the_queue_or_get_their_turn() {
             }
         };
         let mut kv = KvClient::new(queue.channel.clone());
-        while kv.range(by(&last_token, get("a"))).await.is_ok() {
+        while kv.range(by(&last_token, grpc::range("a"))).await.is_ok() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         cancelled.iter().for_each(JoinHandle::abort);
@@ -152,11 +149,7 @@ fn calls_whose_user_loses_the_rights_fail_and_leave_the_queue() {
                 auth.user_revoke_role(request).await.map(drop)
             }
             "password" => {
-                let request = AuthUserChangePasswordRequest {
-                    name,
-                    password: "new".to_owned(),
-                    ..AuthUserChangePasswordRequest::default()
-                };
+                let request = grpc::new_password(&name, "new");
                 auth.user_change_password(by(root, request)).await.map(drop)
             }
             _ => {

@@ -149,7 +149,7 @@ fn requests(lease: i64) -> Vec<Request> {
 }
 
 fn create() -> WatchCreateRequest {
-    WatchCreateRequest { key: KEY.into(), ..WatchCreateRequest::default() }
+    grpc::watcher(KEY)
 }
 
 async fn watch(port: u16, needs_leader: bool) -> Result<Streaming<WatchResponse>> {

@@ -152,7 +152,7 @@ async fn is_repaired(cluster: &mut Cluster, member: Member, says: &str) -> Resul
 
 /// Puts a key, and returns the revision.
 async fn put(port: u16, key: &'static str, value: &str) -> Result<u64> {
-    let request = grpc::put(key, value.to_owned());
+    let request = grpc::put(key, value);
     let response = grpc::kv(port)?.put(request).await?.into_inner();
     let header = response.header.context("a header")?;
     Ok(header.revision.cast_unsigned())

@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -165,8 +164,7 @@ async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
         }
     }
     full.check_all().await.context("on the full disk")?;
-    let dead =
-        DeleteRangeRequest { range_end: "/full/dead0".into(), ..grpc::delete("/full/dead/") };
+    let dead = grpc::delete_between("/full/dead/", "/full/dead0");
     let deleted = client.delete_range(dead).await?.into_inner();
     let revision = deleted.header.context("a header")?.revision;
     client.compact(grpc::compaction(revision)).await?;
@@ -284,7 +282,7 @@ impl Full {
     async fn check_all(&self) -> Result<()> {
         let mut client = grpc::kv(self.port)?;
         for (key, exists) in self.keys() {
-            let found = client.range(grpc::range(key.clone())).await?;
+            let found = client.range(grpc::range(&key)).await?;
             let found = found.into_inner().kvs;
             let is_intact = found.first().is_some_and(|kv| kv.value == value(&key));
             match exists {
@@ -303,7 +301,7 @@ impl Full {
         };
         for key in self.keys().into_keys() {
             self.note(key.clone(), None);
-            if client.delete_range(grpc::delete(key.clone())).await.is_err() {
+            if client.delete_range(grpc::delete(&key)).await.is_err() {
                 return;
             }
             self.note(key, Some(false));
@@ -312,7 +310,7 @@ impl Full {
 
     async fn delete_all(&self) -> Result<()> {
         let mut client = grpc::kv(self.port)?;
-        let all = DeleteRangeRequest { range_end: "/full0".into(), ..grpc::delete("/full/") };
+        let all = grpc::delete_between("/full/", "/full0");
         let deleted = client.delete_range(all).await?.into_inner();
         let revision = deleted.header.context("a header")?.revision;
         self.ledger.lock().expect("no panic").clear();
@@ -358,7 +356,7 @@ impl Full {
 
 /// Puts a key, and returns the revision.
 async fn put(client: &mut KvClient<Channel>, key: &str) -> Result<i64, Status> {
-    let request = grpc::put(key.to_owned(), value(key));
+    let request = grpc::put(key, value(key));
     let response = client.put(request).await?.into_inner();
     Ok(response.header.map_or(0, |header| header.revision))
 }

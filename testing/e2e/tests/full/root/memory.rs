@@ -40,7 +40,7 @@ fn transactions_with_long_responses_stay_within_the_limit_also_in_a_replay() -> 
     let mut members = start_three(&limits);
     let value = "v".repeat(100 << 10);
     (0..30).for_each(|number| _ = members[0].put(&format!("k{number}"), &value));
-    let range = RangeRequest { range_end: "l".into(), ..grpc::range("k") };
+    let range = grpc::range_between("k", "l");
     let txn = grpc::txn([Op::RequestPut(grpc::put("a", "b")), Op::RequestRange(range)]);
     let results = grpc::runtime()?.block_on(async {
         let (kv, mut calls) = (grpc::kv(members[0].client.number)?, JoinSet::new());
@@ -71,11 +71,8 @@ fn large_reads_and_deletions_stay_within_the_limit() -> Result<()> {
     }
     thread::scope(|scope| {
         for target in [SortTarget::Key, SortTarget::Key, SortTarget::Value] {
-            let range = RangeRequest {
-                range_end: "l".into(),
-                sort_target: target.into(),
-                ..grpc::range("k")
-            };
+            let range =
+                RangeRequest { sort_target: target.into(), ..grpc::range_between("k", "l") };
             let read = async move { anyhow::Ok(grpc::kv(port)?.range(range).await?) };
             let runtime = &runtime;
             scope.spawn(move || {
@@ -84,7 +81,7 @@ fn large_reads_and_deletions_stay_within_the_limit() -> Result<()> {
             });
         }
     });
-    let delete = DeleteRangeRequest { range_end: "l".into(), prev_kv: true, ..grpc::delete("k") };
+    let delete = DeleteRangeRequest { prev_kv: true, ..grpc::delete_between("k", "l") };
     let refusal = runtime.block_on(kv.clone().delete_range(delete));
     let refusal = refusal.expect_err("the response is too long");
     assert!(refusal.message().contains("fewer keys"), "{refusal}");
@@ -114,8 +111,7 @@ fn replace_keys(member: &Member, count: u64, bytes: u64) -> Result<()> {
     let mut kv = runtime.block_on(async { grpc::kv(port) })?;
     let padding = "k".repeat(bytes as usize);
     for round in 1..2 * (LIMIT_MIB << 20) / (count * bytes) {
-        let delete =
-            DeleteRangeRequest { range_end: format!("{round:05}").into(), ..grpc::delete("0") };
+        let delete = grpc::delete_between("0", format!("{round:05}"));
         let put = |key| Op::RequestPut(grpc::put(format!("{round:05}/{key}{padding}"), "v"));
         let ops = (0..count).map(put).chain([Op::RequestDeleteRange(delete)]);
         runtime.block_on(kv.txn(grpc::txn(ops)))?;

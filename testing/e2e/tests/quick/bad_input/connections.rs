@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use anyhow::{Context, Result, ensure};
 
 use super::{Case, END_LIMIT, Target, grpc, http2};
-use quorate_testkit::grpc::framed;
+use quorate_testkit::grpc::{frame, framed};
 use quorate_testkit::{Member, Port, http, os, try_wait_for};
 
 pub(super) const CASES: &[Case] =
@@ -89,8 +89,8 @@ fn half_message() -> Vec<u8> {
     let message = framed(&grpc::message(&[(1, b"slow")]));
     [
         http2::opening(),
-        http2::frame(1, 4, 1, &http2::range_headers()),
-        http2::frame(0, 0, 1, &message[..message.len() - 1]),
+        frame(1, 4, 1, &http2::range_headers()),
+        frame(0, 0, 1, &message[..message.len() - 1]),
     ]
     .concat()
 }

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::grpc::message;
 use super::{Case, Target};
+use quorate_testkit::grpc::frame;
 use quorate_testkit::{grpc, http};
 
 pub(super) const CASES: &[Case] = &[
@@ -33,12 +34,6 @@ const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-
-pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
-    let stream = stream.to_be_bytes();
-    [&length[1..], &[kind, flags], &stream, payload].concat()
-}
 
 /// The connection preface and SETTINGS.
 pub(super) fn opening() -> Vec<u8> {

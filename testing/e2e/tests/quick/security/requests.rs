@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use quorate_testkit::grpc::frame;
 use quorate_testkit::{Member, base64, bytes, cluster, http, int, wait_until};
 use serde_json::{Value, json};
 
@@ -16,10 +17,6 @@ fn connect(member: &Member, input: &[u8]) -> TcpStream {
 
 /// Starts a gRPC call that announces `announced` bytes, and sends `sent` of them.
 fn begin_grpc(member: &Member, path: &str, announced: u32, sent: usize) -> TcpStream {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        let length = u32::try_from(payload.len()).expect("a short frame").to_be_bytes();
-        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-    };
     let mut fields = vec![
         (":method", "POST"),
         (":scheme", "http"),

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, WatchCreateRequest,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, WatchCreateRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
 use tokio::runtime::Runtime;
@@ -143,12 +143,8 @@ impl Clients {
                     leases.lease_revoke(LeaseRevokeRequest { id }).await?;
                 }
                 2..6 => {
-                    let range_end = vec![b'/', first + count].into();
-                    kv.delete_range(DeleteRangeRequest {
-                        range_end,
-                        ..grpc::delete(vec![b'/', first])
-                    })
-                    .await?;
+                    let delete = grpc::delete_between([b'/', first], [b'/', first + count]);
+                    kv.delete_range(delete).await?;
                 }
                 _ => {
                     let mut puts: Vec<_> =
@@ -166,10 +162,8 @@ impl Clients {
     /// Watches at one member, from the revision after the last event, until the stream ends.
     async fn watch(&self) -> Result<()> {
         let all = WatchCreateRequest {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
             start_revision: self.watched() + 1,
-            ..WatchCreateRequest::default()
+            ..grpc::watcher_between("\0", "\0")
         };
         let mut responses = grpc::open_watch(self.port(), all, false).await?;
         while let Some(response) = responses.message().await? {

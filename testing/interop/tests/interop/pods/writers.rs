@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb::{AuthenticateRequest, RangeRequest, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{AuthenticateRequest, WatchCreateRequest};
 use quorate_testkit::{grpc, try_wait_for};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
@@ -171,21 +171,14 @@ impl Session {
         Ok(Self { channel, token })
     }
 
-    fn request<T>(&self, message: T) -> Result<tonic::Request<T>> {
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert("token", self.token.parse()?);
-        Ok(request)
-    }
-
     async fn put(&self, key: &str) -> Result<i64> {
-        let request = self.request(grpc::put(key.to_owned(), "value"))?;
+        let request = grpc::by(&self.token, grpc::put(key, "value"));
         let response = KvClient::new(self.channel.clone()).put(request).await?;
         Ok(response.into_inner().header.context("no header")?.revision)
     }
 
     async fn keys(&self) -> Result<BTreeSet<(String, i64)>> {
-        let request =
-            self.request(RangeRequest { range_end: "/w0".into(), ..grpc::range("/w/") })?;
+        let request = grpc::by(&self.token, grpc::range_between("/w/", "/w0"));
         let response = KvClient::new(self.channel.clone()).range(request).await?;
         let keys = response.into_inner().kvs.into_iter();
         Ok(keys.map(|kv| (String::from_utf8_lossy(&kv.key).into(), kv.mod_revision)).collect())
@@ -193,12 +186,11 @@ impl Session {
 
     async fn resume_watch(&self, start_revision: i64) -> Result<i64> {
         let create = grpc::watch(WatchCreateRequest {
-            key: "/w/".into(),
-            range_end: "/w0".into(),
             start_revision,
-            ..WatchCreateRequest::default()
+            ..grpc::watcher_between("/w/", "/w0")
         });
-        let requests = self.request(tokio_stream::iter([create]).chain(tokio_stream::pending()))?;
+        let requests =
+            grpc::by(&self.token, tokio_stream::iter([create]).chain(tokio_stream::pending()));
         let mut client = WatchClient::new(self.channel.clone());
         let mut responses = client.watch(requests).await?.into_inner();
         loop {

@@ -181,7 +181,7 @@ impl Client {
 
     /// Reads all keys at a revision; 0 for the latest.
     pub(crate) async fn keys_at(&mut self, revision: i64) -> Result<Vec<KeyValue>> {
-        let request = RangeRequest { range_end: vec![0].into(), revision, ..grpc::range(vec![0]) };
+        let request = RangeRequest { revision, ..grpc::range_between("\0", "\0") };
         Ok(self.kv.range(request).await?.into_inner().kvs)
     }
 }

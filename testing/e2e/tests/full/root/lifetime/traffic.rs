@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
-use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest,
     kv_client::KvClient,
 };
 use quorate_testkit::{Member, grpc};
@@ -143,28 +143,21 @@ impl Client {
     /// Updates an object, or replaces it by one with another name.
     async fn update(&mut self) -> Result<()> {
         let slot = self.rng.u32(..OBJECTS);
-        let read = RangeRequest {
-            range_end: format!("/registry/pods/{slot}0").into(),
-            limit: 1,
-            ..grpc::range(format!("/registry/pods/{slot}/"))
-        };
+        let (key, end) = (format!("/registry/pods/{slot}/"), format!("/registry/pods/{slot}0"));
+        let read = RangeRequest { limit: 1, ..grpc::range_between(key, end) };
         let response = self.kv().range(read).await?.into_inner();
         let old = response.kvs.first().context("an object")?;
         let mut put = new_object(slot, &mut self.rng);
         let mut ops = Vec::new();
         if self.rng.u8(..4) == 0 {
-            let delete = DeleteRangeRequest { prev_kv: true, ..grpc::delete(old.key.clone()) };
+            let delete = DeleteRangeRequest { prev_kv: true, ..grpc::delete(&old.key) };
             ops.push(Op::RequestDeleteRange(delete));
         } else {
             put.key = old.key.clone();
         }
         let mut txn = grpc::txn(ops.into_iter().chain([Op::RequestPut(put)]));
-        txn.compare.push(Compare {
-            key: old.key.clone(),
-            target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(old.mod_revision)),
-            ..Compare::default()
-        });
+        let unchanged = TargetUnion::ModRevision(old.mod_revision);
+        txn.compare.push(grpc::compare(&old.key, CompareResult::Equal, unchanged));
         self.kv().txn(txn).await?;
         self.counts.writes.fetch_add(1, Relaxed);
         Ok(())
@@ -186,8 +179,7 @@ impl Client {
     }
 
     async fn list(&mut self) -> Result<()> {
-        let mut page =
-            RangeRequest { range_end: REGISTRY.1.into(), limit: 500, ..grpc::range(REGISTRY.0) };
+        let mut page = RangeRequest { limit: 500, ..grpc::range_between(REGISTRY.0, REGISTRY.1) };
         loop {
             let response = self.kv().range(page.clone()).await?.into_inner();
             (self.counts.listed_keys).fetch_add(response.kvs.len() as u64, Relaxed);
@@ -203,11 +195,9 @@ impl Client {
 
     async fn watch(&mut self) -> Result<()> {
         let create = WatchCreateRequest {
-            key: REGISTRY.0.into(),
-            range_end: REGISTRY.1.into(),
             prev_kv: true,
             progress_notify: true,
-            ..WatchCreateRequest::default()
+            ..grpc::watcher_between(REGISTRY.0, REGISTRY.1)
         };
         let mut responses = grpc::open_watch(self.port, create, true).await?;
         while let Some(response) = responses.message().await?.filter(|one| !one.canceled) {
