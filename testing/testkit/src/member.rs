@@ -308,6 +308,13 @@ impl Member {
         int(&self.call("kv/put", message)["header"]["revision"])
     }
 
+    /// Grants a lease, and attaches a key to it.
+    #[track_caller]
+    pub fn put_leased(&self, key: &str, id: i64, ttl_s: i64) {
+        self.call("lease/grant", json!({"ID": id, "TTL": ttl_s}));
+        self.call("kv/put", json!({"key": base64(key), "lease": id}));
+    }
+
     /// Reads a key's value with a linearizable read.
     #[track_caller]
     pub fn get(&self, key: &str) -> Option<String> {
@@ -320,6 +327,26 @@ impl Member {
     #[track_caller]
     pub fn revision(&self) -> i64 {
         int(&self.call("kv/range", json!({"key": base64("\0")}))["header"]["revision"])
+    }
+
+    /// Returns `member_id` or `cluster_id` from the header of this member's status.
+    #[track_caller]
+    pub fn header_id(&self, field: &str) -> u64 {
+        let status = self.call("maintenance/status", json!({}));
+        status["header"][field].as_str().and_then(|id| id.parse().ok()).expect("an id")
+    }
+
+    /// Logs in, so that later v3 calls are this user's.
+    #[track_caller]
+    pub fn log_in(&mut self, name: &str, password: &str) {
+        let response = self.call("auth/authenticate", json!({"name": name, "password": password}));
+        self.token = response["token"].as_str().map(str::to_owned);
+    }
+
+    /// Adds a learner with this peer URL to the cluster, and returns the response.
+    #[track_caller]
+    pub fn add_learner(&self, url: &str) -> Value {
+        self.call("cluster/member/add", json!({"peerURLs": [url], "isLearner": true}))
     }
 
     /// Whether this member responds, and is the leader.

@@ -174,8 +174,7 @@ fn a_stalled_state_transfer_does_not_block_purging() {
     let (leader, [mut learner]) = (restore(&store, &[]), Member::group());
     let is_stalled = Arc::new(AtomicBool::new(false));
     let url = stalling_proxy(learner.peer.number, is_stalled.clone()).unwrap();
-    let request = json!({"peerURLs": [url], "isLearner": true});
-    leader.call("cluster/member/add", request);
+    leader.add_learner(&url);
     learner.start(&[
         "--name=learner",
         "--initial-cluster-state=existing",

@@ -107,8 +107,7 @@ fn add_learner(mebibytes: usize, relay: &Arc<Relay>, rule: Rule) -> (Member, Mem
     for number in 0..mebibytes {
         put_random(&first, number);
     }
-    let learner = json!({"peerURLs": [second.peer.url()], "isLearner": true});
-    first.call("cluster/member/add", learner);
+    first.add_learner(&second.peer.url());
     let (listen, port) = relay.start(&second, rule);
     second.start(&["--initial-cluster-state=existing", &listen]);
     (first, second, port)

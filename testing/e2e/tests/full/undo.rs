@@ -9,8 +9,7 @@ use serde_json::json;
 /// Deletes the keys below `k/`, of which `k/leased` has a lease, and undoes that. The lease ends
 /// while the command prompts.
 fn undo_while_the_lease_ends(member: &Member) -> Output {
-    member.call("lease/grant", json!({"ID": 7, "TTL": 600}));
-    member.call("kv/put", json!({"key": base64("k/leased"), "lease": 7}));
+    member.put_leased("k/leased", 7, 600);
     let range = json!({"key": base64("k/"), "range_end": base64("k0")});
     let revision = int(&member.call("kv/deleterange", range)["header"]["revision"]);
     member.put("other", "1");

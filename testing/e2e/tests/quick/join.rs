@@ -88,11 +88,6 @@ fn recover(server: &Member) -> Output {
         .env("ETCD_DATA_DIR", server.data_dir()))
 }
 
-fn header(server: &Member, field: &str) -> u64 {
-    let status = server.call("maintenance/status", json!({}));
-    status["header"][field].as_str().and_then(|id| id.parse().ok()).expect("an id")
-}
-
 fn moved_directories(server: &Member) -> usize {
     let entries = fs::read_dir(server.data_dir()).expect("a data directory");
     let paths = entries.map(|entry| entry.expect("a readable directory").path());
@@ -124,7 +119,7 @@ fn a_wiped_server_replaces_its_member_and_no_write_is_lost() {
     for round in 0..rounds {
         let index = round % 3;
         servers[index].put(&format!("round {round}"), "acknowledged");
-        assert!(ids.insert(header(&servers[index], "member_id")), "an id was used again");
+        assert!(ids.insert(servers[index].header_id("member_id")), "an id was used again");
         wipe(&mut servers[index]);
         let began = std::time::Instant::now();
         servers[index].restart();
@@ -142,11 +137,11 @@ fn a_wiped_server_replaces_its_member_and_no_write_is_lost() {
 #[test]
 fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     let mut servers = form::<3>(&["--election-timeout=500"]);
-    let old_id = header(&servers[0], "cluster_id");
+    let old_id = servers[0].header_id("cluster_id");
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("has a leader"), "{refusal}");
     wait_complete(&mut servers);
-    assert_eq!(header(&servers[0], "cluster_id"), old_id);
+    assert_eq!(servers[0].header_id("cluster_id"), old_id);
 
     servers[2].kill();
     servers[..2].iter_mut().for_each(wipe);
@@ -165,7 +160,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     servers[2].process().wait_for_log(command);
     recover(&servers[2]).success();
     wait_complete(&mut servers);
-    assert_ne!(header(&servers[0], "cluster_id"), old_id);
+    assert_ne!(servers[0].header_id("cluster_id"), old_id);
 
     // A second recovery works without a restart. Beside it, that of another survivor is refused.
     servers[..2].iter_mut().for_each(Member::kill);
@@ -276,7 +271,7 @@ fn a_recovery_is_refused_if_the_backup_has_newer_writes_of_a_tenant() {
 #[test]
 fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
     let mut servers = form::<3>(&["--election-timeout=500"]);
-    let cluster_id = header(&servers[0], "cluster_id");
+    let cluster_id = servers[0].header_id("cluster_id");
     servers.iter_mut().for_each(Member::kill);
     // As the server leaves it between accepting the request and its restart.
     let accepted = servers[0].data_dir().join("recover.cluster");
@@ -286,7 +281,7 @@ fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
     servers[0].process().wait_for_log("opened the data");
     servers[1..].iter_mut().for_each(Member::restart);
     wait_complete(&mut servers);
-    assert_eq!(header(&servers[0], "cluster_id"), cluster_id);
+    assert_eq!(servers[0].header_id("cluster_id"), cluster_id);
     wait_until("the end of the recovery", || !accepted.exists());
 }
 
@@ -316,7 +311,7 @@ fn an_interrupted_command_does_not_force_a_new_cluster() {
 #[test]
 fn a_clone_stops_being_a_member_beside_its_original() {
     let mut servers = form::<4>(&[]);
-    let id = header(&servers[2], "member_id");
+    let id = servers[2].header_id("member_id");
     // The copy has all entries, so no leader can notice that it lacks some.
     wait_until("a write on all members", || servers[2].get("key").is_some());
     copy_data(&servers[2].data_dir(), &servers[3].data_dir()).unwrap();
@@ -324,7 +319,7 @@ fn a_clone_stops_being_a_member_beside_its_original() {
     wait_for_reason(&servers[3], "quoratectl cluster resize 4");
     servers[2].restart();
     wait_complete(&mut servers[..3]);
-    assert_eq!(header(&servers[2], "member_id"), id);
+    assert_eq!(servers[2].header_id("member_id"), id);
 }
 
 /// JOIN-2, JOIN-4, MEMBERSHIP-4.
@@ -337,7 +332,7 @@ fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
     wait_complete(&mut servers);
 
     // The one to be removed leads, and gets the command.
-    let last = format!("{:x}", header(&servers[3], "member_id"));
+    let last = format!("{:x}", servers[3].header_id("member_id"));
     wait_until("another leader", || {
         let leader = servers.iter().find(|server| server.is_leader());
         leader.is_some_and(|leader| leader.ctl(&["move-leader", &last]).code == Some(0))
@@ -535,7 +530,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     }
     let status = voters[0].ctl(&["cluster", "status"]).success();
     assert!(status.contains("voters: 3 of 3") && status.matches("read replica").count() == 1);
-    let id = format!("{:x}", header(replica, "member_id"));
+    let id = format!("{:x}", replica.header_id("member_id"));
     voters[0].ctl(&["member", "promote", &id]).failure();
 
     let create = json!({"create_request": {"key": "a2V5"}}).to_string();
@@ -576,7 +571,7 @@ fn only_the_quota_of_the_voters_stops_writes_through_a_replica() {
         put.text.contains("database space exceeded")
     });
     let alarms = voters[0].ctl(&["alarm", "list"]).success();
-    let id = header(replica, "member_id").to_string();
+    let id = replica.header_id("member_id").to_string();
     assert!(alarms.contains("NOSPACE") && !alarms.contains(&id), "{alarms}");
 }
 

@@ -40,9 +40,7 @@ fn start_all(members: &mut [Member]) {
 
 /// Returns an id from the response header, in hexadecimal.
 fn header_id(member: &Member, field: &str) -> String {
-    let status = member.call("maintenance/status", json!({}));
-    let id = status["header"][field].as_str().expect("an id");
-    format!("{:x}", id.parse::<u64>().expect("a number"))
+    format!("{:x}", member.header_id(field))
 }
 
 fn member_count(member: &Member) -> usize {
@@ -415,7 +413,7 @@ fn a_member_joins_while_others_have_no_name_yet() {
     first.start(&["--max-learners=3"]);
     first.wait_ready();
     for url in [second.peer.url(), third.peer.url(), last.peer.url()] {
-        first.call("cluster/member/add", json!({"peerURLs": [url], "isLearner": true}));
+        first.add_learner(&url);
     }
     last.initial_cluster = last.initial_cluster.replace("m1=", "=").replace("m2=", "=");
     last.start(&[JOIN, "--max-learners=3"]);

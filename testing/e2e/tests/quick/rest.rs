@@ -9,8 +9,7 @@ fn a_member_that_has_received_a_state_purges_like_the_others() -> Result<()> {
     let [mut first, mut second] = Member::group();
     first.start(&[&format!("--initial-cluster={}={}", first.name, first.peer.url())]);
     first.wait_ready();
-    let learner = json!({"peerURLs": [second.peer.url()], "isLearner": true});
-    first.call("cluster/member/add", learner);
+    first.add_learner(&second.peer.url());
     second.start(&["--initial-cluster-state=existing"]);
     second.process().wait_for_log("installed the state");
 

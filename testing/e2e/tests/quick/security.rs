@@ -23,11 +23,6 @@ fn member_with_users(flags: &[&str]) -> Member {
     member
 }
 
-fn log_in(member: &mut Member, user: &str) {
-    let response = member.call("auth/authenticate", json!({"name": user, "password": "secret"}));
-    member.token = response["token"].as_str().map(str::to_owned);
-}
-
 /// The `Authorization` header for v2.
 fn basic(user: &str, password: &str) -> String {
     format!("Basic {}", base64(format!("{user}:{password}")))
@@ -57,7 +52,7 @@ fn guests_exist_only_if_v2_enabled_authentication() {
     let watch = member.v2("GET", "keys/app/key?wait=true", "");
     member.call("auth/enable", json!({}));
     assert_eq!(statuses(&member), (401, 401));
-    log_in(&mut member, "root");
+    member.log_in("root", "secret");
     member.put("/app/key", "newer");
     let text = watch.text();
     assert!(text.contains("permission denied") && !text.contains("newer"), "{text}");

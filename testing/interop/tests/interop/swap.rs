@@ -97,8 +97,7 @@ impl Host {
     }
 
     fn add_learner(&self) -> Value {
-        let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
-        json!({"ID": self.member.call("cluster/member/add", learner)["member"]["ID"]})
+        json!({"ID": self.member.add_learner("http://127.0.0.1:1")["member"]["ID"]})
     }
 
     /// A command that kills its program at this sync of a directory. Every step ends with one.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quorate_model::history::Member;
 use rustix::process::Signal;
-use serde_json::json;
 use tempfile::TempDir;
 
 use super::network::{Network, NetworkKind, Ports};
@@ -91,8 +90,7 @@ impl Cluster {
         }
         cluster.wait_ready();
         for replica in voters..cluster.size() {
-            let learner = json!({"peerURLs": [cluster.peer_url(replica)], "isLearner": true});
-            cluster.servers[0].call("cluster/member/add", learner);
+            cluster.servers[0].add_learner(&cluster.peer_url(replica));
             cluster.servers[replica].variables.insert("ETCD_REPLICA", "true".to_owned());
             cluster.start_first(replica, &initial(&cluster, replica + 1), "existing");
             cluster.wait_ready();

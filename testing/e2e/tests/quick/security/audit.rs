@@ -3,7 +3,7 @@
 use quorate_testkit::{Member, base64, cluster, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use super::{basic, log_in, member_with_users};
+use super::{basic, member_with_users};
 
 /// Events of [`member_with_users`].
 const SETUP_EVENTS: usize = 7;
@@ -49,7 +49,7 @@ fn each_security_event_has_one_line_with_user_address_and_outcome() {
 
     let put = json!({"key": base64(format!("/app/{}", "\0".repeat(1_000_000)))}).to_string();
     assert_eq!(member.http("POST", "/ui/v3/kv/put", &[], &put).status, 400);
-    log_in(&mut member, "root");
+    member.log_in("root", "secret");
     let token = [("Authorization", member.token.as_deref().unwrap())];
     assert_eq!(member.http("POST", "/ui/v3/kv/put", &token, &put).status, 200);
     member.http("POST", "/ui/v3/auth/user/delete", &token, r#"{"name":"bob"}"#);
@@ -93,7 +93,7 @@ fn only_refusals_are_rate_limited() {
     for _ in 0..1_000 {
         member.try_call("auth/role/add", json!({"name": "r"})).unwrap_err();
     }
-    log_in(&mut member, "root");
+    member.log_in("root", "secret");
     for number in 0..50 {
         member.call("auth/role/add", json!({"name": format!("r{number}")}));
     }
@@ -121,8 +121,7 @@ fn a_wrong_v2_password_is_logged_without_a_leader() {
 fn promoting_a_learner_too_early_is_no_security_event() {
     let [member] = cluster(&[]);
     let peer = quorate_testkit::Port::reserve();
-    let learner = json!({"peerURLs": [peer.url()], "isLearner": true});
-    let id = json!({"ID": member.call("cluster/member/add", learner)["member"]["ID"]});
+    let id = json!({"ID": member.add_learner(&peer.url())["member"]["ID"]});
     let promote = |id| member.try_call("cluster/member/promote", id).unwrap_err();
     assert!(promote(id.clone()).contains("in sync with leader"));
     assert!(promote(json!({"ID": 1})).contains("not found"));

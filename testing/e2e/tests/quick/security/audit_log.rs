@@ -9,7 +9,7 @@ use std::process::Command;
 use quorate_testkit::{Member, Signal, base64, cluster, run, scratch, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use super::{basic, log_in, member_with_users};
+use super::{basic, member_with_users};
 
 const LOST: &str = "quorate_audit_lines_lost_total";
 
@@ -120,8 +120,7 @@ fn administrative_calls_are_logged_whatever_the_prefixes() {
     let downgrade = json!({"action": "ENABLE", "version": "3.4"});
     (member.try_call("maintenance/downgrade", downgrade)).unwrap_err();
     (member.try_call("maintenance/transfer-leadership", json!({"targetID": 1}))).unwrap_err();
-    let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
-    member.call("cluster/member/add", learner);
+    member.add_learner("http://127.0.0.1:1");
     member.ctl(&["user", "add", "ann:secret"]).success();
     let file = member.path("snapshot.db").display().to_string();
     member.ctl(&["snapshot", "save", &file]).success();
@@ -161,7 +160,7 @@ fn denied_writes_are_logged_in_both_api_versions() {
     member.try_call("kv/put", long_put).unwrap_err();
     member.token = Some("expired.1".to_owned());
     member.try_call("kv/put", put("/app/a")).unwrap_err();
-    log_in(&mut member, "ann");
+    member.log_in("ann", "secret");
     member.call("kv/put", put("/app/a"));
     member.try_call("kv/put", put("/other")).unwrap_err();
     (member.try_call("kv/compaction", json!({"revision": 1}))).unwrap_err();

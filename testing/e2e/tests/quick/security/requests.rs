@@ -7,7 +7,7 @@ use quorate_testkit::grpc::frame;
 use quorate_testkit::{Member, base64, bytes, cluster, http, int, wait_until};
 use serde_json::{Value, json};
 
-use super::{basic, log_in, member_with_users};
+use super::{basic, member_with_users};
 
 fn connect(member: &Member, input: &[u8]) -> TcpStream {
     let mut stream = http::connect(member.client.number).expect("it listens");
@@ -88,7 +88,7 @@ fn the_login_is_checked_before_a_long_message_is_read() {
     }
     expect_text(begin_json_watch(&member, 20_000), no_user);
 
-    log_in(&mut member, "ann");
+    member.log_in("ann", "secret");
     let mirror = begin_grpc(&member, "/mirrorpb.Mirror/Write", 60_000_000, 0);
     expect_text(mirror, "permission denied");
     for path in ["/etcdserverpb.Cluster/MemberAdd", "/etcdserverpb.Auth/RoleAdd"] {
@@ -169,7 +169,7 @@ fn undo_checks_the_permission_before_it_looks_at_revisions() {
     let future = json!({"to_revision": 1_000, "key": base64("/other")});
     let error = member.try_call("inspect/undo", json!({"revision": 1_000}));
     assert!(error.unwrap_err().contains("user name is empty"));
-    log_in(&mut member, "ann");
+    member.log_in("ann", "secret");
     for request in [future, json!({"revision": revision})] {
         let error = member.try_call("inspect/undo", request).unwrap_err();
         assert!(error.contains("permission denied"), "{error}");

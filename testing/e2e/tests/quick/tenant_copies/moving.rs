@@ -146,8 +146,7 @@ fn a_nearly_full_tenant_with_v2_ttls_is_restored_cloned_and_moved() {
 #[test]
 fn a_tenant_moves_only_when_its_copied_leases_can_expire() {
     let (old, new) = (start(&["a"], &[]), start(&[], &[]));
-    old.call("lease/grant", json!({"ID": 7, "TTL": 600}));
-    old.call("kv/put", json!({"key": base64("lock"), "lease": 7}));
+    old.put_leased("lock", 7, 600);
     let migrate = |members, flags| run(&mut migrate(members, flags));
     migrate([&old, &old], "--prefix=l --to-tenant=a --cut-over").success();
     let early = migrate([&old, &new], "--from-tenant=a --cut-over");
@@ -185,12 +184,8 @@ fn a_move_does_not_replace_a_tenant_and_an_abort_does_not_end_a_suspension() {
 fn a_prefix_gets_its_revisions_and_only_its_leases() {
     let (old, new) = (start(&[], &[]), start(&["a"], &[]));
     let (target, flags) = (Client(&new, "a"), "--prefix=/a/ --to-tenant=a");
-    let put_leased = |key: &str, id: i64| {
-        old.call("lease/grant", json!({"ID": id, "TTL": 600}));
-        old.call("kv/put", json!({"key": base64(key), "lease": id}));
-    };
-    put_leased("/a/leased", 1);
-    put_leased("/b/leased", 2);
+    old.put_leased("/a/leased", 1, 600);
+    old.put_leased("/b/leased", 2, 600);
     ctl(&old, "role add of-b").success();
     let mistyped = run(&mut migrate([&old, &new], "--prefix=/A/ --to-tenant=a"));
     assert_fails(mistyped, "no key in etcd starts with --prefix");
@@ -205,8 +200,8 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     let revision = old.put("/b/k", "v");
     wait_until("the revision", || target.revision() == revision);
     drop(follower);
-    put_leased("/a/late", 3);
-    put_leased("/a0", 4);
+    old.put_leased("/a/late", 3, 600);
+    old.put_leased("/a0", 4, 600);
     assert_fails(
         run(&mut migrate([&old, &new], "--prefix=/b/ --to-tenant=a")),
         "already a copy of",

@@ -59,12 +59,6 @@ fn is_writable(member: &Member) -> bool {
     member.try_call("kv/put", json!({"key": base64("probe")})).is_ok()
 }
 
-/// Grants a lease, and attaches a key to it.
-fn put_leased(member: &Member, key: &str, id: i64, ttl_s: i64) {
-    member.call("lease/grant", json!({"ID": id, "TTL": ttl_s}));
-    member.call("kv/put", json!({"key": base64(key), "lease": id}));
-}
-
 fn put_op(key: &str, value: &str) -> Value {
     json!({"request_put": {"key": base64(key), "value": base64(value)}})
 }
@@ -101,7 +95,7 @@ fn an_etcd_moves_into_a_tenant_and_back() {
     for name in ["a", "part"] {
         pair.new.ctl(&["tenant", "create", name]).success();
     }
-    put_leased(&pair.old, "/part/leased", 7, 600);
+    pair.old.put_leased("/part/leased", 7, 600);
     pair.old.put("key", "old");
     pair.migrate("--to-tenant=part --prefix=/part/ --cut-over").success();
     let keys = pair.new.ctl(&["--tenant=part", "get", "", "--prefix", "--keys-only"]);

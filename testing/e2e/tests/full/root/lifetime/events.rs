@@ -71,7 +71,7 @@ fn add_replica(site: &mut Site, cycle: u32) -> Result<()> {
     replica.name = format!("replica-{cycle}");
     replica.restart();
     site.await_ready(REPLICA)?;
-    let id = site.member_id(REPLICA)?;
+    let id = site.member(REPLICA).header_id("member_id");
     if cycle.is_multiple_of(2) {
         site.member_mut(REPLICA).kill();
     }

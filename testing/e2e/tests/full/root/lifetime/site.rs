@@ -154,14 +154,8 @@ impl Site {
         ready.with_context(|| format!("{}:\n{}", member.name, member.log_tail()))
     }
 
-    pub(super) fn member_id(&self, seat: usize) -> Result<u64> {
-        let status = self.member(seat).call("maintenance/status", json!({}));
-        let id = status["header"]["member_id"].as_str();
-        Ok(id.context("a member id")?.parse()?)
-    }
-
     pub(super) fn make_leader(&self, seat: usize) -> Result<()> {
-        let target = json!({"targetID": self.member_id(seat)?.to_string()});
+        let target = json!({"targetID": self.member(seat).header_id("member_id").to_string()});
         try_wait_for("a leader transfer", TIMEOUT, || {
             for leader in self.voters().iter().filter(|member| member.is_leader()) {
                 // An election may be in progress.

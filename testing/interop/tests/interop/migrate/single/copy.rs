@@ -3,7 +3,7 @@
 use quorate_testkit::{base64, int, program, run};
 use serde_json::{Value, json};
 
-use super::{Pair, assert_contains, compact, delete_op, is_writable, keys, put_leased, put_op};
+use super::{Pair, assert_contains, compact, delete_op, is_writable, keys, put_op};
 
 #[test]
 fn watches_are_cancelled_as_compacted_by_a_second_copy() {
@@ -81,7 +81,7 @@ fn a_round_trip_handles_a_hundred_times_each_batch_size() {
     pair.old.put("a", "1");
     compact(&pair.old);
     pair.copy("--divide-limits=1000");
-    (1..=100).for_each(|id| put_leased(&pair.old, &format!("leased/{id}"), id, 600 + id));
+    (1..=100).for_each(|id| pair.old.put_leased(&format!("leased/{id}"), id, 600 + id));
     migrate("--cut-over");
     assert_contains(&pair.new.ctl(&["doctor"]).failure(), "and 80 more");
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));

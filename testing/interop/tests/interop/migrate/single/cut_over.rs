@@ -3,11 +3,11 @@
 use quorate_testkit::{Member, Process, Signal, base64, int, wait_until};
 use serde_json::json;
 
-use super::{Pair, assert_contains, is_writable, put_leased, set_alarm};
+use super::{Pair, assert_contains, is_writable, set_alarm};
 
 /// Waits until a new lease and a new v2 key with this TTL have expired.
 fn wait_for_expiry(member: &Member, ttl_s: i64) {
-    put_leased(member, "clock", 99, ttl_s);
+    member.put_leased("clock", 99, ttl_s);
     assert_eq!(member.v2("PUT", "keys/clock", &format!("value=1&ttl={ttl_s}")).status, 201);
     wait_until("expiry", || member.get("clock").is_none() && member.get("/clock").is_none());
 }
@@ -27,8 +27,8 @@ fn beyond_the_quota() -> Pair {
 fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
     let mut pair = Pair::start(&["--enable-v2"], &[]);
     // The alarm keeps the short leases in etcd, however long the cut-over takes.
-    put_leased(&pair.old, "stays", 1, 8);
-    put_leased(&pair.old, "switches", 2, 8);
+    pair.old.put_leased("stays", 1, 8);
+    pair.old.put_leased("switches", 2, 8);
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     pair.old.v2("PUT", "keys/lock", "value=1&ttl=600");
     assert_contains(&pair.migrate("--confirm-switch").success(), "0 copied leases");
@@ -53,7 +53,7 @@ fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
 #[test]
 fn after_a_return_only_etcd_renews_leases() {
     let pair = Pair::start(&[], &[]);
-    put_leased(&pair.old, "lock", 1, 600);
+    pair.old.put_leased("lock", 1, 600);
     pair.migrate("--cut-over").success();
     let renewals = || pair.old.metric("etcd_debugging_lease_renewed_total");
     let before = renewals();
@@ -115,7 +115,7 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
 #[test]
 fn a_return_without_progress_leaves_the_new_cluster_writable() {
     let pair = Pair::start(&[], &[]);
-    put_leased(&pair.old, "lock", 1, 8);
+    pair.old.put_leased("lock", 1, 8);
     set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     pair.migrate("--cut-over").success();
     // A single member of etcd cannot restart a lease that has expired during the alarm.
@@ -149,7 +149,7 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     ctl("tenant create b");
     ctl("tenant set b --suspended");
     ctl("tenant create rehearsal");
-    put_leased(&pair.old, "lock", 1, 600);
+    pair.old.put_leased("lock", 1, 600);
     pair.copy("--to-tenant=rehearsal");
     let suspended = pair.migrate("--to-tenant=b --cut-over");
     assert_contains(&suspended.failure(), "b is suspended");

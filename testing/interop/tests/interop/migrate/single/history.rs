@@ -3,7 +3,7 @@
 use quorate_testkit::{Member, base64, etcd_cluster, program, run};
 use serde_json::{Value, json};
 
-use super::{Pair, assert_contains, compact, delete_op, keys, put_leased, put_op, set_alarm};
+use super::{Pair, assert_contains, compact, delete_op, keys, put_op, set_alarm};
 
 fn nested(op: Value) -> Value {
     json!({"request_txn": {"success": [op]}})
@@ -12,7 +12,7 @@ fn nested(op: Value) -> Value {
 /// Sends transactions that write a key twice, in each order that etcd accepts.
 pub(super) fn write_keys_twice(etcd: &Member, lease: i64) {
     let long = "x".repeat(40);
-    put_leased(etcd, "x", lease, 600);
+    etcd.put_leased("x", lease, 600);
     etcd.put("y", "old");
     let keep_value = json!({"request_put": {"key": base64("z"), "ignore_value": true}});
     for ops in [
@@ -51,7 +51,7 @@ fn import_replays_the_log_as_etcd_has_applied_it() {
     // The database is not written, so the log must be replayed.
     let [mut etcd] = etcd_cluster(&["--backend-batch-interval=1h"]);
     write_keys_twice(&etcd, 1);
-    put_leased(&etcd, "leased", 2, 600);
+    etcd.put_leased("leased", 2, 600);
     set_alarm(&etcd, "ACTIVATE", "CORRUPT");
     etcd.try_call("lease/revoke", json!({"ID": 2})).unwrap_err();
     set_alarm(&etcd, "DEACTIVATE", "CORRUPT");
@@ -101,23 +101,18 @@ fn import_skips_writes_that_etcd_has_refused_for_an_outdated_login() {
     [etcd.server] = quorate_tools::needs::needs([quorate_tools::needs::ETCD]);
     etcd.start(&["--backend-batch-interval=1h", "--bcrypt-cost=4", &jwt]);
     etcd.wait_ready();
-    let root = json!({"name": "root", "password": "secret"});
-    let log_in = |etcd: &mut Member| {
-        let response = etcd.call("auth/authenticate", root.clone());
-        etcd.token = response["token"].as_str().map(str::to_owned);
-    };
-    etcd.call("auth/user/add", root.clone());
+    etcd.call("auth/user/add", json!({"name": "root", "password": "secret"}));
     etcd.call("auth/user/grant", json!({"user": "root", "role": "root"}));
     etcd.call("auth/enable", json!({}));
-    log_in(&mut etcd);
+    etcd.log_in("root", "secret");
     etcd.put("a", "1");
     etcd.call("auth/role/add", json!({"name": "other"}));
     let refusal = etcd.try_call("kv/put", json!({"key": base64("refused")}));
     assert_contains(&refusal.unwrap_err(), "is old");
-    log_in(&mut etcd);
+    etcd.log_in("root", "secret");
     etcd.put("a", "2");
     let expected = history(&etcd, 1);
     let mut member = import(&mut etcd);
-    log_in(&mut member);
+    member.log_in("root", "secret");
     assert_eq!(history(&member, 1), expected);
 }

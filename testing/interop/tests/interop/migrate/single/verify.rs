@@ -7,7 +7,7 @@ use quorate_testkit::{Member, Output, Port, Process, Signal, base64, grpc, http,
 use serde_json::json;
 
 use super::history::write_keys_twice;
-use super::{Pair, assert_contains, compact, put_leased, put_op};
+use super::{Pair, assert_contains, compact, put_op};
 
 const CHECKS: [&str; 3] = ["checksum", "range", "watch"];
 
@@ -70,7 +70,7 @@ fn each_kind_of_planted_difference_is_reported() {
     pair.copy("");
     plant(new, vec![created("value", "secret-b", old.put("value", "secret-a"))]);
     plant(new, vec![created("extra", "1", old.put("missing", "1"))]);
-    put_leased(old, "lease", 7, 600);
+    old.put_leased("lease", 7, 600);
     plant(new, vec![created("lease", "", 5)]);
     for (key, value) in [("past", "wrong"), ("past", "1")] {
         let mod_revision = old.put(key, "1");
