@@ -37,10 +37,10 @@ use self::lag::Lag;
 use self::leadership::Leadership;
 use self::memory::PeerMemory;
 use self::reads::Reads;
+use self::repair::Repair;
 use self::stall::Stall;
 use self::stop::Stop;
 use crate::Halt;
-use crate::agreement::Agreement;
 use crate::boot::Boot;
 use crate::clocks::{ClusterClock, Monotonic, Now};
 use crate::effect::{Committed, Effect, LeaseRemaining, NotDone, Renewal, Status};
@@ -76,6 +76,7 @@ pub struct Consensus {
     election_deadline: u64,
     is_strict: bool,
     leadership: Leadership,
+    repair: Repair,
     attempts: Attempts,
     reads: Reads,
     timers: Timers,
@@ -91,20 +92,8 @@ pub struct Consensus {
     /// No more entries may be applied before they are durable here (CONSENSUS-4).
     pub(crate) awaits_sync: bool,
     last_contact: BTreeMap<u64, Monotonic>,
-    agreement: Agreement,
-    next_comparison: u64,
     /// Members without a connection. No commands are forwarded to them, because they would be lost.
     down: BTreeSet<u64>,
-    quarantine: Option<Quarantine>,
-    /// Term in which a majority of voters had this leader's state at the last comparison, else 0.
-    verified_term: u64,
-    /// At the last comparison, at least as many voters shared another state as had this leader's
-    /// (REPAIR-4).
-    is_contested: bool,
-    /// Members that were denied the state since the last comparison.
-    refused: BTreeSet<u64>,
-    /// Members that asked for the state and are being sent it.
-    sending: BTreeSet<u64>,
 }
 
 impl Consensus {
@@ -132,6 +121,7 @@ impl Consensus {
             election_deadline: 0,
             is_strict: boot.settings.strict_reconfig,
             leadership: Leadership::new(boot.settings.member, time),
+            repair: Repair::new(&boot),
             attempts: Attempts::default(),
             // Answers to rounds of an earlier run must not match.
             reads: Reads::after(boot.settings.incarnation << 40),
@@ -146,14 +136,7 @@ impl Consensus {
             applied: boot.applied,
             awaits_sync: false,
             last_contact: BTreeMap::new(),
-            agreement: Agreement::starting_at(boot.applied, boot.digest),
-            next_comparison: 0,
             down: BTreeSet::new(),
-            quarantine: boot.quarantine.filter(|_| !planted!(NeverQuarantined)),
-            verified_term: 0,
-            is_contested: false,
-            refused: BTreeSet::new(),
-            sending: BTreeSet::new(),
             raft: RawRaft::new(boot)?,
         };
         if consensus.raft.is_lone_voter() {
@@ -199,7 +182,7 @@ impl Consensus {
     /// Whether this member leads, has applied all entries of earlier leaders, trusts its state, and
     /// has confirmed its leadership since the process was last suspended.
     pub fn leads(&self) -> bool {
-        self.leadership.is_ready() && self.raft.knows_commit() && self.quarantine.is_none()
+        self.leadership.is_ready() && self.raft.knows_commit() && self.repair.quarantine.is_none()
     }
 
     /// Whether this member leads and may act on its clocks between two ticks: the process was not
@@ -285,13 +268,13 @@ impl Consensus {
     /// so until the first comparison of states, which a new leader begins at once.
     pub(crate) fn is_behind(&self) -> bool {
         // A long command delays all members alike.
-        let lags = self.agreement.is_behind() && !self.raft.is_paused;
-        !self.raft.is_leader() && (lags || !self.agreement.has_caught_up())
+        let lags = self.repair.agreement.is_behind() && !self.raft.is_paused;
+        !self.raft.is_leader() && (lags || !self.repair.agreement.has_caught_up())
     }
 
     /// Whether this member leads, and `member` is silent or does not apply its entries.
     pub(crate) fn is_out_of_step(&self, now: Now, member: u64) -> bool {
-        self.leads() && (!self.heard_from(now, member) || self.agreement.was_absent(member))
+        self.leads() && (!self.heard_from(now, member) || self.repair.agreement.was_absent(member))
     }
 
     /// The voters that may take over leadership, most up-to-date first. Members without a
@@ -309,7 +292,7 @@ impl Consensus {
 
     /// Index of the last log entry, even if the log cannot be applied.
     pub fn last_index(&self) -> u64 {
-        match self.quarantine {
+        match self.repair.quarantine {
             Some(Quarantine::Lost { index, .. }) => index,
             Some(_) | None => self.raft.last_index(),
         }
@@ -317,7 +300,7 @@ impl Consensus {
 
     /// Term and index of the last log entry; zeros if the state cannot be trusted.
     pub(crate) fn log_end(&self) -> (u64, u64) {
-        match self.quarantine {
+        match self.repair.quarantine {
             Some(_) => (0, 0),
             None => (self.raft.last_term(), self.raft.last_index()),
         }
@@ -389,7 +372,7 @@ impl Consensus {
             _ => {}
         }
         // REPAIR-2: such a member neither votes nor acknowledges.
-        if let Some(Quarantine::Lost { .. }) = self.quarantine {
+        if let Some(Quarantine::Lost { .. }) = self.repair.quarantine {
             self.step_lost(now, &input, out);
             return Ok(());
         }
@@ -413,7 +396,7 @@ impl Consensus {
             Input::Gone { .. } => {}
             Input::Reachable { .. } | Input::Stopping | Input::Throttle(_) => {}
             Input::StateSent { member, ok } => {
-                self.sending.remove(&member);
+                self.repair.sending.remove(&member);
                 self.raft.state_sent(member, ok);
             }
             Input::Transfer { member } => self.raft.transfer(member),
@@ -463,9 +446,8 @@ impl Consensus {
             return Ok(());
         }
         (self.time, self.format, self.size) = (notice.time, notice.format, notice.size);
-        self.agreement.applied(notice.index, &notice.digests);
-        self.maybe_end_quarantine();
-        self.send_digest(out);
+        self.repair.applied(notice.index, &notice.digests);
+        self.repair.send_digest(out);
         let time = self.clock.at(now.monotonic);
         self.follow_expirations(now, notice);
         // Once its own first entry is applied, a new leader knows all leases and their logged
@@ -575,10 +557,10 @@ impl Consensus {
             }
             Frame::ReadIndexRequest(_) => {}
             Frame::DigestRequest(index) => {
-                self.agreement.note_request(from, index);
-                self.send_digest(out);
+                self.repair.agreement.note_request(from, index);
+                self.repair.send_digest(out);
             }
-            Frame::Digest(index, digest) => self.agreement.add_digest(from, index, digest),
+            Frame::Digest(index, digest) => self.repair.agreement.add_digest(from, index, digest),
             // Only the leader has compared the digests of a majority.
             Frame::Differs(index, majority) if self.raft.leader() == Some(from) => {
                 self.accept_difference(index, majority);
@@ -599,10 +581,10 @@ impl Consensus {
                 Outgoing::Frame(member, frame) => {
                     out.push(Effect::Send { member, frame: finish_raft(frame, time) })
                 }
-                Outgoing::State(member) if self.withholds_state() => {
+                Outgoing::State(member) if self.repair.withholds_state() => {
                     // REPAIR-4. The library counts this as a failed transfer, and tries again
                     // later.
-                    self.refused.insert(member);
+                    self.repair.refused.insert(member);
                     self.raft.state_sent(member, false);
                 }
                 Outgoing::State(member) => out.push(Effect::SendState { member }),

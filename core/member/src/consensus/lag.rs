@@ -80,7 +80,9 @@ impl Consensus {
                     || planted!(ReplicaTrustsHeartbeats) && self.raft.leader().is_some()
             }
             Some(Role::Voter) => {
-                !self.raft.has_other_leader() || !self.agreement.is_behind() || self.raft.is_paused
+                !self.raft.has_other_leader()
+                    || !self.repair.agreement.is_behind()
+                    || self.raft.is_paused
             }
             Some(Role::Learner | Role::Joining) | None => true,
         };

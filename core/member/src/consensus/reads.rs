@@ -213,7 +213,7 @@ impl Consensus {
 
     /// Answers the reads whose index is applied, unless the state may be wrong.
     pub(super) fn release_reads(&mut self, out: &mut Vec<Effect>) {
-        while self.quarantine.is_none()
+        while self.repair.quarantine.is_none()
             && let Some((index, last)) = self.reads.confirmed.front().copied()
             && (index <= self.applied || planted!(ReadsBeforeApply))
         {

@@ -12,11 +12,13 @@
 //!     of them. Before the first comparison of its term, it does send its state: otherwise, with
 //!     one of three members wrong and one behind, there would never be a majority.
 
+use std::collections::BTreeSet;
+
 use quorate_planted::planted;
 
 use super::{Consensus, Effect, Input};
 use crate::Halt;
-use crate::agreement::Comparison;
+use crate::agreement::{Agreement, Comparison};
 use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::clocks::Now;
@@ -24,15 +26,111 @@ use crate::frame::Frame;
 use crate::quarantine::{Quarantine, StateUse};
 use crate::state_machine::StateMachine;
 
+/// Whether this member's state can be trusted, and who gets it.
+pub(super) struct Repair {
+    pub(super) quarantine: Option<Quarantine>,
+    pub(super) agreement: Agreement,
+    /// When the next comparison is due or, in a quarantine, the next request for a state.
+    next_comparison: u64,
+    /// Term in which a majority of voters had this leader's state at the last comparison, else 0.
+    verified_term: u64,
+    /// At the last comparison, at least as many voters shared another state as had this leader's
+    /// (REPAIR-4).
+    is_contested: bool,
+    /// Members that were denied the state since the last comparison.
+    pub(super) refused: BTreeSet<u64>,
+    /// Members that asked for the state and are being sent it.
+    pub(super) sending: BTreeSet<u64>,
+}
+
+impl Repair {
+    pub(super) fn new(boot: &Boot) -> Self {
+        Self {
+            quarantine: boot.quarantine.filter(|_| !planted!(NeverQuarantined)),
+            agreement: Agreement::starting_at(boot.applied, boot.digest),
+            next_comparison: 0,
+            verified_term: 0,
+            is_contested: false,
+            refused: BTreeSet::new(),
+            sending: BTreeSet::new(),
+        }
+    }
+
+    /// Takes the digests up to a newly applied entry. Ends the quarantine once everything that was
+    /// applied before is applied again.
+    pub(super) fn applied(&mut self, index: u64, digests: &[u64]) {
+        self.agreement.applied(index, digests);
+        self.quarantine
+            .take_if(|reason| matches!(reason, Quarantine::Rebuilt { until } if *until <= index));
+    }
+
+    /// Whether this leader must not send its state to members that are only behind (REPAIR-1,
+    /// REPAIR-4).
+    pub(super) fn withholds_state(&self) -> bool {
+        (self.is_contested || self.quarantine.is_some()) && !planted!(SendsDivergedState)
+    }
+
+    pub(super) fn send_digest(&mut self, out: &mut Vec<Effect>) {
+        // A member that knows that its state is wrong does not take part.
+        if self.quarantine.is_none()
+            && let Some((member, index, digest)) = self.agreement.take_response()
+        {
+            out.push(Frame::Digest(index, digest).send_to(member));
+        }
+    }
+
+    fn enter_quarantine(&mut self, reason: Quarantine) {
+        self.quarantine = Some(reason);
+        // The timer of comparisons also paces the requests for a state. Send the first one now.
+        self.next_comparison = 0;
+    }
+
+    /// The request for a new state, if this member needs one and the request is due.
+    fn take_state_request(&mut self, now: Now, interval_ms: u64) -> Option<Frame> {
+        let (term, index) = match self.quarantine? {
+            // The log is intact, so any state is new enough.
+            Quarantine::Differs { .. } => (0, 0),
+            Quarantine::Lost { term, index } => (term, index),
+            Quarantine::Rebuilt { .. } => return None,
+        };
+        self.restart_timer_if_due(now, interval_ms).then_some(Frame::StateRequest(term, index))
+    }
+
+    /// Returns whether the timer was due.
+    fn restart_timer_if_due(&mut self, now: Now, interval_ms: u64) -> bool {
+        let is_due = now.monotonic.0 >= self.next_comparison;
+        if is_due {
+            self.next_comparison = now.monotonic.0 + interval_ms;
+        }
+        is_due
+    }
+
+    fn cancel_comparison(&mut self) {
+        self.agreement.cancel();
+        self.is_contested = false;
+        self.refused.clear();
+    }
+
+    /// Takes the result of a comparison in `term`. `is_differing` refers to this member's state.
+    fn note_comparison(&mut self, result: &Comparison, is_differing: bool, term: u64) {
+        self.verified_term = match result.majority {
+            Some(_) if !is_differing => term,
+            _ => 0,
+        };
+        self.is_contested = !result.rival_group.is_empty();
+        self.refused.clear();
+    }
+}
+
 impl Consensus {
     /// Why this member's state must not be shown to clients, if so (REPAIR-1).
     pub fn quarantine(&self) -> Option<Quarantine> {
-        self.quarantine
+        self.repair.quarantine
     }
 
     /// How a received state that ends with this entry can be used.
     pub fn use_of(&self, index: u64, term: u64) -> StateUse {
-        match self.quarantine {
+        match self.repair.quarantine {
             // REPAIR-2.
             Some(Quarantine::Lost { term: t, index: i }) if (term, index) < (t, i) => {
                 StateUse::None
@@ -93,11 +191,9 @@ impl Consensus {
         if planted!(NeverQuarantined) {
             return;
         }
-        self.quarantine = Some(reason);
+        self.repair.enter_quarantine(reason);
         // RETRY-3: the owner tells the clients that the outcome is unknown.
         self.attempts.forget(u64::MAX);
-        // The timer of comparisons also paces the requests for a state. Send the first one now.
-        self.next_comparison = 0;
         let voters = self.voters().filter(|id| !differing.contains(id));
         let transfer_candidates = voters.filter(|id| *id != self.member).collect();
         self.raft.make_non_electable(&transfer_candidates);
@@ -111,13 +207,6 @@ impl Consensus {
         let index = self.raft.last_index();
         let term = self.raft.term_of(index);
         self.enter_quarantine(Quarantine::Lost { term, index }, &[]);
-    }
-
-    /// Ends the quarantine once everything that was applied before is applied again.
-    pub(super) fn maybe_end_quarantine(&mut self) {
-        let applied = self.applied;
-        self.quarantine
-            .take_if(|reason| matches!(reason, Quarantine::Rebuilt { until } if *until <= applied));
     }
 
     /// A step of a member whose log cannot be applied (REPAIR-2). It ignores Raft messages: the
@@ -139,15 +228,8 @@ impl Consensus {
 
     /// Asks all others for their state, about once per election timeout; only a leader answers.
     pub(super) fn request_state(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let (term, index) = match self.quarantine {
-            // The log is intact, so any state is new enough.
-            Some(Quarantine::Differs { .. }) => (0, 0),
-            Some(Quarantine::Lost { term, index }) => (term, index),
-            Some(Quarantine::Rebuilt { .. }) | None => return,
-        };
-        if now.monotonic.0 >= self.next_comparison {
-            self.next_comparison = now.monotonic.0 + self.election_ms;
-            self.send_to_others(&Frame::StateRequest(term, index), out);
+        if let Some(request) = self.repair.take_state_request(now, self.election_ms) {
+            self.send_to_others(&request, out);
         }
     }
 
@@ -159,62 +241,48 @@ impl Consensus {
         out: &mut Vec<Effect>,
     ) {
         // REPAIR-3.
-        let is_verified = self.leads() && self.verified_term == self.raft.term();
+        let is_verified = self.leads() && self.repair.verified_term == self.raft.term();
         // REPAIR-2: tuples compare by term first, then by index.
         let is_new = (self.raft.term_of(self.applied), self.applied) >= entry;
         let progress = self.raft.progress();
         let mut others = progress.iter();
         // Raft may be sending it the state already, because it is behind.
         let waits = others.any(|peer| peer.member == from && !peer.gets_state);
-        if is_verified && is_new && waits && self.sending.insert(from) {
+        if is_verified && is_new && waits && self.repair.sending.insert(from) {
             out.push(Effect::SendState { member: from });
         }
-    }
-
-    /// Whether this leader must not send its state to members that are only behind (REPAIR-1,
-    /// REPAIR-4).
-    pub(super) fn withholds_state(&self) -> bool {
-        (self.is_contested || self.quarantine.is_some()) && !planted!(SendsDivergedState)
     }
 
     /// Compares the members' states, about once per election timeout.
     pub(super) fn compare(&mut self, now: Now, out: &mut Vec<Effect>) {
         if !self.leads() {
-            self.agreement.cancel();
-            self.is_contested = false;
-            self.refused.clear();
+            self.repair.cancel_comparison();
             return;
         }
-        if now.monotonic.0 < self.next_comparison {
+        if !self.repair.restart_timer_if_due(now, self.election_ms) {
             return;
         }
-        self.next_comparison = now.monotonic.0 + self.election_ms;
         let voters: Vec<u64> = self.voters().collect();
         // Each call ends the previous comparison and starts the next. A member that has not
         // responded within that time counts as silent.
         let progress = self.raft.progress().into_iter();
         let lagging =
-            progress.filter(|peer| peer.gets_state || self.refused.contains(&peer.member));
+            progress.filter(|peer| peer.gets_state || self.repair.refused.contains(&peer.member));
         let lagging: Vec<u64> = lagging.map(|peer| peer.member).collect();
-        if let Some((index, result)) = self.agreement.end(self.member, &voters, &lagging) {
+        if let Some((index, result)) = self.repair.agreement.end(self.member, &voters, &lagging) {
             self.handle_comparison(index, result, out);
         }
-        if self.quarantine.is_none()
-            && let Some(index) = self.agreement.begin(self.member)
+        if self.repair.quarantine.is_none()
+            && let Some(index) = self.repair.agreement.begin(self.member)
         {
             self.send_to_others(&Frame::DigestRequest(index), out);
         }
     }
 
     fn handle_comparison(&mut self, index: u64, result: Comparison, out: &mut Vec<Effect>) {
+        let is_differing = result.differing.contains(&self.member);
+        self.repair.note_comparison(&result, is_differing, self.raft.term());
         let differing = result.differing;
-        let is_differing = differing.contains(&self.member);
-        self.verified_term = match result.majority {
-            Some(_) if !is_differing => self.raft.term(),
-            _ => 0,
-        };
-        self.is_contested = !result.rival_group.is_empty();
-        self.refused.clear();
         // REPAIR-4: more voters share another state than this one, so one of them should lead.
         let must_yield = result.is_outnumbered && !is_differing;
         if must_yield && let Some(rival) = result.rival_group.first() {
@@ -235,17 +303,8 @@ impl Consensus {
     /// The leader reports that this member's state is wrong. It may have been replaced since the
     /// comparison.
     pub(super) fn accept_difference(&mut self, index: u64, majority: u64) {
-        if self.quarantine.is_none() && self.agreement.differs(index, majority) {
+        if self.repair.quarantine.is_none() && self.repair.agreement.differs(index, majority) {
             self.enter_quarantine(Quarantine::Differs { index }, &[]);
-        }
-    }
-
-    pub(super) fn send_digest(&mut self, out: &mut Vec<Effect>) {
-        // A member that knows that its state is wrong does not take part.
-        if self.quarantine.is_none()
-            && let Some((member, index, digest)) = self.agreement.take_response()
-        {
-            out.push(Frame::Digest(index, digest).send_to(member));
         }
     }
 

@@ -76,7 +76,7 @@ impl Consensus {
         self.note_slow_write(now);
         let is_slow = now.monotonic < self.stall.slow_until;
         let index = (is_slow.then_some(u64::MAX)).or(self.reads.awaited_index());
-        let may = !self.awaits_sync && self.quarantine.is_none();
+        let may = !self.awaits_sync && self.repair.quarantine.is_none();
         if let Some(index) = index.filter(|index| may && *index > self.applied) {
             let entries = self.raft.unsynced_up_to(index);
             self.apply(entries, out);

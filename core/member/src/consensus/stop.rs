@@ -45,7 +45,7 @@ impl Consensus {
     pub(super) fn begin_stop(&mut self, now: Now, out: &mut Vec<Effect>) {
         let voting = self.members.iter().filter(|member| member.role.is_voting());
         let votes = self.voters().any(|id| id == self.member)
-            && !matches!(self.quarantine, Some(Quarantine::Lost { .. }));
+            && !matches!(self.repair.quarantine, Some(Quarantine::Lost { .. }));
         self.stop = Some(Stop {
             began: now.monotonic,
             index: self.raft.committed() + 1,
@@ -86,7 +86,7 @@ impl Consensus {
         self.log_up_to(now, index);
         let has_synced = self.raft.last_synced() >= index || planted!(StopsBesideHungDisk);
         let is_ready = self.raft.leader().is_some()
-            && self.quarantine.is_none()
+            && self.repair.quarantine.is_none()
             && has_synced
             && self.applied >= index;
         let presence = match &mut self.stop {
