@@ -7,14 +7,12 @@ use axum_core::response::IntoResponse;
 use http::header::{self, HeaderMap};
 use http::{Response, StatusCode};
 
-use crate::web;
-
 /// Replaced in the page by what its users may do.
 const ACCESS: &str = "{access}";
 
 macro_rules! files {
     ($($name:literal)*) => {
-        &[$(($name, include_bytes!(concat!("../../console/", $name)))),*]
+        &[$(($name, include_bytes!(concat!("../pages/", $name)))),*]
     };
 }
 
@@ -68,12 +66,10 @@ const FILES: &[(&str, &[u8])] = files! {
     "vendor/preact.js"
 };
 
-/// Returns a file. The empty name is the page.
-pub(super) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Response<Body> {
+/// Returns a file, if it exists. The empty name is the page.
+pub(crate) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Option<Response<Body>> {
     let name = if name.is_empty() { "index.html" } else { name };
-    let Some((_, bytes)) = FILES.iter().find(|(known, _)| *known == name) else {
-        return web::not_found();
-    };
+    let (_, bytes) = FILES.iter().find(|(known, _)| *known == name)?;
     let mut bytes = bytes.to_vec();
     if name == "index.html" {
         let page = String::from_utf8(bytes).expect("our own text");
@@ -91,10 +87,10 @@ pub(super) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Response
         (header::ETAG, tag),
     ];
     if is_cached {
-        return (StatusCode::NOT_MODIFIED, caching).into_response();
+        return Some((StatusCode::NOT_MODIFIED, caching).into_response());
     }
     let kind = [(header::CONTENT_TYPE, content_type(name))];
-    (caching, kind, bytes).into_response()
+    Some((caching, kind, bytes).into_response())
 }
 
 fn content_type(name: &str) -> &'static str {

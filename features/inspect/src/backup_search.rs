@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use quorate_api::grpc::{Api, StoreApi, status};
 use quorate_backup::{HistoryError, HistoryEvent, HistoryReader, KeyFile, LoggedWrite, WriteQuery};
 use quorate_backup_io::Location;
 use quorate_net::redact;
@@ -20,8 +21,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::grpc::{Api, StoreApi, status};
-
 /// How long a call waits for its turn, and then for each object.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,17 +28,17 @@ static TURN: Semaphore = Semaphore::const_new(1);
 
 /// The right to read the member's backup.
 #[derive(Clone)]
-pub(super) struct BackupAccess {
+pub(crate) struct BackupAccess {
     location: Location,
     cluster_id: u64,
     max_bytes: usize,
     /// Whether this member's uploads fail.
-    pub(super) is_failing: bool,
+    pub(crate) is_failing: bool,
 }
 
 /// Why a backup was not read to the end.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SearchError {
+pub(crate) enum SearchError {
     #[error("another backup search is still running: try again later, or use another member")]
     Busy,
     #[error(
@@ -76,14 +75,14 @@ impl<T> Messages<T> {
     }
 }
 
-impl Api {
+impl BackupAccess {
     /// LOOKBACK-3. `None` also if there is no backup.
-    pub(super) async fn backup_access(&self, requester: &Requester) -> Option<BackupAccess> {
-        let node = self.cluster_node()?;
+    pub(crate) async fn of(api: &Api, requester: &Requester) -> Option<Self> {
+        let node = api.cluster_node()?;
         let location = node.config().backup.as_ref()?.location.clone();
         let is_root =
             |store: &Store| (store.auth().rights(requester)).is_ok_and(|rights| rights.is_root());
-        self.view(is_root).await.then(|| BackupAccess {
+        api.view(is_root).await.then(|| Self {
             location,
             cluster_id: node.cluster_id(),
             // It borrows from the memory that is reserved for a state transfer.
@@ -92,17 +91,15 @@ impl Api {
                 .is_some_and(|backup| !backup.error.is_empty()),
         })
     }
-}
 
-impl BackupAccess {
     /// The flags with which `quoratectl` reads the same backup.
-    pub(super) fn flags(&self) -> Vec<String> {
+    pub(crate) fn flags(&self) -> Vec<String> {
         let Location { url, key_file } = &self.location;
         backup_flags(url, key_file.as_ref().map(KeyFile::path))
     }
 
     /// Runs work that has only a result.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce(&HistoryReader<'_>) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, SearchError> {
@@ -143,21 +140,21 @@ impl BackupAccess {
 
 /// The batches of a search that come from the backup. The store's own history continues them.
 #[derive(Default)]
-pub(super) struct BackupFeed {
+pub(crate) struct BackupFeed {
     /// Ends with whether the period has ended.
     messages: Option<Messages<bool>>,
     next: Option<Position>,
     /// Whether the backup had all, so that the store has nothing to add.
-    pub(super) has_ended: bool,
+    pub(crate) has_ended: bool,
     /// Whether it has failed before the first batch.
-    pub(super) is_unreachable: bool,
+    pub(crate) is_unreachable: bool,
     /// `None` if the backup was not needed, or not available.
-    pub(super) report: Option<BackupSearch>,
+    pub(crate) report: Option<BackupSearch>,
 }
 
 impl BackupFeed {
     /// The compacted writes of a search.
-    pub(super) async fn of_writes(
+    pub(crate) async fn of_writes(
         api: &StoreApi,
         access: Option<BackupAccess>,
         search: impl Search + Send + 'static,
@@ -185,7 +182,7 @@ impl BackupFeed {
     }
 
     /// The keys of a search at a compacted moment.
-    pub(super) async fn of_keys(
+    pub(crate) async fn of_keys(
         access: BackupAccess,
         search: impl Search + Send + 'static,
         at: Moment,
@@ -210,7 +207,7 @@ impl BackupFeed {
     }
 
     /// Returns `None` at the end, after a failure, and as soon as the store has the rest.
-    pub(super) async fn next(&mut self, api: &StoreApi) -> Option<Batch> {
+    pub(crate) async fn next(&mut self, api: &StoreApi) -> Option<Batch> {
         // The channel is put back only after a batch. Every early return drops it, which stops the
         // thread.
         let mut messages = self.messages.take()?;

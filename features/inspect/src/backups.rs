@@ -11,14 +11,14 @@ use quorate_proto::inspect::{
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use crate::grpc::ClusterApi;
+use crate::handlers::ClusterInspectApi;
 
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
 static TURN: Semaphore = Semaphore::const_new(1);
 
-impl ClusterApi<'_> {
+impl ClusterInspectApi<'_> {
     /// Answers `BackupPeriods`.
-    pub(super) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
+    pub(crate) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
         let listing = self.backups(BackupsRequest { verify: false }).await?;
         Ok(BackupPeriodsResponse {
             header: listing.header,
@@ -28,7 +28,7 @@ impl ClusterApi<'_> {
     }
 
     /// Answers `Backups`.
-    pub(super) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
+    pub(crate) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
         let Some(config) = self.node.config().backup.clone() else {
             let reason =
                 "continuous backup is off on this member: start all members with --backup-to";

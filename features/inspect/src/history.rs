@@ -1,15 +1,15 @@
 //! The versions of a key.
 
 use bytes::Bytes;
+use quorate_api::grpc::{framed, status};
 use quorate_proto::inspect::{BackupSearch, HistoryRequest, HistoryResponse};
+use quorate_proto::list::limit;
 use quorate_recorder::{summarize, version, version_of};
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision};
 use tonic::Status;
 
-use super::backup_search::SearchError;
-use super::{InspectApi, limit};
-use crate::grpc::status;
-use crate::grpc::unary::framed;
+use crate::backup_search::SearchError;
+use crate::handlers::InspectApi;
 
 const LIMIT: usize = 100;
 /// A response ends once it has this many bytes of values.
@@ -17,7 +17,7 @@ const MAX_BYTES: usize = 1 << 20;
 
 impl InspectApi<'_> {
     /// Answers `History`.
-    pub(super) async fn history(
+    pub(crate) async fn history(
         &self,
         requester: &Requester,
         request: HistoryRequest,
@@ -34,7 +34,7 @@ impl InspectApi<'_> {
         };
         // Labels are not worth a refusal while the decoder is busy.
         if request.with_summaries
-            && let Ok(permit) = self.api.allowance.decoder.admit()
+            && let Ok(permit) = self.api.decoder().admit()
         {
             let label = move || {
                 summarize(&mut response.versions);

@@ -10,11 +10,11 @@ use quorate_proto::inspect::{
 use quorate_store::{AlarmBy, AlarmKind, MemberChange, Requester, Role};
 use tonic::Status;
 
-use crate::grpc::ClusterApi;
+use crate::handlers::ClusterInspectApi;
 
-impl ClusterApi<'_> {
+impl ClusterInspectApi<'_> {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
-    pub(super) async fn inspect_members(&self) -> MembersResponse {
+    pub(crate) async fn inspect_members(&self) -> MembersResponse {
         let leader = self.node.cluster().status().leader;
         // This is a local read on purpose: operators need it most when there is no quorum.
         let copied = self.node.view_cluster(|state| {
@@ -58,7 +58,7 @@ impl ClusterApi<'_> {
         }
     }
 
-    pub(super) async fn resize(
+    pub(crate) async fn resize(
         &self,
         requester: &Requester,
         ResizeRequest { size }: ResizeRequest,

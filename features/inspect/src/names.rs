@@ -4,16 +4,17 @@
 //! directories, a hundred keys are read. A range would count all of them.
 
 use bytes::Bytes;
+use quorate_api::grpc::{framed, status};
+use quorate_node::list::MAX_LIST_BYTES;
 use quorate_node::{Pace, Unavailable};
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
+use quorate_proto::list::limit;
 use quorate_recipes::prefix_end;
 use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
-use super::prefixes::Groups;
-use super::{InspectApi, MAX_LIST_BYTES, limit};
-use crate::grpc::status;
-use crate::grpc::unary::framed;
+use crate::handlers::InspectApi;
+use crate::prefixes::Groups;
 
 const LIMIT: usize = 100;
 /// Number of keys, including deleted ones, that are read in one step.
@@ -21,7 +22,7 @@ const PIECE: usize = 1_024;
 
 impl InspectApi<'_> {
     /// Answers `Names`.
-    pub(super) async fn names(
+    pub(crate) async fn names(
         &self,
         requester: &Requester,
         request: NamesRequest,

@@ -9,19 +9,19 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use quorate_api::grpc::{self, framed};
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
 use quorate_node::Pace;
-use quorate_node::list::Largest;
+use quorate_node::list::{Largest, truncate_list};
 use quorate_proto::inspect::{
     Grouping, Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
+use quorate_proto::list::limit;
 use quorate_recipes::below;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 
-use super::{InspectApi, limit, truncate_list};
-use crate::grpc::encode;
-use crate::grpc::unary::framed;
+use crate::handlers::InspectApi;
 
 const LIMIT: usize = 100;
 /// Number of versions or changes that are read in one step.
@@ -39,7 +39,7 @@ const MAX_DELIMITER_BYTES: usize = 64;
 const MAX_DEPTH: i64 = 1_000;
 
 /// Assigns the keys with a prefix to groups, by default by their next segments.
-pub(super) struct Groups {
+pub(crate) struct Groups {
     prefix: Bytes,
     delimiter: String,
     depth: usize,
@@ -50,7 +50,7 @@ pub(super) struct Groups {
 impl Groups {
     /// # Errors
     /// If the delimiter or the depth exceeds its limit.
-    pub(super) fn new(prefix: Bytes, delimiter: String, depth: i64) -> Result<Self, Status> {
+    pub(crate) fn new(prefix: Bytes, delimiter: String, depth: i64) -> Result<Self, Status> {
         if delimiter.len() > MAX_DELIMITER_BYTES {
             return Err(Status::invalid_argument(format!(
                 "the delimiter is too long ({} bytes): use at most {MAX_DELIMITER_BYTES}",
@@ -107,13 +107,13 @@ impl Groups {
     }
 
     /// All keys with the prefix.
-    pub(super) fn range(&self) -> KeyRange {
+    pub(crate) fn range(&self) -> KeyRange {
         below(&self.prefix)
     }
 
     /// The prefix and the next segments of a key: all of the key if it has too few segments.
     /// Returns `None` for a key without the prefix.
-    pub(super) fn name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let delimiter = self.delimiter.as_bytes();
         let mut rest = key.strip_prefix(&self.prefix[..])?;
         // Leading delimiters do not count, or all keys that start with `/` would form one group.
@@ -197,12 +197,12 @@ impl Measured {
             self.is_complete = !key.starts_with(&self.groups.prefix);
             return;
         };
-        let bytes = encode::count(quota_bytes);
+        let bytes = grpc::count(quota_bytes);
         let add = |sum: &mut Usage| {
             sum.total_bytes += bytes;
             if let Some(value_bytes) = value_bytes {
                 sum.keys += 1;
-                sum.value_bytes += encode::count(value_bytes as u64);
+                sum.value_bytes += grpc::count(value_bytes as u64);
             } else {
                 sum.history_bytes += bytes;
             }
@@ -273,14 +273,14 @@ impl Counted {
     fn into_response(self, limit: usize) -> WritesResponse {
         let (mut largest, has_overflowed) = (Largest::new(limit), self.counts.has_overflowed);
         for (name, count) in self.counts.into_sorted() {
-            largest.add(count, || Writes { name, count: encode::count(count) });
+            largest.add(count, || Writes { name, count: grpc::count(count) });
         }
         let (mut groups, mut more) = largest.into_items();
         more |= truncate_list(&mut groups);
         let (first_at, last_at) = self.times.unwrap_or_default();
         WritesResponse {
             groups,
-            total: Some(Writes { name: self.groups.prefix, count: encode::count(self.total) }),
+            total: Some(Writes { name: self.groups.prefix, count: grpc::count(self.total) }),
             more: more || has_overflowed,
             first_at,
             last_at,
@@ -292,7 +292,7 @@ impl Counted {
 
 impl InspectApi<'_> {
     /// Answers `Usage`.
-    pub(super) async fn usage(
+    pub(crate) async fn usage(
         &self,
         requester: &Requester,
         request: UsageRequest,
@@ -337,7 +337,7 @@ impl InspectApi<'_> {
     }
 
     /// Answers `Writes`.
-    pub(super) async fn writes(
+    pub(crate) async fn writes(
         &self,
         requester: &Requester,
         request: WritesRequest,

@@ -9,6 +9,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_api::decoder::Permit;
+use quorate_api::grpc::{framed, status};
 use quorate_node::Unavailable;
 use quorate_proto::inspect::{
     ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, RecoverRequest,
@@ -19,11 +21,8 @@ use quorate_recorder::{Changes, Deletions, Moment, Recovery, Source};
 use quorate_store::{ReadError, Refusal, Requester, Revision, Store, Values};
 use tonic::Status;
 
-use super::InspectApi;
-use super::backup_search::{BackupAccess, BackupFeed};
-use crate::decoder::Permit;
-use crate::grpc::status;
-use crate::grpc::unary::framed;
+use crate::backup_search::{BackupAccess, BackupFeed};
+use crate::handlers::InspectApi;
 
 /// Longer than an election, and shorter than the default timeout of `quoratectl`.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,14 +45,14 @@ impl InspectApi<'_> {
     }
 
     /// Answers `Changes`.
-    pub(super) async fn changes(
+    pub(crate) async fn changes(
         &self,
         requester: &Requester,
         request: ChangesRequest,
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &below(&request.prefix)).await?;
-        let permit = self.api.allowance.decoder.admit()?;
+        let permit = self.api.decoder().admit()?;
         let access = self.backup.clone().filter(|_| request.with_backup);
         let mut feed = BackupFeed::of_writes(self.api, access, Changes::new(&request)).await?;
         let mut changes = Changes::new(&request);
@@ -81,14 +80,14 @@ impl InspectApi<'_> {
     }
 
     /// Answers `Deletions`.
-    pub(super) async fn deletions(
+    pub(crate) async fn deletions(
         &self,
         requester: &Requester,
         request: DeletionsRequest,
     ) -> Result<Bytes, Status> {
         let (is_stale, mut deletions) = (!self.try_linearize().await?, Deletions::new(&request));
         self.api.permit_read(requester, &deletions.range()).await?;
-        let permit = self.api.allowance.decoder.admit_recovery().await;
+        let permit = self.api.decoder().admit_recovery().await;
         let revision = self.api.revision();
         // Fix the end now, so that the search finishes even while writes continue.
         deletions.end_at(revision);
@@ -122,7 +121,7 @@ impl InspectApi<'_> {
     }
 
     /// Answers `Recover`.
-    pub(super) async fn recover(
+    pub(crate) async fn recover(
         &self,
         requester: &Requester,
         request: RecoverRequest,
@@ -132,7 +131,7 @@ impl InspectApi<'_> {
         let (mut recovery, at) = (begin()?, Moment::from_wire(request.at));
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &recovery.range()).await?;
-        let permit = self.api.allowance.decoder.admit_recovery().await;
+        let permit = self.api.decoder().admit_recovery().await;
         let mut feed = match (self.backup.clone().filter(|_| request.with_backup), at) {
             (access, None) => BackupFeed::of_writes(self.api, access, begin()?).await?,
             (Some(access), Some(at)) if self.is_compacted(at).await? => {
@@ -229,12 +228,12 @@ fn unreadable(error: ReadError) -> Status {
 mod tests {
     use futures_util::stream::FuturesUnordered;
     use futures_util::{FutureExt as _, StreamExt as _};
+    use quorate_api::decoder::MAX_CALLS;
+    use quorate_api::grpc::Api;
     use quorate_embedded::{Member, block_on};
     use tonic::Code;
 
     use super::*;
-    use crate::decoder::MAX_CALLS;
-    use crate::grpc::Api;
 
     /// DECODER-1.
     #[test]
@@ -243,7 +242,7 @@ mod tests {
             let member = Member::start().await;
             let api = Api::new(member.node.clone(), Duration::from_secs(600));
             let (release, released) = std::sync::mpsc::channel::<()>();
-            let permit = api.allowance.decoder.admit().unwrap();
+            let permit = api.decoder().admit().unwrap();
             assert!(permit.run(move || released.recv()).now_or_never().is_none());
             drop(permit);
 

@@ -1,5 +1,6 @@
 //! Lists and changes the tenants and their jobs.
 
+use quorate_api::grpc::status;
 use quorate_node::{Load, random};
 use quorate_proto::convert;
 use quorate_proto::inspect::{
@@ -11,15 +12,13 @@ use quorate_store::tenant::{self, Change};
 use quorate_store::{Operation, ReplicatedState, Requester, Store, StoreId};
 use tonic::Status;
 
-use crate::domain::host_name;
-use crate::exposure;
-use crate::grpc::{ClusterApi, status};
+use crate::handlers::ClusterInspectApi;
 
 /// Tenants that are described under one lock of the state.
 const STEP_TENANTS: usize = 128;
 
-impl ClusterApi<'_> {
-    pub(super) async fn tenants(&self, request: TenantsRequest) -> Result<TenantsResponse, Status> {
+impl ClusterInspectApi<'_> {
+    pub(crate) async fn tenants(&self, request: TenantsRequest) -> Result<TenantsResponse, Status> {
         self.api.linearize().await?;
         let (mut next, count) = match request.name.as_str() {
             "" => (StoreId::DEFAULT, usize::MAX),
@@ -49,7 +48,7 @@ impl ClusterApi<'_> {
             return Err(status::tenant(&tenant::Refusal::Closed));
         }
         tenants.sort_by(|one, other| one.name.cmp(&other.name));
-        let domain = self.cluster.tenant_domain.iter();
+        let domain = self.tenant_domain().into_iter();
         Ok(TenantsResponse {
             header: self.api.latest_header(),
             tenants,
@@ -57,45 +56,7 @@ impl ClusterApi<'_> {
         })
     }
 
-    /// Checks that no unauthenticated client from the network can act as the operator or as a peer,
-    /// on any member. A tenant may be created only then.
-    ///
-    /// # Errors
-    /// Names a member that serves such clients, or does not respond.
-    pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
-        self.api.linearize().await?;
-        let checked = exposure::check_create(self.node, &self.cluster.exposure_check).await;
-        checked.map_err(|error| match error {
-            // The member may be restarting. With this code, clients know that they can retry.
-            exposure::Exposure::Unknown(_) => Status::aborted(error.to_string()),
-            exposure::Exposure::Listener { .. } | exposure::Exposure::PeerListener { .. } => {
-                Status::failed_precondition(error.to_string())
-            }
-        })
-    }
-
-    /// Checks what the store cannot know about a new tenant.
-    async fn check_new_tenant(&self, name: &str) -> Result<(), Status> {
-        self.check_operator_is_protected().await?;
-        // A host that a member advertises selects the default store, so no tenant may depend on it.
-        let Some(domain) = &self.cluster.tenant_domain else {
-            return Ok(());
-        };
-        let host = format!("{name}.{domain}");
-        let is_member = self.node.view_cluster(|state| {
-            let mut urls = state.members().values().flat_map(|member| &member.client_urls);
-            urls.any(|url| host_name(url) == host)
-        });
-        if is_member.await {
-            Err(Status::invalid_argument(format!(
-                "{host} is a member's host name: choose a different tenant name"
-            )))
-        } else {
-            Ok(())
-        }
-    }
-
-    pub(super) async fn change_tenant(
+    pub(crate) async fn change_tenant(
         &self,
         requester: &Requester,
         request: ChangeTenantRequest,
@@ -114,7 +75,7 @@ impl ClusterApi<'_> {
         Ok(ChangeTenantResponse { header, id })
     }
 
-    pub(super) async fn jobs(&self, request: JobsRequest) -> Result<JobsResponse, Status> {
+    pub(crate) async fn jobs(&self, request: JobsRequest) -> Result<JobsResponse, Status> {
         self.api.linearize().await?;
         let jobs = self.node.view_cluster(|state| convert::job::list(state, &request)).await;
         let header = self.api.latest_header();
@@ -132,7 +93,7 @@ impl ClusterApi<'_> {
         Ok(check().await)
     }
 
-    pub(super) async fn change_job(
+    pub(crate) async fn change_job(
         &self,
         requester: &Requester,
         request: ChangeJobRequest,

@@ -13,9 +13,11 @@
 mod scope;
 
 use bytes::Bytes;
+use quorate_api::grpc::{self, framed, status};
 use quorate_node::Pace;
 use quorate_node::common_command_bytes;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
+use quorate_proto::list::limit;
 use quorate_recorder::version;
 use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
 use quorate_store::{
@@ -23,9 +25,7 @@ use quorate_store::{
 };
 use tonic::{Code, Status};
 
-use super::{InspectApi, limit};
-use crate::grpc::unary::framed;
-use crate::grpc::{encode, status};
+use crate::handlers::InspectApi;
 use scope::{Difference, Scope};
 
 /// Number of keys in a response.
@@ -41,7 +41,7 @@ const HEADER_BYTES: usize = 1 << 10;
 
 impl InspectApi<'_> {
     /// Answers `Undo`.
-    pub(super) async fn undo(
+    pub(crate) async fn undo(
         &self,
         requester: &Requester,
         request: UndoRequest,
@@ -181,7 +181,7 @@ fn txn(differences: &[Difference]) -> Txn {
 /// The counts of a response.
 fn summary(differences: &[Difference]) -> UndoResponse {
     let count = |is_counted: fn(&Difference) -> bool| {
-        encode::count(differences.iter().filter(|one| is_counted(one)).count() as u64)
+        grpc::count(differences.iter().filter(|one| is_counted(one)).count() as u64)
     };
     UndoResponse {
         restored: count(|one| matches!(one.op, Ok(Op::Put(_)))),

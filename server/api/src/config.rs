@@ -1,7 +1,10 @@
 //! The settings of a port.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 
+use axum_core::body::Body;
+use http::{HeaderMap, Request, Response};
 use quorate_net::Url;
 use tracing::Level;
 
@@ -26,6 +29,8 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
     /// Who may use the console, and for what.
     pub console: Console,
+    /// The pages of the console. Without them, `/ui/` does not exist.
+    pub console_pages: Option<&'static dyn ConsolePages>,
     /// Changes the log level of the process.
     pub set_log_level: fn(Level),
 }
@@ -42,6 +47,7 @@ impl Default for Config {
             enable_v2: true,
             enable_grpc_gateway: true,
             console: Console::ReadLocally,
+            console_pages: None,
             set_log_level: |_| (),
         }
     }
@@ -58,6 +64,16 @@ pub enum Console {
     Read,
     /// All clients, also for changes.
     Write,
+}
+
+/// What browsers load from the console. The router has already admitted their requests.
+pub trait ConsolePages: Debug + Sync {
+    /// Responds to a request that reads `/`, `/ui` or a file below it. `None` if there is no such
+    /// file.
+    fn respond(&self, console: Console, request: &Request<Body>) -> Option<Response<Body>>;
+
+    /// Adds the headers that all responses of the console have, also those to calls, and refusals.
+    fn add_headers(&self, console: Console, headers: &mut HeaderMap);
 }
 
 /// Allowed origins or host names.

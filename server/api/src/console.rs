@@ -1,7 +1,7 @@
-//! The console: web pages below `/ui/` that show and change a cluster.
+//! Admits the requests of the console, which are below `/ui/`.
 //!
-//! Serves the files of `server/api/console`, and passes JSON calls below `/ui/v3/` to the gateway
-//! after its own checks. A user can do nothing here that the same user cannot do over gRPC.
+//! After its own checks, it passes JSON calls below `/ui/v3/` to the gateway, and the rest to the
+//! [`ConsolePages`]. A user can do nothing here that the same user cannot do over gRPC.
 //!
 //! CONSOLE-1: pages of other origins cannot call anything, whatever `--cors` allows: a browser adds
 //! its client certificate to their requests, too.
@@ -9,38 +9,15 @@
 //! CONSOLE-3: all other calls are logged with their outcome, without values and passwords.
 //! CONSOLE-4: a request that a proxy has forwarded is not from this machine.
 
-mod files;
-
 use std::net::IpAddr;
 
 use axum_core::body::Body;
-use axum_core::response::IntoResponse;
-use http::header::{self, HeaderName};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, header};
 use quorate_net::CONNECTION;
 
 use crate::audit::{AuditEntry, Outcome, Source};
 use crate::gateway::{self, Gateway};
-use crate::{Console, origin, web};
-
-/// Has the value of [`access`] in all responses, so that open pages notice when a restart has
-/// changed it.
-const ACCESS: HeaderName = HeaderName::from_static("quorate-console");
-
-/// Headers of all responses. Scripts and styles come only from files, so text from the cluster is
-/// never executed.
-const HEADERS: [(&str, &str); 6] = [
-    (
-        "content-security-policy",
-        "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; img-src 'self'; connect-src 'self'; \
-         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
-    ),
-    ("x-content-type-options", "nosniff"),
-    ("x-frame-options", "DENY"),
-    ("referrer-policy", "same-origin"),
-    ("cross-origin-opener-policy", "same-origin"),
-    ("cross-origin-resource-policy", "same-origin"),
-];
+use crate::{Console, ConsolePages, origin, web};
 
 /// Whether the console answers a request. At `/`, it redirects browsers; other clients get what
 /// etcd answers.
@@ -57,6 +34,7 @@ pub(crate) fn serves(console: Console, request: &Request<Body>) -> bool {
 /// Answers a request to one of the console's paths.
 pub(crate) async fn respond(
     console: Console,
+    pages: &dyn ConsolePages,
     gateway: &Gateway,
     request: &mut Request<Body>,
 ) -> Response<Body> {
@@ -74,33 +52,10 @@ pub(crate) async fn respond(
         (None, Some(_)) if !matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS") => {
             web::method_not_allowed("GET, HEAD")
         }
-        (None, Some(file)) if file.starts_with('/') => {
-            files::respond(&file[1..], access(console), request.headers())
-        }
-        (None, Some(_)) => redirect(StatusCode::PERMANENT_REDIRECT),
-        // Not permanent: without the console, `/` is not found.
-        (None, None) => redirect(StatusCode::TEMPORARY_REDIRECT),
+        (None, _) => pages.respond(console, request).unwrap_or_else(web::not_found),
     };
-    let access = HeaderValue::from_static(access(console));
-    response.headers_mut().insert(ACCESS, access);
-    for (name, value) in HEADERS {
-        let value = HeaderValue::from_static(value);
-        response.headers_mut().insert(name, value);
-    }
+    pages.add_headers(console, response.headers_mut());
     response
-}
-
-fn redirect(status: StatusCode) -> Response<Body> {
-    let headers = [(header::LOCATION, "/ui/"), (header::VARY, "accept")];
-    (status, headers).into_response()
-}
-
-/// What the console's users may do.
-fn access(console: Console) -> &'static str {
-    match console {
-        Console::Write => "write",
-        Console::Off | Console::ReadLocally | Console::Read => "read",
-    }
 }
 
 /// The status and text for a client that may not use the console.

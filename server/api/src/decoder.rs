@@ -1,6 +1,5 @@
-//! Shows the values of Kubernetes as YAML and compares them by field, for the console.
-//!
-//! The client sends the values, so a call reads no keys and takes no lock of the store.
+//! Limits the calls that decode values, such as the objects of Kubernetes, and runs their work off
+//! the threads that serve clients.
 //!
 //! DECODER-1: one call is decoded at a time, on a blocking thread, and a bounded number waits. A
 //!     decoded object can take a hundred times the memory of its value. A call gets its [`Permit`]
@@ -10,29 +9,25 @@
 
 use std::sync::Arc;
 
-use quorate_kubernetes::{Change, Error, Object, View, decode};
-use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tonic::Status;
 
 /// Maximum number of calls that run or wait.
-pub(crate) const MAX_CALLS: usize = 16;
+pub const MAX_CALLS: usize = 16;
 /// How many of them may be recoveries, each of which can hold more than 100 MB.
 const MAX_RECOVERIES: usize = 2;
-/// Maximum size of the YAML in a response, and of its differences, in bytes.
-const MAX_TEXT_BYTES: usize = 1 << 20;
 
 /// The queue of a member's calls of `Decode`, `Changes` and `Recover`.
 #[derive(Clone)]
-pub(crate) struct Decoder {
+pub struct Decoder {
     calls: Arc<Semaphore>,
     recoveries: Arc<Semaphore>,
     running: Arc<Mutex<()>>,
 }
 
 /// Lets one call use the decoder's thread.
-pub(crate) struct Permit<'a> {
+pub struct Permit<'a> {
     running: &'a Arc<Mutex<()>>,
     _call: SemaphorePermit<'a>,
     _recovery: Option<SemaphorePermit<'a>>,
@@ -59,13 +54,8 @@ impl Decoder {
         }
     }
 
-    /// Answers `Decode`, without a header.
-    pub(crate) async fn decode(&self, request: DecodeRequest) -> Result<DecodeResponse, Status> {
-        self.admit()?.run(move || respond(&request)).await
-    }
-
     /// Admits a call, or refuses it if [`MAX_CALLS`] are in progress.
-    pub(crate) fn admit(&self) -> Result<Permit<'_>, Status> {
+    pub fn admit(&self) -> Result<Permit<'_>, Status> {
         let reason = "this member is decoding too many values: try again shortly";
         let call = self.calls.try_acquire();
         Ok(Permit {
@@ -76,7 +66,7 @@ impl Decoder {
     }
 
     /// Waits until a recovery may begin. Until then, it does not count as a call.
-    pub(crate) async fn admit_recovery(&self) -> Permit<'_> {
+    pub async fn admit_recovery(&self) -> Permit<'_> {
         let recovery = self.recoveries.acquire().await.expect("it is never closed");
         Permit {
             running: &self.running,
@@ -88,7 +78,7 @@ impl Decoder {
 
 impl Permit<'_> {
     /// Runs any work that decodes objects, in its turn.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
@@ -117,60 +107,6 @@ pub(crate) async fn run_in_turn<T: Send + 'static>(
     decoded.map_err(|error| Status::internal(format!("decoding failed: {error}")))
 }
 
-fn respond(request: &DecodeRequest) -> DecodeResponse {
-    let view = View { secrets: request.show_secrets, managed_fields: request.show_managed_fields };
-    let (object, previous) = (decode(&request.value), decode(&request.previous));
-    let mut objects = object.iter().chain(&previous).flatten();
-    let mut response = DecodeResponse {
-        is_object: object.is_some(),
-        previous_is_object: previous.is_some(),
-        is_secret: objects.any(|object| object.kind() == "Secret"),
-        ..DecodeResponse::default()
-    };
-    let describe = |object: Object| -> Result<(), Error> {
-        // If the previous value cannot be decoded, show the whole object instead of a diff.
-        if let Some(Ok(previous)) = previous {
-            let changes = object.changes_since(&previous, view)?;
-            (response.differences, response.is_cut) = differences(changes);
-            response.is_compared = true;
-        } else {
-            response.yaml = object.yaml(request.revision, view)?;
-            response.is_cut = truncate(&mut response.yaml, MAX_TEXT_BYTES);
-        }
-        Ok(())
-    };
-    // A value that cannot be decoded is reported in the response. The call still succeeds.
-    if let Some(Err(error)) = object.map(|object| object.and_then(describe)) {
-        response.error = error.to_string();
-    }
-    response
-}
-
-/// Returns the changes that fit into a response, and whether others are left out.
-fn differences(changes: Vec<Change>) -> (Vec<FieldDifference>, bool) {
-    let (count, mut bytes) = (changes.len(), 0);
-    let all = changes.into_iter().map(|change| FieldDifference {
-        path: change.path,
-        before: change.before.unwrap_or_default(),
-        after: change.after.unwrap_or_default(),
-    });
-    let differences: Vec<_> = all
-        .take_while(|one| {
-            bytes += prost::Message::encoded_len(one);
-            bytes <= MAX_TEXT_BYTES
-        })
-        .collect();
-    let is_cut = differences.len() < count;
-    (differences, is_cut)
-}
-
-/// Returns whether the text was longer.
-fn truncate(text: &mut String, max_bytes: usize) -> bool {
-    let is_longer = text.len() > max_bytes;
-    text.truncate(text.floor_char_boundary(max_bytes));
-    is_longer
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -183,7 +119,8 @@ mod tests {
     async fn decoder_1_calls_far_beyond_the_limit_are_refused_and_the_others_wait() {
         let decoder = Decoder::default();
         let running = decoder.running.lock().await;
-        let calls = (0..100 * MAX_CALLS).map(|_| Box::pin(decoder.decode(Default::default())));
+        let decode = || async { decoder.admit()?.run(|| ()).await };
+        let calls = (0..100 * MAX_CALLS).map(|_| Box::pin(decode()));
         let mut waiting = Vec::new();
         for mut call in calls {
             match call.as_mut().now_or_never() {
@@ -194,7 +131,7 @@ mod tests {
         assert_eq!(waiting.len(), MAX_CALLS);
         drop(running);
         assert!(join_all(waiting).await.iter().all(Result::is_ok));
-        assert!(decoder.decode(Default::default()).await.is_ok());
+        assert!(decode().await.is_ok());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! etcd's v3 API over gRPC, on the same store as the v2 API, and the services Inspect and Mirror,
-//! which etcd does not have.
+//! etcd's v3 API over gRPC, on the same store as the v2 API, and the Mirror service, which etcd
+//! does not have. Calls of the Inspect service are admitted here, and go to an [`InspectHandler`].
 //!
 //! Decodes each request into a command or a read, and encodes the response or etcd's error text.
 //! `quorate_store` defines what a command does, and a [`StoreHandle`] executes it. Keeps only
@@ -15,7 +15,6 @@ pub(crate) mod encode;
 mod event;
 mod hash;
 mod health;
-mod inspect;
 mod kv;
 mod lease;
 pub(crate) mod limits;
@@ -32,7 +31,7 @@ mod response;
 mod rows;
 mod service;
 mod snapshot;
-pub(crate) mod status;
+pub mod status;
 pub(crate) mod unary;
 mod users;
 mod watch;
@@ -41,23 +40,29 @@ use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::method::Method;
+use quorate_proto::method::{InspectMethod, Method};
 use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::audit::Source;
+use crate::decoder::Decoder;
 use crate::exposure::LastCheck;
 use crate::tenant::Selection;
 use quorate_node::{Node, RangeLimits, StoreHandle, Unavailable};
 
 pub use cluster::ClusterApi;
+pub use encode::count;
 pub(crate) use maintenance::EMPTY_BYTES;
 pub(crate) use policy::Effect;
 pub use policy::{Permission, Policy, Tenancy};
 pub(crate) use service::Payload;
-pub(crate) use unary::{PREFIX_BYTES, framed};
+pub(crate) use unary::PREFIX_BYTES;
+pub use unary::{decode, framed};
 
 /// The descriptors of all services and messages.
 static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -70,6 +75,15 @@ pub(crate) fn descriptor(method: Method) -> MethodDescriptor {
     let found = service.and_then(|all| all.methods().find(|one| one.name() == method.name()));
     found.expect("the methods are generated from these descriptors")
 }
+
+/// Executes a call of the Inspect service, which has passed the checks of its [`Policy`]. Gets the
+/// request without its prefix, and returns the [`framed`] response.
+pub type InspectHandler = for<'a> fn(
+    &'a Api,
+    InspectMethod,
+    &'a Requester,
+    Bytes,
+) -> BoxFuture<'a, Result<Bytes, Status>>;
 
 /// Admits the v3 calls of one connection, and routes each to its handler.
 ///
@@ -84,7 +98,7 @@ pub struct Api {
 
 impl Api {
     /// The member with its cluster; `None` in a tenant.
-    pub(crate) fn cluster_node(&self) -> Option<&Node> {
+    pub fn cluster_node(&self) -> Option<&Node> {
         self.cluster.as_ref().map(|cluster| &cluster.node)
     }
 }
@@ -111,7 +125,8 @@ pub(crate) struct ClusterHandle {
 /// what those of the other services share.
 #[derive(Clone)]
 pub struct StoreApi {
-    pub(crate) node: StoreHandle,
+    /// The member, as far as this store may use it.
+    pub node: StoreHandle,
     /// How the calls have reached this member, for the log.
     source: Source,
     /// Maximum request size, in bytes.
@@ -127,6 +142,7 @@ pub struct StoreApi {
     /// Those of the tenant's clients, or else of the operator.
     pub(crate) allowance: Arc<resources::Allowance>,
     pub(crate) resources: Arc<resources::Resources>,
+    inspect: InspectHandler,
 }
 
 impl StoreApi {
@@ -135,8 +151,18 @@ impl StoreApi {
         self.is_untrusted && !self.node.logins().identities().is_open()
     }
 
+    /// The permits of the caller's calls that collect their response in several steps.
+    pub fn collecting(&self) -> &Semaphore {
+        &self.allowance.collecting
+    }
+
+    /// The queue of the caller's calls that decode values.
+    pub fn decoder(&self) -> &Decoder {
+        &self.allowance.decoder
+    }
+
     /// Returns a response header with `revision` and the current term.
-    pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
+    pub fn header(&self, revision: Revision) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.node.cluster_id(),
             member_id: self.node.member_id(),
@@ -146,22 +172,22 @@ impl StoreApi {
     }
 
     /// The header of a response at the latest revision.
-    pub(crate) fn latest_header(&self) -> Option<ResponseHeader> {
+    pub fn latest_header(&self) -> Option<ResponseHeader> {
         Some(self.header(self.revision()))
     }
 
     /// Returns the store's current revision.
-    pub(crate) fn revision(&self) -> Revision {
+    pub fn revision(&self) -> Revision {
         self.node.reader().revision()
     }
 
     /// See [`quorate_node::Reader::view`].
-    pub(crate) async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
         self.node.reader().view(look).await
     }
 
     /// Waits until this member has applied every write acknowledged by any member before this call.
-    pub(crate) async fn linearize(&self) -> Result<(), Status> {
+    pub async fn linearize(&self) -> Result<(), Status> {
         let caught_up = self.node.reader().read_index().await;
         caught_up.map_err(status::unavailable)
     }
@@ -204,7 +230,7 @@ impl StoreApi {
     }
 
     /// Proposes a command. `request_bytes` is the size of the client's request, checked first.
-    pub(crate) async fn propose(
+    pub async fn propose(
         &self,
         requester: &Requester,
         request_bytes: usize,

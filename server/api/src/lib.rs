@@ -3,6 +3,10 @@
 //! [`Router`] selects the API that serves a request. Each API converts requests for a
 //! [`quorate_node::StoreHandle`] and its results back; they keep no state that other members need.
 //! Only the operator's requests get the [`quorate_node::Node`], which reaches the cluster.
+//!
+//! Quorate's Inspect service and the pages of its console are in crates of their own, which the
+//! server plugs in as a [`grpc::InspectHandler`] and as [`ConsolePages`]. Their requests are
+//! admitted here, like all others.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
@@ -10,7 +14,7 @@ mod admin;
 mod audit;
 mod config;
 mod console;
-mod decoder;
+pub mod decoder;
 mod domain;
 mod exposure;
 #[cfg(fuzzing)]
@@ -24,7 +28,7 @@ mod v2;
 pub mod version;
 mod web;
 
-pub use config::{AllowList, Config, Console};
+pub use config::{AllowList, Config, Console, ConsolePages};
 pub use domain::TenantDomain;
 pub use router::{Router, accept, join, learner};
 

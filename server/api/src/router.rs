@@ -3,7 +3,7 @@
 //! | port | request | module |
 //! |---|---|---|
 //! | client | HTTP/2 with the content type of gRPC | `grpc` |
-//! | client | `/ui/` | `console`, which passes calls on to `gateway` |
+//! | client | `/ui/` | `console`, which passes calls on to `gateway`, and the rest to the pages |
 //! | client | `/v3/`, `/v3beta/` | `gateway`, which passes calls on to `grpc` |
 //! | client | `/v2/`, `/new`, a discovery token | `v2` |
 //! | client | any other path, such as `/health` or `/version` | `admin` |
@@ -120,8 +120,10 @@ impl Router {
             request.extensions_mut().insert(Untrusted);
         }
         let console = self.config.console;
-        let mut response = if console::serves(console, &request) {
-            console::respond(console, &target.gateway(), &mut request).await
+        let mut response = if let Some(pages) = self.config.console_pages
+            && console::serves(console, &request)
+        {
+            console::respond(console, pages, &target.gateway(), &mut request).await
         } else if let Ok(path) = path::unescape(request.uri().path().as_bytes(), false) {
             self.respond_by_path(target, &path, &mut request).await
         } else {

@@ -260,7 +260,8 @@ impl Server<'_> {
             node.metrics().network.clone(),
             self.threads.clone(),
         );
-        let grpc = grpc::Api::new(node.clone(), config.member.watch_progress_interval);
+        let grpc = grpc::Api::new(node.clone(), config.member.watch_progress_interval)
+            .with_inspect(quorate_inspect::handle);
         // Other members must reach this one before there can be a leader.
         ports.listen_member(Role::Peer, listeners.peers, &grpc);
         ports.listen_member(Role::Metrics, listeners.metrics, &grpc);

@@ -172,8 +172,12 @@ pub async fn with_node<T>(config: &Config, test: impl AsyncFnOnce(&Running) -> T
 
 /// The router of a client port, with the default settings.
 pub fn router(node: &Node) -> Router {
-    let grpc = grpc::Api::new(node.clone(), Duration::MAX);
-    Router::new(Role::Client, quorate_api::Config::default(), grpc)
+    let grpc = grpc::Api::new(node.clone(), Duration::MAX).with_inspect(quorate_inspect::handle);
+    let config = quorate_api::Config {
+        console_pages: Some(&quorate_console::Pages),
+        ..quorate_api::Config::default()
+    };
+    Router::new(Role::Client, config, grpc)
 }
 
 /// Serves an HTTP request without a connection.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_api::grpc::status;
 use quorate_kubernetes::is_object;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::UndoRequest;
@@ -13,8 +14,6 @@ use quorate_store::{
     ValueError, Values,
 };
 use tonic::Status;
-
-use crate::grpc::status;
 
 /// A key that differs from its earlier state.
 pub(super) struct Difference {

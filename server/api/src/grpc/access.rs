@@ -33,7 +33,7 @@ impl StoreApi {
     }
 
     /// Refuses a call unless `may` accepts the caller's rights.
-    pub(crate) async fn permit(
+    pub async fn permit(
         &self,
         requester: &Requester,
         may: impl Fn(&Store, &Rights) -> bool,
@@ -52,7 +52,7 @@ impl StoreApi {
     }
 
     /// Refuses a call unless the requester may read all of `range`.
-    pub(crate) async fn permit_read(&self, by: &Requester, range: &KeyRange) -> Result<(), Status> {
+    pub async fn permit_read(&self, by: &Requester, range: &KeyRange) -> Result<(), Status> {
         self.permit(by, |_, rights| rights.may_read(range)).await
     }
 

@@ -13,8 +13,9 @@ use tonic::Status;
 
 use super::unary::{decode, framed};
 use super::{Api, ClusterHandle, StoreApi, status};
-use crate::MAX_LIST_ITEMS;
+use crate::domain::host_name;
 use crate::tenant::OPERATOR_ONLY;
+use crate::{MAX_LIST_ITEMS, TenantDomain, exposure};
 use quorate_net::Url;
 use quorate_node::Node;
 
@@ -87,16 +88,60 @@ impl StoreApi {
     }
 }
 
-/// The handlers of the operator's calls: they change the members, the tenants and the jobs, and
-/// inspect the members and their clients.
+/// The whole cluster, for the calls of the operator. Has the handlers that change the members, and
+/// the checks before a tenant is created.
 pub struct ClusterApi<'a> {
     /// The default store, which identifies the operator.
-    pub(super) api: &'a StoreApi,
-    pub(crate) node: &'a Node,
+    pub api: &'a StoreApi,
+    /// The member, with all its stores.
+    pub node: &'a Node,
     pub(super) cluster: &'a ClusterHandle,
 }
 
 impl ClusterApi<'_> {
+    /// The domain below which host names select tenants.
+    pub fn tenant_domain(&self) -> Option<&TenantDomain> {
+        self.cluster.tenant_domain.as_ref()
+    }
+
+    /// Checks that no unauthenticated client from the network can act as the operator or as a peer,
+    /// on any member. A tenant may be created only then.
+    ///
+    /// # Errors
+    /// Names a member that serves such clients, or does not respond.
+    pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
+        self.api.linearize().await?;
+        let checked = exposure::check_create(self.node, &self.cluster.exposure_check).await;
+        checked.map_err(|error| match error {
+            // The member may be restarting. With this code, clients know that they can retry.
+            exposure::Exposure::Unknown(_) => Status::aborted(error.to_string()),
+            exposure::Exposure::Listener { .. } | exposure::Exposure::PeerListener { .. } => {
+                Status::failed_precondition(error.to_string())
+            }
+        })
+    }
+
+    /// Checks what the store cannot know about a new tenant.
+    pub async fn check_new_tenant(&self, name: &str) -> Result<(), Status> {
+        self.check_operator_is_protected().await?;
+        // A host that a member advertises selects the default store, so no tenant may depend on it.
+        let Some(domain) = &self.cluster.tenant_domain else {
+            return Ok(());
+        };
+        let host = format!("{name}.{domain}");
+        let is_member = self.node.view_cluster(|state| {
+            let mut urls = state.members().values().flat_map(|member| &member.client_urls);
+            urls.any(|url| host_name(url) == host)
+        });
+        if is_member.await {
+            Err(Status::invalid_argument(format!(
+                "{host} is a member's host name: choose a different tenant name"
+            )))
+        } else {
+            Ok(())
+        }
+    }
+
     async fn add_member(
         &self,
         requester: &Requester,
@@ -118,7 +163,8 @@ impl ClusterApi<'_> {
         Ok(framed(&MemberAddResponse { header, member, members }))
     }
 
-    pub(super) async fn change_members(
+    /// See [`quorate_node::Members::change_members`].
+    pub async fn change_members(
         &self,
         requester: &Requester,
         id: u64,

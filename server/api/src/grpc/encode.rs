@@ -73,6 +73,6 @@ fn range_reply(header: pb::ResponseHeader, reply: RangeReply) -> pb::RangeRespon
 }
 
 /// Converts a count to the protocol's `int64`.
-pub(crate) fn count(count: u64) -> i64 {
+pub fn count(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }

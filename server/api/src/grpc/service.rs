@@ -29,7 +29,7 @@ use super::recipes::RecipeApi;
 use super::resources::Resources;
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
-use super::{Api, ClusterHandle, StoreApi, health, limits, status};
+use super::{Api, ClusterHandle, InspectHandler, StoreApi, health, limits, status};
 use crate::audit::Source;
 use crate::tenant::{self, Selection};
 use quorate_node::auth::Caller;
@@ -60,6 +60,9 @@ impl Api {
             is_untrusted: false,
             progress_interval,
             range_limits: Default::default(),
+            inspect: |_, _, _, _| {
+                Box::pin(async { Err(Status::unimplemented("this server has no Inspect service")) })
+            },
         };
         let cluster = Some(ClusterHandle {
             node,
@@ -68,6 +71,13 @@ impl Api {
             tenants: Arc::default(),
         });
         Self { store, cluster }
+    }
+
+    /// Adds the Inspect service. Without it, its calls fail with `Unimplemented`.
+    #[must_use]
+    pub fn with_inspect(mut self, inspect: InspectHandler) -> Self {
+        self.store.inspect = inspect;
+        self
     }
 
     /// Sets the largest range response, in keys and bytes, that is sent as a whole. Larger ones are
@@ -237,7 +247,7 @@ impl Api {
             UnaryMethod::Maintenance(method) => {
                 self.maintenance(method, &requester, message).boxed()
             }
-            UnaryMethod::Inspect(method) => self.inspect(method, &requester, message).boxed(),
+            UnaryMethod::Inspect(method) => (api.inspect)(self, method, &requester, message),
             // These wait before they read or write, and then identify the caller again.
             UnaryMethod::Auth(method) => self.auth(method, caller, message).boxed(),
             UnaryMethod::Mirror(method) => {

@@ -40,7 +40,7 @@ pub(super) fn without_code(status: Status) -> Status {
 }
 
 /// Status of a request that the store refused.
-pub(crate) fn refused(refusal: Refusal) -> Status {
+pub fn refused(refusal: Refusal) -> Status {
     use Code::{FailedPrecondition, InvalidArgument, NotFound, OutOfRange};
     use Refusal as R;
     let (code, text) = match refusal {
@@ -146,7 +146,7 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
 }
 
 /// Status of a request that was refused because of a tenant. Its text is our own.
-pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
+pub fn tenant(refusal: &tenant::Refusal) -> Status {
     use tenant::Refusal as R;
     let code = match refusal {
         R::NotFound(_) | R::NameNotFound(_) => Code::NotFound,
@@ -185,7 +185,7 @@ fn job(refusal: &job::Refusal) -> Status {
 }
 
 /// Status of a request that this member could not execute, or whose result it does not know.
-pub(crate) fn unavailable(error: Unavailable) -> Status {
+pub fn unavailable(error: Unavailable) -> Status {
     let code = match error {
         Unavailable::Exceeded(limit, max) => return tenant(&tenant::Refusal::Exceeded(limit, max)),
         Unavailable::TooLarge => Code::InvalidArgument,
@@ -237,7 +237,7 @@ pub(super) fn write_elsewhere() -> Status {
 }
 
 /// Status of a call that a learner refuses.
-pub(crate) fn not_for_learner() -> Status {
+pub fn not_for_learner() -> Status {
     Status::failed_precondition("etcdserver: rpc not supported for learner")
 }
 
@@ -253,7 +253,7 @@ pub(super) fn broken(cause: &BodyError) -> Status {
 }
 
 /// Status of a value that this member cannot read.
-pub(crate) fn value(error: ValueError) -> Status {
+pub fn value(error: ValueError) -> Status {
     match error {
         ValueError::Corrupt(rotten) => Status::data_loss(format!("etcdserver: {rotten}")),
         // Not expected here: `Reader::read` waits for the value.
@@ -287,6 +287,6 @@ pub(super) fn unknown_path(path: &str) -> Status {
 }
 
 /// Status of a reply that does not match its command, which is a bug in this server.
-pub(crate) fn mismatch(reply: &Reply) -> Status {
+pub fn mismatch(reply: &Reply) -> Status {
     Status::internal(format!("the store's reply does not match the request: {reply:?}"))
 }

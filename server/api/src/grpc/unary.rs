@@ -91,7 +91,7 @@ pub(super) fn message(mut received: Bytes, limit: usize) -> Result<Bytes, Status
 ///
 /// # Errors
 /// Go's gRPC error.
-pub(crate) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
+pub fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
     Q::decode(message).map_err(|error| limits::undecodable(&error))
 }
 
@@ -154,7 +154,7 @@ pub(super) fn put_prefix(to: &mut impl BufMut, len: usize) {
 }
 
 /// Encodes a message with its prefix.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
+pub fn framed(message: &impl Message) -> Bytes {
     let mut buffer = prefixed(message.encoded_len());
     message.encode(&mut buffer).expect("the buffer has room for it");
     buffer.freeze()

@@ -78,6 +78,7 @@ impl<'a> Ports<'a> {
             enable_v2: config.enable_v2,
             enable_grpc_gateway: config.enable_grpc_gateway,
             console: config.console,
+            console_pages: Some(&quorate_console::Pages),
             set_log_level: logging::set_level,
         };
         let port = self.port(role, Router::new(role, api, grpc.clone()));

@@ -1,0 +1,58 @@
+//! The clients of the members: their connections, their watches, and the load that they cause.
+
+use bytes::Bytes;
+use quorate_api::grpc::framed;
+use quorate_net::CONNECTION;
+use quorate_proto::inspect::{
+    ActivityRequest, ActivityResponse, ClientsRequest, ClientsResponse, CloseClientRequest,
+    CloseClientResponse, WatchesRequest, WatchesResponse,
+};
+use quorate_proto::list::limit;
+use tonic::Status;
+
+use crate::handlers::ClusterInspectApi;
+
+/// Number of items in a response.
+const LIMIT: usize = 1_000;
+
+impl ClusterInspectApi<'_> {
+    pub(crate) fn clients(&self, request: &ClientsRequest) -> ClientsResponse {
+        let (clients, count) = self.node.clients().connections(limit(request.limit, LIMIT));
+        ClientsResponse { header: self.api.latest_header(), clients, count }
+    }
+
+    pub(crate) async fn close_client(&self, request: CloseClientRequest) -> Result<Bytes, Status> {
+        let (id, local_id) = (request.id, self.node.member_id());
+        let member = match request.member_id {
+            0 => local_id,
+            member => member,
+        };
+        // Closing the caller's connection would lose the response. Connection IDs are unique only
+        // within a member.
+        if member == local_id && CONNECTION.try_with(|open| open.id == id).unwrap_or(false) {
+            let reason = format!("client {id} is your current connection: disconnect instead");
+            return Err(Status::invalid_argument(reason));
+        }
+        let was_open = self.node.activity().close_client(member, id).await;
+        let was_open = was_open.map_err(|error| {
+            let reason = format!("member {member:x} {error}: refresh the client list");
+            Status::failed_precondition(reason)
+        })?;
+        if !was_open {
+            let reason = format!("member {member:x} has no client {id}: refresh the client list");
+            return Err(Status::not_found(reason));
+        }
+        let header = self.api.latest_header();
+        Ok(framed(&CloseClientResponse { header }))
+    }
+
+    pub(crate) fn watches(&self, request: &WatchesRequest) -> WatchesResponse {
+        let (watches, count) = self.node.clients().watches(limit(request.limit, LIMIT));
+        WatchesResponse { header: self.api.latest_header(), watches, count }
+    }
+
+    pub(crate) async fn activity(&self, request: ActivityRequest) -> ActivityResponse {
+        let response = self.node.activity().of_cluster(request).await;
+        ActivityResponse { header: self.api.latest_header(), ..response }
+    }
+}
