@@ -1,10 +1,17 @@
 //! Runs the server: starts the member, listens on its ports, and stops both in order.
 //!
 //! `quorate_net` serves the connections, and `quorate_api` answers the requests.
+//!
+//! A member goes through these phases. With `--join`, the process may repeat them.
+//!
+//! 1. `Server::run_once` locks the data directory, joins or bootstraps a cluster if the member is
+//!    new, and starts the member.
+//! 2. `become_ready` waits for a leader, and opens the client port.
+//! 3. `wait_for_end` waits for a halt, a stop or a recovery, which may also interrupt phase 2.
+//! 4. `shut_down` transfers leadership, and stops the member and its ports.
 
 mod ports;
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -265,87 +272,137 @@ impl Server<'_> {
         // Other members must reach this one before there can be a leader.
         ports.listen_member(Role::Peer, listeners.peers, &grpc);
         ports.listen_member(Role::Metrics, listeners.metrics, &grpc);
-        let serving = async {
-            // Prefer to open the client port with a leader, but do not wait forever: operators need
-            // to reach a member that has no quorum. Publishing continues after the timeout.
-            let mut publishing = pin!(publish(config, &running));
-            let published = tokio::time::timeout(LEADER_WAIT_TIMEOUT, &mut publishing).await;
-            let is_published = published.ok().transpose()?.is_some();
-            if !is_published {
-                tracing::warn!("no leader yet; serving only requests that do not need a quorum");
-            }
-            let opening = async {
-                // Create the root user, if needed, before accepting any client connection (ROOT-1).
-                if let Some(password) = &self.root_password {
-                    password.establish(&node).await;
-                }
-                let console = console_url(config);
-                tracing::info!(console, "ready to serve client requests");
-                listeners.clients.iter().for_each(log_client_urls);
-                ports.listen_member(Role::Client, listeners.clients, &grpc);
-                systemd::notify_ready();
-                // The callback runs only once, even if the member restarts within this process.
-                self.ready.take().into_iter().for_each(|ready| ready(&node));
-                Ok(())
-            };
-            let publishing = async { if is_published { Ok(()) } else { publishing.await } };
-            // Run both concurrently, so that the client port does not wait for publishing.
-            tokio::try_join!(opening, publishing)?;
-            if let Some(password) = &self.root_password {
-                password.warn_if_different(&node).await;
-            }
-            // The ports run in their own tasks. This future only completes with an error.
-            std::future::pending::<Result<Infallible, ServeError>>().await
+        let open_client_port = || {
+            let console = console_url(config);
+            tracing::info!(console, "ready to serve client requests");
+            listeners.clients.iter().for_each(log_client_urls);
+            ports.listen_member(Role::Client, listeners.clients, &grpc);
+            systemd::notify_ready();
+            // The callback runs only once, even if the member restarts within this process.
+            self.ready.take().into_iter().for_each(|ready| ready(&node));
         };
-        let mut is_stopping = false;
-        let stopping = async {
-            self.stop.as_mut().await;
-            is_stopping = true;
-            if let Some(join) = &config.join {
-                wait_for_quorum(&node, join.shutdown_wait).await;
-            }
-        };
-        let has_join = config.join.is_some();
-        let end = tokio::select! {
-            // Check for a halt first, because a halt also makes `serving` fail.
-            biased;
-            reason = node.halted() => if node.members().is_expelled() && has_join {
-                Ok(End::Expelled)
-            } else if node.members().is_removed().await {
-                Err(ServeError::Removed(reason))
-            } else {
-                Err(ServeError::Halted(reason))
-            },
-            () = stopping => Ok(End::Stopped),
-            Err(error) = serving => match error {
-                ServeError::Open(OpenError::Refused(..)) if has_join => Ok(End::Expelled),
-                error => Err(error),
-            },
-            () = recovery::requested(config, &node), if has_join => Ok(End::Recover),
-            never = recovery::reject_requests(config), if !has_join => match never {},
-            never = serve_resets(&node, config.root_password_file.as_deref()) => match never {},
-            never = join::search(&node), if has_join => match never {},
-        };
-        // The member may have ended for another reason while it waited for the quorum.
-        let end = end.map(|end| if is_stopping { End::Stopped } else { end });
-        // Transfer leadership while the ports are still open, so that clients need not wait for an
-        // election timeout.
-        node.handover().hand_over().await;
-        // An in-process restart must not start the watchdog's exit deadline.
-        if !matches!(end, Ok(End::Expelled | End::Recover)) {
-            shutdown::enter(Phase::Stopping);
-            systemd::notify_stopping();
-        }
-        ports.stopping.send_replace(true);
-        // Let writes in flight complete, so that their clients get a definite result.
-        node.handover().finish_writes().await;
-        running.stop().await;
-        ports.drain().await;
-        // Last, so that the requests that the stop has failed have their lines.
-        if let Some(log) = node.process().audit_log() {
-            log.close().await;
-        }
+        let startup = become_ready(config, &running, self.root_password.as_ref(), open_client_port);
+        let end = wait_for_end(config, &node, self.stop.as_mut(), startup).await;
+        let is_restart = matches!(end, Ok(End::Expelled | End::Recover));
+        shut_down(running, ports, is_restart).await;
         end
+    }
+}
+
+/// Publishes the member, and calls `open_client_port` once clients may be served.
+async fn become_ready(
+    config: &Config,
+    running: &Running,
+    root_password: Option<&RootPassword>,
+    open_client_port: impl FnOnce(),
+) -> Result<(), ServeError> {
+    // Prefer to open the client port with a leader, but do not wait forever: operators need to
+    // reach a member that has no quorum. Publishing continues after the timeout.
+    let mut publishing = pin!(publish(config, running));
+    let published = tokio::time::timeout(LEADER_WAIT_TIMEOUT, &mut publishing).await;
+    let is_published = published.ok().transpose()?.is_some();
+    if !is_published {
+        tracing::warn!("no leader yet; serving only requests that do not need a quorum");
+    }
+    let opening = async {
+        // Create the root user, if needed, before accepting any client connection (ROOT-1).
+        if let Some(password) = root_password {
+            password.establish(&running.node).await;
+        }
+        open_client_port();
+        Ok(())
+    };
+    let publishing = async { if is_published { Ok(()) } else { publishing.await } };
+    // Run both concurrently, so that the client port does not wait for publishing.
+    tokio::try_join!(opening, publishing)?;
+    if let Some(password) = root_password {
+        password.warn_if_different(&running.node).await;
+    }
+    Ok(())
+}
+
+/// Runs `startup` and the background work until the member has to end, and then cancels both.
+async fn wait_for_end(
+    config: &Config,
+    node: &Node,
+    stop: impl Future<Output = ()>,
+    startup: impl Future<Output = Result<(), ServeError>>,
+) -> Result<End, ServeError> {
+    let mut is_stopping = false;
+    let stopping = async {
+        stop.await;
+        is_stopping = true;
+        if let Some(join) = &config.join {
+            wait_for_quorum(node, join.shutdown_wait).await;
+        }
+    };
+    let has_join = config.join.is_some();
+    let end = tokio::select! {
+        // Check for a halt first, because a halt also makes `startup` fail.
+        biased;
+        reason = node.halted() => end_of_halt(node, reason, has_join).await,
+        () = stopping => Ok(End::Stopped),
+        // If it succeeds, the wait continues: the ports run in their own tasks.
+        Err(error) = startup => match error {
+            ServeError::Open(OpenError::Refused(..)) if has_join => Ok(End::Expelled),
+            error => Err(error),
+        },
+        end = run_background_work(config, node) => Ok(end),
+    };
+    // The member may have ended for another reason while it waited for the quorum.
+    end.map(|end| if is_stopping { End::Stopped } else { end })
+}
+
+/// What it means for the server that its member has halted.
+async fn end_of_halt(node: &Node, reason: String, has_join: bool) -> Result<End, ServeError> {
+    if node.members().is_expelled() && has_join {
+        Ok(End::Expelled)
+    } else if node.members().is_removed().await {
+        Err(ServeError::Removed(reason))
+    } else {
+        Err(ServeError::Halted(reason))
+    }
+}
+
+/// Serves the operator's requests for a recovery or a password reset, and with `--join` searches
+/// for unreachable peers. Returns only for a recovery, which needs `--join`.
+async fn run_background_work(config: &Config, node: &Node) -> End {
+    let resets = serve_resets(node, config.root_password_file.as_deref());
+    if config.join.is_some() {
+        tokio::select! {
+            biased;
+            () = recovery::requested(config, node) => End::Recover,
+            never = resets => match never {},
+            never = join::search(node) => match never {},
+        }
+    } else {
+        tokio::select! {
+            biased;
+            never = recovery::reject_requests(config) => match never {},
+            never = resets => match never {},
+        }
+    }
+}
+
+/// Stops the member and its ports. With `is_restart`, this process then starts another member.
+async fn shut_down(running: Running, ports: Ports<'_>, is_restart: bool) {
+    let node = running.node.clone();
+    // Transfer leadership while the ports are still open, so that clients need not wait for an
+    // election timeout.
+    node.handover().hand_over().await;
+    // An in-process restart must not start the watchdog's exit deadline.
+    if !is_restart {
+        shutdown::enter(Phase::Stopping);
+        systemd::notify_stopping();
+    }
+    ports.stopping.send_replace(true);
+    // Let writes in flight complete, so that their clients get a definite result.
+    node.handover().finish_writes().await;
+    running.stop().await;
+    ports.drain().await;
+    // Last, so that the requests that the stop has failed have their lines.
+    if let Some(log) = node.process().audit_log() {
+        log.close().await;
     }
 }
 
