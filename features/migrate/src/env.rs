@@ -78,8 +78,8 @@ impl Env {
         loop {
             let (reason, action) = match step().await {
                 Ok(done) => return Ok(done),
-                Err(Stop::Fail(reason)) => return Err(with_our_flags(&reason)),
-                Err(Stop::Retry(reason)) => (with_our_flags(&reason), "; retrying"),
+                Err(Stop::Fail(reason)) => return Err(reason),
+                Err(Stop::Retry(reason)) => (reason, "; retrying"),
                 Err(Stop::CopyAgain) => {
                     let reason = "etcd has compacted changes that were not copied";
                     (reason.to_owned(), ": copying again")
@@ -134,13 +134,4 @@ pub(crate) fn race<T>(
     // Boxed, because an `async fn` has room for its arguments twice, and races are nested.
     let both = select(Box::pin(first), Box::pin(second));
     async { both.await.factor_first().0 }
-}
-
-/// Errors of the client library name the flags of `quoratectl`.
-fn with_our_flags(error: &str) -> String {
-    error
-        .replace("--endpoints", "the URL")
-        .replace("--cacert", "--from-cacert or --to-cacert")
-        .replace("--cert and --key", "--from-cert and --from-key, or --to-cert and --to-key")
-        .replace("user name is empty", "user name is empty: use --from-user or --to-user")
 }

@@ -1,6 +1,7 @@
 //! Runs a migration with tokio, the client library and the terminal. Decides nothing.
 
 mod cluster;
+mod errors;
 mod metrics;
 mod settings;
 mod snapshot;
@@ -27,6 +28,8 @@ use crate::limits::CopyLimits;
 use crate::migration::migrate;
 use crate::restore::{Destination, RestoreError, restore};
 use crate::stop::Stop;
+use cluster::RemoteCluster;
+use errors::{Program, settings_error};
 
 /// Executes the command. `--verify`, `--back` and `--cut-over` stop when `shutdown` resolves.
 ///
@@ -64,7 +67,8 @@ pub async fn run_restore(
     let snapshot = snapshot.map_err(|stop| RestoreError::RolledBack(stop.into_text()))?;
     let host = Process::new("note", [(); 2].map(|()| client.settings().clone()));
     let limits = CopyLimits::divided_by(1);
-    restore(host, limits, client, &snapshot, destination, shutdown).await
+    let cluster = RemoteCluster { client: client.clone(), program: Program::Ctl };
+    restore(host, limits, &cluster, &snapshot, destination, shutdown).await
 }
 
 /// What [`run_restore`] copies.
@@ -86,9 +90,9 @@ impl Data {
         };
         let mut settings = client.settings().clone();
         (settings.tenant, settings.job) = (tenant.as_ref().map(|tenant| tenant.name.clone()), job);
-        let client = Client::new(settings).map_err(snapshot::request_error)?;
+        let client = Client::new(settings).map_err(|error| Program::Ctl.request_error(error))?;
         client.bind_tenant(tenant.map_or(0, |tenant| tenant.instance));
-        client.snapshot(&|| {}).await
+        snapshot::download(&client, Program::Ctl, &|| {}).await
     }
 }
 
@@ -165,9 +169,9 @@ impl Host for Process {
             let settings = self.settings[side as usize].borrow().clone();
             let settings = with_password(settings).map_err(|failure| failure.text)?;
             self.settings[side as usize].replace(settings.clone());
-            let client = Client::new(settings).map_err(snapshot::error_text)?;
+            let client = Client::new(settings).map_err(settings_error)?;
             client.bind_tenant(0);
-            Ok(Box::new(client) as Box<dyn Cluster>)
+            Ok(Box::new(RemoteCluster { client, program: Program::Migrate }) as Box<dyn Cluster>)
         })
     }
 }

@@ -8,19 +8,7 @@ use quorate_client::{Error, ErrorKind, Reason};
 use tonic::Status;
 
 use crate::note;
-
-/// The fields of the client's settings, as its messages name them, and their flags.
-const FLAGS: [(&str, &str); 9] = [
-    ("`endpoints`", "--endpoints"),
-    ("`user`", "--user"),
-    ("`token`", "--auth-jwt-token"),
-    ("`tenant`", "--tenant"),
-    ("`cacert`", "--cacert"),
-    ("`cert`", "--cert"),
-    ("`key`", "--key"),
-    ("`max_request_bytes`", "--max-request-bytes"),
-    ("`max_response_bytes`", "--max-recv-bytes"),
-];
+use crate::setting::{Setting, with_flags};
 
 /// A command's error. The text is printed to standard error after `Error: `.
 #[derive(Debug)]
@@ -96,7 +84,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (text, reason) = (with_flags(&error.to_string()), error.reason());
+        let (text, reason) = (with_flags(&error.to_string(), Setting::flag), error.reason());
         let failure = if matches!(reason, Some(Reason::LoginFailed | Reason::NoEndpoints)) {
             Self::connection(text)
         } else if error.kind() == ErrorKind::InvalidSettings {
@@ -123,12 +111,6 @@ impl From<std::io::Error> for Failure {
             _ => Self::new(6, error.to_string()),
         }
     }
-}
-
-/// Names flags instead of settings in a message of the client library.
-pub(crate) fn with_flags(message: &str) -> String {
-    let replace = |text: String, (setting, flag): &(&str, &str)| text.replace(setting, flag);
-    FLAGS.iter().fold(message.to_owned(), replace)
 }
 
 #[cfg(test)]

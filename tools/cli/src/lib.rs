@@ -11,6 +11,7 @@ pub mod failure;
 pub mod flags;
 mod notes;
 pub mod retries;
+pub mod setting;
 pub mod suggestions;
 pub mod terminal;
 

@@ -101,7 +101,7 @@ impl Error {
     }
 
     /// The error of a watch that the server has cancelled with this text.
-    pub(crate) fn of_cancel_reason(text: &str) -> Self {
+    pub fn of_cancel_reason(text: &str) -> Self {
         // etcd prints a status as `rpc error: code = CODE desc = TEXT`.
         let description = text.split_once(" desc = ").map_or(text, |(_, rest)| rest);
         Self::new(ErrorKind::Refused, etcd_reason(description), text)

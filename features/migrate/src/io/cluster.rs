@@ -3,18 +3,33 @@
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{TryFutureExt as _, stream};
-use quorate_client::{Client, Watcher};
+use quorate_client::{Client, Error, Settings, Watcher};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchResponse,
 };
 
-use super::snapshot::{download, error_text, request_error};
+use super::errors::{Program, settings_error};
+use super::snapshot::download;
 use crate::host::{Cluster, Snapshot, Watch};
 use crate::request::{Request, Response, with_requests};
 use crate::stop::{RequestError, Stop};
 
-impl Cluster for Client {
+/// A cluster that `program` has connected to.
+pub(super) struct RemoteCluster {
+    pub(super) client: Client,
+    pub(super) program: Program,
+}
+
+impl RemoteCluster {
+    /// Creates another client for the same program.
+    fn with_settings(&self, settings: Settings) -> Result<Box<dyn Cluster>, String> {
+        let client = Client::new(settings).map_err(settings_error)?;
+        Ok(Box::new(Self { client, program: self.program }))
+    }
+}
+
+impl Cluster for RemoteCluster {
     fn send(
         &self,
         request: Request,
@@ -24,8 +39,9 @@ impl Cluster for Client {
             ($($name:ident($request:ty),)*) => {
                 match request {
                     $(Request::$name(request) => Box::pin(async move {
-                        let response = self.request(request, is_repeatable).await;
-                        Ok(Box::new(response.map_err(request_error)?) as Response)
+                        let response = self.client.request(request, is_repeatable).await;
+                        let response = response.map_err(|error| self.program.request_error(error));
+                        Ok(Box::new(response?) as Response)
                     }),)*
                 }
             };
@@ -38,66 +54,79 @@ impl Cluster for Client {
         endpoint: &'a str,
         request: http::Request<String>,
     ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
-        Box::pin(Client::http(self, endpoint, request).map_err(error_text))
+        let response = self.client.http(endpoint, request);
+        Box::pin(response.map_err(|error| self.program.error_text(&error)))
     }
 
     fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
-        let mut watcher = Watcher::new(self);
+        let mut watcher = Watcher::new(&self.client);
         watcher.add(WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
             start_revision,
             ..WatchCreateRequest::default()
         });
-        Box::new(watcher)
+        Box::new(RemoteWatch { watcher, program: self.program })
     }
 
     fn snapshot<'a>(
         &'a self,
         on_progress: &'a dyn Fn(),
     ) -> LocalBoxFuture<'a, Result<Snapshot, Stop>> {
-        Box::pin(download(self, on_progress))
+        Box::pin(download(&self.client, self.program, on_progress))
     }
 
     fn renew<'a>(
         &'a self,
         ids: &'a [i64],
     ) -> LocalBoxFuture<'a, Option<Vec<LeaseKeepAliveResponse>>> {
-        Box::pin(renew(self, ids))
+        Box::pin(renew(&self.client, ids))
     }
 
     fn disconnect(&self) {
-        Client::disconnect(self);
+        self.client.disconnect();
     }
 
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        let client = Client::new(self.settings().clone());
-        Ok(Box::new(client.map_err(error_text)?))
+        self.with_settings(self.client.settings().clone())
     }
 
     fn select(&self, job: Option<u64>) -> Result<Box<dyn Cluster>, String> {
-        let mut settings = self.settings().clone();
+        let mut settings = self.client.settings().clone();
         (settings.tenant, settings.job) = (None, job);
-        Ok(Box::new(Client::new(settings).map_err(error_text)?))
+        self.with_settings(settings)
     }
 
     fn endpoints(&self) -> &[String] {
-        &self.settings().endpoints
+        &self.client.settings().endpoints
     }
 
     fn login(&self) -> Option<(&str, &str)> {
-        let settings = self.settings();
+        let settings = self.client.settings();
         Some((&*settings.user, &*settings.password)).filter(|(name, _)| !name.is_empty())
     }
 }
 
-impl Watch for Watcher {
+struct RemoteWatch {
+    watcher: Watcher,
+    program: Program,
+}
+
+impl Watch for RemoteWatch {
     fn next(&mut self) -> LocalBoxFuture<'_, Result<WatchResponse, String>> {
-        Box::pin(Watcher::next(self).map_err(error_text))
+        Box::pin(async move {
+            let response = self.watcher.next().await;
+            let mut response = response.map_err(|error| self.program.error_text(&error))?;
+            if response.canceled {
+                let error = Error::of_cancel_reason(&response.cancel_reason);
+                response.cancel_reason += self.program.advice(&error);
+            }
+            Ok(response)
+        })
     }
 
     fn request_progress(&mut self) {
-        Watcher::request_progress(self);
+        self.watcher.request_progress();
     }
 }
 

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::sync::Arc;
 
 use futures_util::stream::{self, LocalBoxStream};
-use quorate_cli::failure::Failure;
 use quorate_client::{Client, Error};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{Download, History, ImportError};
@@ -14,28 +13,20 @@ use quorate_proto::mirrorpb::{V2Write, Write};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+use super::errors::Program;
 use crate::host::{Chunk, Snapshot};
 use crate::limits::write_bytes;
-use crate::stop::{RequestError, Stop};
+use crate::stop::Stop;
 
 /// Size of the versions that the reading thread passes on at once, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
-pub(super) fn request_error(error: Error) -> RequestError {
-    RequestError {
-        reason: error.reason(),
-        is_temporary: error.is_temporary(),
-        text: error_text(error),
-    }
-}
-
-/// The message of an error, with the names of flags.
-pub(super) fn error_text(error: Error) -> String {
-    Failure::from(error).text
-}
-
 /// Downloads to a file without a name, which is deleted when it is closed.
-pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<Snapshot, Stop> {
+pub(super) async fn download(
+    client: &Client,
+    program: Program,
+    on_progress: &dyn Fn(),
+) -> Result<Snapshot, Stop> {
     let directory = std::env::temp_dir();
     let failed = |error| Stop::Fail(format!("{}: {error}", directory.display()));
     let mut download = Download::new(tempfile::tempfile_in(&directory).map_err(failed)?);
@@ -45,6 +36,7 @@ pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<
         let request = SnapshotRequest::of(SnapshotRequest::CURRENT_STORE);
         client.snapshot(request).await
     };
+    let request_error = |error| program.request_error(error);
     let mut responses = client.call(rpc, true).await.map_err(request_error)?;
     let broken = |status| request_error(Error::from(status));
     while let Some(response) = responses.message().await.map_err(broken)? {
