@@ -24,13 +24,12 @@ use quorate_proto::method::{Method, UnaryMethod};
 use quorate_store::codec::Write as _;
 
 use crate::backup::Backups;
+use crate::base::Base;
 use crate::clients::Clients;
-use crate::cluster::Cluster;
-use crate::links::{Links, RequestKind};
+use crate::links::RequestKind;
 use crate::metrics::buckets;
 use crate::mutex::Mutex;
-use crate::process::{Process, wall_clock};
-use crate::state::State;
+use crate::process::wall_clock;
 use events::{EventLog, Observation, name_of};
 use samples::{Samples, Totals};
 
@@ -52,10 +51,7 @@ pub enum NoAnswer {
 
 /// The recent events and load of the members.
 pub struct Activity {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) base: Arc<Base>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) clients: Clients,
     pub(crate) events: Mutex<EventLog>,
@@ -65,7 +61,7 @@ pub struct Activity {
 impl Activity {
     /// The activity of all members, without a header. Waits at most two seconds for the others.
     pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
-        let names = self.state.view(|state_machine| {
+        let names = self.base.state.view(|state_machine| {
             let members = state_machine.membership().members().values();
             members.map(|member| (member.id, name_of(member))).collect::<Vec<_>>()
         });
@@ -94,8 +90,8 @@ impl Activity {
     /// # Errors
     /// [`NoAnswer`] from another member.
     pub async fn close_client(&self, member: u64, client: u64) -> Result<bool, NoAnswer> {
-        if member == self.process.member_id() {
-            let connections = &self.process.metrics().network.connections;
+        if member == self.base.process.member_id() {
+            let connections = &self.base.process.metrics().network.connections;
             return Ok(connections.close(client).await);
         }
         let mut request = Vec::new();
@@ -106,7 +102,7 @@ impl Activity {
 
     /// Serves [`Self::close_client`] of another member.
     pub(crate) async fn respond_to_close(&self, client: u64) -> Bytes {
-        let connections = &self.process.metrics().network.connections;
+        let connections = &self.base.process.metrics().network.connections;
         vec![u8::from(connections.close(client).await)].into()
     }
 
@@ -120,10 +116,10 @@ impl Activity {
     pub(crate) async fn record(self: Arc<Self>, closed: impl Future<Output = ()>) {
         let mut closed = pin!(closed);
         loop {
-            let observation = self.state.view(|state_machine| self.observe(state_machine));
+            let observation = self.base.state.view(|state_machine| self.observe(state_machine));
             let observation = observation.await;
             self.events.lock().observe(observation);
-            let (_, uptime) = self.process.started();
+            let (_, uptime) = self.base.process.started();
             if self.samples.lock().is_due(uptime) {
                 let totals = self.totals(uptime);
                 self.samples.lock().add(wall_clock(), totals);
@@ -140,7 +136,7 @@ impl Activity {
         member: u64,
         request: ActivityRequest,
     ) -> Result<MemberActivity, NoAnswer> {
-        if member == self.process.member_id() {
+        if member == self.base.process.member_id() {
             return Ok(self.local_activity(request));
         }
         let request = request.encode_to_vec();
@@ -150,11 +146,11 @@ impl Activity {
 
     async fn ask(&self, member: u64, kind: RequestKind, request: &[u8]) -> Result<Bytes, NoAnswer> {
         // A link that is down drops frames, so the request could only time out.
-        if !self.links.is_up(member) {
+        if !self.base.links.is_up(member) {
             return Err(NoAnswer::Unreachable);
         }
         let deadline = Instant::now() + TIMEOUT;
-        match self.links.request(member, kind, request, deadline).await {
+        match self.base.links.request(member, kind, request, deadline).await {
             None => Err(NoAnswer::Unreachable),
             // Members send an empty response to request kinds that they do not know.
             Some(response) if response.is_empty() => Err(NoAnswer::OlderVersion),
@@ -165,8 +161,8 @@ impl Activity {
     fn local_activity(&self, request: ActivityRequest) -> MemberActivity {
         let mut activity = MemberActivity {
             // Never 0, so the message is not empty like the response of an older version.
-            id: self.process.member_id(),
-            uptime_ms: self.process.now().monotonic.0,
+            id: self.base.process.member_id(),
+            uptime_ms: self.base.process.now().monotonic.0,
             ..MemberActivity::default()
         };
         activity.samples = self.samples.lock().newest(request.samples as usize);
@@ -178,7 +174,7 @@ impl Activity {
             (activity.watches, activity.watch_count) = self.clients.watches(limit);
         }
         if request.methods {
-            let metrics = self.process.metrics();
+            let metrics = self.base.process.metrics();
             let v3 = metrics.calls.called().map(|(_, calls)| calls);
             activity.methods = v3.chain(metrics.tree.called()).collect();
         }
@@ -186,30 +182,30 @@ impl Activity {
     }
 
     fn observe(&self, state_machine: &StateMachine) -> Observation {
-        let (state, status) = (state_machine.state(), self.cluster.status());
-        let metrics = self.process.metrics();
-        let links = self.links.states().into_iter();
+        let (state, status) = (state_machine.state(), self.base.cluster.status());
+        let metrics = self.base.process.metrics();
+        let links = self.base.links.states().into_iter();
         Observation {
             at: wall_clock(),
-            member: self.process.member_id(),
-            storage: self.process.storage_id(),
+            member: self.base.process.member_id(),
+            storage: self.base.process.storage_id(),
             leader: status.leader.map(|leader| (leader, status.term)),
             // `is_lost` is also set on a stalled member that still has a leader.
-            is_leader_lost: self.cluster.status().leader.is_none()
-                && *self.cluster.leadership.is_lost.borrow(),
+            is_leader_lost: self.base.cluster.status().leader.is_none()
+                && *self.base.cluster.leadership.is_lost.borrow(),
             members: state.members().clone(),
             alarms: state.default_store().alarms().keys().copied().collect(),
             links: links.map(|link| (link.member, link.is_up)).collect(),
-            quarantine: self.state.quarantine(),
+            quarantine: self.base.state.quarantine(),
             values_repaired: metrics.values_repaired.get(),
-            states_received: self.state.state_number(),
+            states_received: self.base.state.state_number(),
             disk_stalls: metrics.disk_stalls.get(),
             backup: self.backups.backup_status().unwrap_or_default(),
         }
     }
 
     fn totals(&self, uptime: Duration) -> Totals {
-        let (metrics, log) = (self.process.metrics(), &self.process.disk_times().log);
+        let (metrics, log) = (self.base.process.metrics(), &self.base.process.disk_times().log);
         let mut totals = Totals {
             uptime,
             requests: metrics.tree.requests(),

@@ -18,12 +18,11 @@ use quorate_backup_io::{Location, ScratchDisk};
 use quorate_net::redact;
 use quorate_proto::inspect::BackupStatus;
 
-use crate::cluster::Cluster;
+use crate::base::Base;
 use crate::mutex::Mutex;
-use crate::process::{Process, wall_clock};
+use crate::process::wall_clock;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
-use crate::state::State;
 use crate::unlocked::Unlocked;
 
 /// If the backup is further behind, its log gets a gap.
@@ -31,9 +30,7 @@ pub(crate) const BACKLOG_ENTRIES: usize = 1 << 20;
 
 /// The backup state of a member.
 pub struct Backups {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) base: Arc<Base>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) backlog: Backlog,
@@ -48,7 +45,7 @@ pub struct Backups {
 impl Backups {
     /// The state of the backup when this member last wrote it; `None` if backups are disabled.
     pub fn backup_status(&self) -> Option<BackupStatus> {
-        let location = &self.process.config().backup.as_ref()?.location;
+        let location = &self.base.process.config().backup.as_ref()?.location;
         let (now, wall) = (self.started.elapsed(), wall_clock());
         let WriterStatus { copy, end, error } = self.progress.lock().status(now, wall);
         Some(BackupStatus {
@@ -92,16 +89,16 @@ impl Backups {
     }
 
     fn role(&self, unlocked: &mut Unlocked) -> MemberRole {
-        let (id, state_machine) = (self.process.member_id(), self.state.read(unlocked));
+        let (id, state_machine) = (self.base.process.member_id(), self.base.state.read(unlocked));
         let local_member = state_machine.membership().members().get(&id);
         let storage = local_member.map(|member| member.storage);
         drop(state_machine);
         // Once the state records this start, everything committed before the restart has been
         // applied.
-        let is_published = storage == Some(self.process.storage_id());
-        if self.state.admit().is_err() {
+        let is_published = storage == Some(self.base.process.storage_id());
+        if self.base.state.admit().is_err() {
             MemberRole::Quarantined
-        } else if is_published && self.cluster.status().leader == Some(id) {
+        } else if is_published && self.base.cluster.status().leader == Some(id) {
             MemberRole::Leader
         } else {
             MemberRole::Follower

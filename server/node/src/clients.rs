@@ -13,17 +13,14 @@ use quorate_net::OpenConnection;
 use quorate_proto::inspect::{Client, Watch};
 use quorate_proto::time::unix_ms;
 use quorate_store::Revision;
-use quorate_stream::{Hubs, OpenWatch, Target};
+use quorate_stream::{OpenWatch, Target};
 
+use crate::base::Base;
 use crate::list::{Largest, truncate_list};
-use crate::process::Process;
-use crate::state::State;
 
 /// The clients of this member.
 pub struct Clients {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) hubs: Arc<Hubs>,
+    pub(crate) base: Arc<Base>,
 }
 
 impl Clients {
@@ -31,7 +28,7 @@ impl Clients {
     pub fn connections(&self, limit: usize) -> (Vec<Client>, i64) {
         let mut watches = HashMap::new();
         self.for_each_watch(&mut |watch| *watches.entry(watch.client).or_default() += 1);
-        let mut clients = self.process.metrics().network.connections.all();
+        let mut clients = self.base.process.metrics().network.connections.all();
         let count = clients.len() as i64;
         // Cache the keys: the counters keep changing, and sorting requires a consistent order.
         clients.sort_by_cached_key(|open| Reverse(open.requests()));
@@ -42,7 +39,7 @@ impl Clients {
 
     /// The `limit` watches that are furthest behind, and the number of all. `limit` is not 0.
     pub fn watches(&self, limit: usize) -> (Vec<Watch>, i64) {
-        let latest = self.state.scopes.default.revision();
+        let latest = self.base.state.scopes.default.revision();
         let mut furthest = Largest::new(limit);
         let mut count = 0;
         self.for_each_watch(&mut |watch| {
@@ -58,12 +55,14 @@ impl Clients {
     }
 
     pub(crate) fn watch_count(&self) -> usize {
-        self.hubs.keys.watchers() + self.hubs.tree.watchers()
+        let hubs = &self.base.state.scopes.default.hubs;
+        hubs.keys.watchers() + hubs.tree.watchers()
     }
 
     fn for_each_watch(&self, seen: &mut dyn FnMut(&OpenWatch<'_>)) {
-        self.hubs.keys.for_each(seen);
-        self.hubs.tree.for_each(seen);
+        let hubs = &self.base.state.scopes.default.hubs;
+        hubs.keys.for_each(seen);
+        hubs.tree.for_each(seen);
     }
 }
 

@@ -25,17 +25,14 @@ use quorate_store::{Command, Outcome, Reply, Role, auth};
 use tokio::sync::oneshot;
 
 use crate::backup::Backups;
-use crate::cluster::Cluster;
+use crate::base::Base;
 use crate::data_dir::WipeAdvice;
 use crate::disk::LogThread;
-use crate::inbox::{Inbox, PeerInput};
+use crate::inbox::PeerInput;
 use crate::inspect::Background;
 use crate::peer::{Peers, Sockets};
-use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
-use crate::space::Space;
-use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
 use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
 pub(crate) use jobs::Jobs;
@@ -54,11 +51,7 @@ pub(crate) const CHUNKS: Chunks = Chunks {
 
 /// Passes input to the driver, and its effects to the parts. No part refers to it.
 pub(crate) struct EventLoop {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) space: Arc<Space>,
+    pub(crate) base: Arc<Base>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) peers: Arc<Peers>,
@@ -86,11 +79,11 @@ impl EventLoop {
     /// Runs until the member stops, then syncs the log and ends its thread.
     pub(super) async fn run(mut self, mut driver: Driver, mut stop: oneshot::Receiver<()>) {
         // A corrupt log can put the member in quarantine from the start.
-        let quarantine = self.cluster.with_member(|member, _| member.consensus().quarantine());
+        let quarantine = self.base.cluster.with_member(|member, _| member.consensus().quarantine());
         self.set_quarantine(quarantine);
         unlocked(|unlocked| self.link(unlocked)).await;
-        let inbox = self.inbox.clone();
-        let mut tick = tokio::time::interval(self.process.config().heartbeat_interval);
+        let inbox = self.base.inbox.clone();
+        let mut tick = tokio::time::interval(self.base.process.config().heartbeat_interval);
         // After a pause, a burst of catch-up ticks could expire the election timeout before any
         // heartbeat is read.
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -125,7 +118,7 @@ impl EventLoop {
         inbox.close();
         // This cancels the jobs and closes their connections, so it must precede the join below.
         drop((driver, self.sockets));
-        for scope in self.state.scopes.all() {
+        for scope in self.base.state.scopes.all() {
             scope.hubs.tree.close();
         }
         // If the disk hangs, the main thread must still start the deadline of the shutdown.
@@ -147,10 +140,10 @@ impl EventLoop {
                 self.peers.admission.expel(halt.to_string())
             }
             Halt::Contradiction { .. } => {
-                let advice = WipeAdvice::new(&self.process.config().data_dir);
-                self.inbox.halt(format!("{halt}. {advice}"));
+                let advice = WipeAdvice::new(&self.base.process.config().data_dir);
+                self.base.inbox.halt(format!("{halt}. {advice}"));
             }
-            _ => self.inbox.halt(halt.to_string()),
+            _ => self.base.inbox.halt(halt.to_string()),
         }
     }
 
@@ -167,12 +160,12 @@ impl EventLoop {
         let turn = self.collect(unlocked, is_tick)?;
         // A command that waits for values continues when the loader wakes the driver.
         let is_due = self.drive(driver, unlocked, turn)? && !self.turns.loader.is_running();
-        let is_purged = self.cluster.member.with(|member| member.is_purged());
-        self.state.publish_purge(is_purged);
+        let is_purged = self.base.cluster.member.with(|member| member.is_purged());
+        self.base.state.publish_purge(is_purged);
         // The writes that completed in this turn may have made room for queued tenant writes.
         self.proposer.release_lanes();
         if is_tick {
-            self.cluster.note_leader();
+            self.base.cluster.note_leader();
             *self.peers.inspector.background.lock() = Background {
                 running: driver.running().collect(),
                 problems: driver.problems().to_vec(),
@@ -183,7 +176,7 @@ impl EventLoop {
 
     fn before_tick(&mut self, unlocked: &mut Unlocked) {
         if let Some(last) = self.turns.last_tick.replace(Instant::now()) {
-            report::late_tick(&self.cluster, &self.peers.links, last.elapsed());
+            report::late_tick(&self.base.cluster, &self.base.links, last.elapsed());
         }
         self.turns.reads.expire(Instant::now());
         let has_unknown_peers = self.peers.admission.handshake().has_unknown_peers();
@@ -195,19 +188,19 @@ impl EventLoop {
     /// Empties the inbox.
     fn collect(&mut self, unlocked: &mut Unlocked, is_tick: bool) -> Result<Turn, Halt> {
         let (mut arrived, expired) = {
-            let mut inbox = self.inbox.lock();
+            let mut inbox = self.base.inbox.lock();
             let arrived = mem::take(&mut inbox.arrived);
             let expired = is_tick.then(|| inbox.waiters.expire(Instant::now()));
             (arrived, expired.flatten())
         };
         // The frame queue is empty now, so throttled peer connections can read again.
-        self.inbox.room.notify_waiters();
+        self.base.inbox.room.notify_waiters();
         let mut persisted = Vec::new();
         for batch in arrived.persisted {
             // A failed log write is fatal: we no longer know what is on disk.
             persisted.extend(batch?);
         }
-        if self.process.tracer().is_some() {
+        if self.base.process.tracer().is_some() {
             for (last, _) in persisted.iter().filter_map(|write| write.at.last()) {
                 self.turns.sync_times.synced(*last);
             }
@@ -228,7 +221,8 @@ impl EventLoop {
             inputs: arrived.inputs,
             network: mem::take(&mut self.turns.network),
             proposals: arrived.proposals,
-            read: has_reads.then(|| self.turns.reads.add(arrived.reads, self.process.deadline())),
+            read: has_reads
+                .then(|| self.turns.reads.add(arrived.reads, self.base.process.deadline())),
             is_tick,
             finished: arrived.finished,
         })
@@ -236,7 +230,7 @@ impl EventLoop {
 
     /// Updates the links, and what else depends on the members.
     fn link(&mut self, unlocked: &mut Unlocked) {
-        let local_id = self.process.member_id();
+        let local_id = self.base.process.member_id();
         let admission = &self.peers.admission;
         let (peers, role, others) = admission.decide_with(unlocked, |handshake, view| {
             let membership = view.state_machine.membership();
@@ -245,11 +239,11 @@ impl EventLoop {
             (handshake.peers(view), role, others)
         });
         // A new member is not in its own state until it has caught up.
-        self.state.role.store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
-        self.inbox.lock().others = others;
+        self.base.state.role.store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
+        self.base.inbox.lock().others = others;
         let ids = peers.iter().map(|(member, _)| *member);
-        self.process.metrics().peers.set_members(ids.clone());
-        self.peers.links.set(ids);
+        self.base.process.metrics().peers.set_members(ids.clone());
+        self.base.links.set(ids);
         self.turns.network.push(NetworkInput::Peers(peers));
     }
 
@@ -260,13 +254,13 @@ impl EventLoop {
         outcomes: Vec<(RequestId, Outcome)>,
         (began, took): (Instant, Duration),
     ) {
-        self.process.metrics().applied.long.ended(began, took);
-        report::applied(&self.process, batch, took);
+        self.base.process.metrics().applied.long.ended(began, took);
+        report::applied(&self.base.process, batch, took);
         let times = self.write_times(batch, (began, took));
         // The batch is timed as a whole, so each command is recorded with the average.
         let share = took / batch.len().max(1) as u32;
-        let metrics = &self.process.metrics().applied;
-        let mut inbox = self.inbox.lock();
+        let metrics = &self.base.process.metrics().applied;
+        let mut inbox = self.base.inbox.lock();
         // Empty entries, such as a new leader's no-op, have no outcome.
         let commands = batch.iter().filter(|entry| !entry.data.is_empty());
         for ((id, outcome), entry) in outcomes.into_iter().zip(commands) {
@@ -274,13 +268,14 @@ impl EventLoop {
             // Every member stores the token when it applies the login. This one does so before
             // responding, so the client can use the token here immediately.
             if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result
-                && let Some(scope) = self.state.scopes.get(Command::store_of(&entry.data))
+                && let Some(scope) = self.base.state.scopes.get(Command::store_of(&entry.data))
             {
                 scope.identities.logged_in(login);
             }
             // Counters restart with the process. An entry from an earlier run must not complete a
             // new request that has the same counter.
-            if id.member == self.process.member_id() && id.incarnation == self.process.incarnation()
+            if id.member == self.base.process.member_id()
+                && id.incarnation == self.base.process.incarnation()
             {
                 let response = Ok((outcome, times.clone()));
                 inbox.waiters.complete(id.counter, response);
@@ -294,7 +289,7 @@ impl EventLoop {
         batch: &[Committed],
         (apply_began, took): (Instant, Duration),
     ) -> Option<Arc<WriteTimes>> {
-        self.process.tracer()?;
+        self.base.process.tracer()?;
         let synced = self.turns.sync_times.take(batch.last()?.index);
         Some(Arc::new(WriteTimes { synced, apply_began, applied: apply_began + took }))
     }

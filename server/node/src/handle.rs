@@ -63,18 +63,34 @@ pub enum Access {
 /// }
 /// ```
 #[derive(Clone)]
-pub struct StoreHandle(pub(crate) Arc<StoreParts>);
+pub struct StoreHandle(Arc<StoreParts>);
 
-pub(crate) struct StoreParts {
-    pub reader: Arc<Reader>,
-    pub proposer: Arc<Proposer>,
-    pub leases: Arc<Leases>,
-    pub logins: Arc<Logins>,
-    pub inspector: Arc<Inspector>,
-    pub slow_requests: Arc<SlowRequests>,
+struct StoreParts {
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
+    leases: Leases,
+    logins: Logins,
+    inspector: Arc<Inspector>,
+    slow_requests: Arc<SlowRequests>,
 }
 
 impl StoreHandle {
+    /// The handle of the store to which `proposer` writes.
+    pub(crate) fn new(
+        proposer: Arc<Proposer>,
+        inspector: Arc<Inspector>,
+        slow_requests: Arc<SlowRequests>,
+    ) -> Self {
+        Self(Arc::new(StoreParts {
+            leases: Leases::new(&proposer),
+            logins: Logins::new(&proposer),
+            reader: proposer.reader.clone(),
+            proposer,
+            inspector,
+            slow_requests,
+        }))
+    }
+
     /// The handle of another store of the same member.
     pub(crate) fn for_scope(&self, scope: Arc<Scope>, access: Access) -> Self {
         let identities = match access {
@@ -82,26 +98,8 @@ impl StoreHandle {
             Access::Operator => Arc::new(scope.identities.for_operator(Requester::Member)),
             Access::Job(job) => Arc::new(scope.identities.for_operator(Requester::Job(job))),
         };
-        let proposer =
-            (self.0.proposer).for_scope(scope, identities.clone(), access != Access::Client);
-        let reader = proposer.reader.clone();
-        Self(Arc::new(StoreParts {
-            leases: Arc::new(Leases {
-                reader: reader.clone(),
-                proposer: proposer.clone(),
-                ..Leases::clone(&self.0.leases)
-            }),
-            logins: Arc::new(Logins {
-                process: self.process().clone(),
-                reader: reader.clone(),
-                proposer: proposer.clone(),
-                identities,
-            }),
-            reader,
-            proposer,
-            inspector: self.0.inspector.clone(),
-            slow_requests: self.0.slow_requests.clone(),
-        }))
+        let proposer = self.0.proposer.for_scope(scope, identities, access != Access::Client);
+        Self::new(proposer, self.0.inspector.clone(), self.0.slow_requests.clone())
     }
 
     /// The store that this handle serves.
@@ -111,12 +109,12 @@ impl StoreHandle {
 
     /// The identity, settings and counters of this run.
     pub fn process(&self) -> &Arc<Process> {
-        &self.0.reader.process
+        &self.0.reader.base.process
     }
 
     /// The term and the leader.
     pub fn cluster(&self) -> &Arc<Cluster> {
-        &self.0.reader.cluster
+        &self.0.reader.base.cluster
     }
 
     /// Reads.
@@ -135,12 +133,12 @@ impl StoreHandle {
     }
 
     /// Renews leases.
-    pub fn leases(&self) -> &Arc<Leases> {
+    pub fn leases(&self) -> &Leases {
         &self.0.leases
     }
 
     /// Identifies clients.
-    pub fn logins(&self) -> &Arc<Logins> {
+    pub fn logins(&self) -> &Logins {
         &self.0.logins
     }
 
@@ -173,7 +171,7 @@ impl StoreHandle {
     /// then end.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (member, store) =
-            (self.0.reader.inbox.closed(), self.scope().closed(self.0.reader.is_operator));
+            (self.0.reader.base.inbox.closed(), self.scope().closed(self.0.reader.is_operator));
         async move {
             tokio::select! {
                 () = member => {}
@@ -198,12 +196,12 @@ impl StoreHandle {
     /// Whether this member is a learner, which serves only some requests. A joining voter and a
     /// replica serve all.
     pub fn is_learner(&self) -> bool {
-        self.reader().state.has_role(Role::Learner)
+        self.reader().base.state.has_role(Role::Learner)
     }
 
     /// Whether this member is a replica. Its watches end when it has lost the leader.
     pub fn is_replica(&self) -> bool {
-        self.reader().state.has_role(Role::Replica)
+        self.reader().base.state.has_role(Role::Replica)
     }
 
     /// The alarms that concern the store, in order: its own, and those of the cluster.
@@ -224,7 +222,7 @@ impl StoreHandle {
 
     /// Copies what has no versions in the store. Like a read, it never ends if that is closed.
     pub async fn head(&self) -> Head {
-        let head = self.reader().state.view(|state_machine| {
+        let head = self.reader().base.state.view(|state_machine| {
             let store = self.reader().store_in(state_machine)?;
             Some(state_machine.state().head_of(store))
         });
@@ -242,7 +240,7 @@ impl StoreHandle {
 
     /// Why this member is in quarantine, if it is. The details have an index of the log (VIEW-1).
     pub fn quarantine(&self) -> Option<String> {
-        let reason = self.reader().state.quarantine()?;
+        let reason = self.reader().base.state.quarantine()?;
         Some(match self.scope().tenant_id() {
             Some(_) => "its state is being rebuilt".to_owned(),
             None => describe(reason),
@@ -251,7 +249,7 @@ impl StoreHandle {
 
     /// See [`crate::State::state_number`].
     pub fn state_number(&self) -> u64 {
-        self.reader().state.state_number()
+        self.reader().base.state.state_number()
     }
 
     /// Length in bytes of the longest command that every member can log now. A member that does not

@@ -11,20 +11,17 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
-use quorate_net::tls::Tls;
 use quorate_proto::inspect::{Capacity, Certificate, LimitRefusals, MemberStatus, WorkProblem};
 use quorate_store::tenant::Limit;
 use tokio::time::timeout;
 
 use crate::backup::Backups;
-use crate::cluster::Cluster;
-use crate::links::{Links, RequestKind};
+use crate::base::Base;
+use crate::links::RequestKind;
 use crate::mutex::Mutex;
-use crate::process::{Process, wall_clock};
+use crate::process::wall_clock;
 use crate::quarantine::describe;
 use crate::shortage::Shortages;
-use crate::space::Space;
-use crate::state::State;
 use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// The version of Quorate.
@@ -50,12 +47,7 @@ pub struct PeerStatus {
 
 /// Reports on this member and on others.
 pub struct Inspector {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) space: Arc<Space>,
-    pub(crate) links: Arc<Links>,
-    pub(crate) tls: Arc<Tls>,
+    pub(crate) base: Arc<Base>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) background: Mutex<Background>,
     pub(crate) disk_usage: Arc<DiskUsage>,
@@ -108,7 +100,7 @@ impl Inspector {
 
     /// Measures the data directory and the free space. Gives up if the disk is slow or hangs.
     pub async fn measure_disk(&self) {
-        let space = self.space.clone();
+        let space = self.base.space.clone();
         let measure = move || (space.directory_bytes(), space.free_bytes());
         self.disk_usage.clone().update(measure).await;
     }
@@ -120,12 +112,12 @@ impl Inspector {
 
     /// The state of the reserve for a full disk; `None` before it is known.
     pub fn disk_reserve(&self) -> Option<ReserveState> {
-        self.space.reserve()
+        self.base.space.reserve()
     }
 
     /// What this member has lacked since its start.
     pub fn shortages(&self) -> &Shortages {
-        &self.space.shortages
+        &self.base.space.shortages
     }
 
     /// This member's status.
@@ -139,17 +131,18 @@ impl Inspector {
 
     /// The status of any member; `None` if it does not answer within a second.
     pub async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
-        if member == self.process.member_id() {
+        if member == self.base.process.member_id() {
             return Some(PeerStatus { status: Some(self.local_status().await), clock_ahead_ms: 0 });
         }
-        if !self.links.is_up(member) {
+        if !self.base.links.is_up(member) {
             return None;
         }
         let sent_ms = wall_clock().0;
         // Older versions respond only to requests with an id.
         let request = [0; size_of::<i64>()];
-        let deadline = Instant::now() + TIMEOUT.min(self.process.config().election_timeout);
-        let response = self.links.request(member, RequestKind::Status, &request, deadline).await?;
+        let deadline = Instant::now() + TIMEOUT.min(self.base.process.config().election_timeout);
+        let response =
+            self.base.links.request(member, RequestKind::Status, &request, deadline).await?;
         // An empty response means "unsupported", but would decode as a status of all zeros.
         let status = (!response.is_empty()).then(|| MemberStatus::decode(response).ok());
         let status = status.flatten();
@@ -162,10 +155,10 @@ impl Inspector {
     }
 
     fn read_status(&self, thread: &mut Unlocked) -> MemberStatus {
-        let (raft, config) = (self.cluster.status(), self.process.config());
+        let (raft, config) = (self.base.cluster.status(), self.base.process.config());
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let live_bytes = self.state.read(thread).default_store().live_bytes();
+        let live_bytes = self.base.state.read(thread).default_store().live_bytes();
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let [memory, disk, connections] = self.capacities(free_bytes);
         MemberStatus {
@@ -180,13 +173,13 @@ impl Inspector {
             is_disk_short: self.disk_reserve().is_some_and(|reserve| reserve.is_low_on_space),
             is_memory_short: self.shortages().is_memory_full(),
             has_replica_flag: config.is_replica,
-            quarantine: self.state.quarantine().map(describe).unwrap_or_default(),
+            quarantine: self.base.state.quarantine().map(describe).unwrap_or_default(),
             certificates: self.certificates(now),
-            started_at: self.process.started().0.0,
+            started_at: self.base.process.started().0.0,
             clock: now,
             heartbeat_interval_ms: ms(config.heartbeat_interval),
             election_timeout_ms: ms(config.election_timeout),
-            longest_command: self.space.longest_entry as u64,
+            longest_command: self.base.space.longest_entry as u64,
             backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
             work_problems: (self.background().problems.into_iter()).map(work_problem).collect(),
@@ -199,7 +192,7 @@ impl Inspector {
 
     fn refusals(&self) -> Vec<LimitRefusals> {
         let (mut refusals, now) = (Vec::new(), Instant::now());
-        for scope in self.state.scopes.all() {
+        for scope in self.base.state.scopes.all() {
             if let Some(tenant) = scope.tenant().filter(|tenant| tenant.is_listed()) {
                 refusals.extend(scope.meter.report(&tenant, now));
             }
@@ -211,7 +204,7 @@ impl Inspector {
 
     /// Memory, disk and connections, with the sums of the tenants' limits on them.
     fn capacities(&self, free_bytes: Option<u64>) -> [Option<Capacity>; 3] {
-        let scopes = self.state.scopes.all();
+        let scopes = self.base.state.scopes.all();
         let tenants = scopes.iter().filter_map(|scope| scope.tenant());
         let tenants: Vec<_> = tenants.filter(|tenant| tenant.is_listed()).collect();
         let capacity = |total, used, limit| {
@@ -219,7 +212,8 @@ impl Inspector {
             let limit_sum = limits.reduce(u64::saturating_add)?;
             Some(Capacity { total, used, limit_sum })
         };
-        let (memory, network) = (self.shortages().memory_use(), &self.process.metrics().network);
+        let (memory, network) =
+            (self.shortages().memory_use(), &self.base.process.metrics().network);
         let disk = self.directory_bytes().zip(free_bytes);
         let connections = network.connections.count() as u64;
         [
@@ -233,7 +227,7 @@ impl Inspector {
 
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {
         let now_s = i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX);
-        let certificates = self.tls.certificates().into_iter();
+        let certificates = self.base.tls.certificates().into_iter();
         let certificates = certificates.map(|certificate| Certificate {
             flag: certificate.flag,
             file: certificate.path.display().to_string(),

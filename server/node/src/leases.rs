@@ -9,29 +9,28 @@ use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep, NotDone};
 use quorate_store::codec::{Read, Write};
 use quorate_store::{Operation, Reply, Requester, StoreId};
 
-use crate::cluster::Cluster;
+use crate::base::Base;
 use crate::error::{TIMED_OUT, Unavailable};
-use crate::links::{Links, RequestKind};
-use crate::process::Process;
+use crate::links::RequestKind;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
-use crate::state::State;
 
 /// Maximum number of leases for one call of [`Leases::renew`].
 pub const MAX_RENEWALS: usize = 1024;
 
 /// The leases of the cluster.
-#[derive(Clone)]
 pub struct Leases {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) links: Arc<Links>,
-    pub(crate) reader: Arc<Reader>,
-    pub(crate) proposer: Arc<Proposer>,
+    base: Arc<Base>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
 }
 
 impl Leases {
+    pub(crate) fn new(proposer: &Arc<Proposer>) -> Self {
+        let (base, reader) = (proposer.base.clone(), proposer.reader.clone());
+        Self { base, reader, proposer: proposer.clone() }
+    }
+
     fn store(&self) -> StoreId {
         self.reader.scope.store()
     }
@@ -39,7 +38,7 @@ impl Leases {
     /// The ids of all leases, in the order in which they expire.
     pub fn leases_by_end(&self) -> Vec<i64> {
         let store = self.store();
-        self.cluster.with_member(|member, _| member.consensus().leases_by_end(store))
+        self.base.cluster.with_member(|member, _| member.consensus().leases_by_end(store))
     }
 
     /// Renews one or more leases together. Returns the time of each; `None` if it is unknown or
@@ -50,7 +49,7 @@ impl Leases {
     pub async fn renew(&self, leases: &[i64]) -> Result<Vec<Option<LeaseRemaining>>, Unavailable> {
         let results = self.call(LeaseQuery::Renew, leases).await?;
         let renewed = results.iter().flatten().count();
-        self.process.metrics().leases_renewed.add(renewed as u64);
+        self.base.process.metrics().leases_renewed.add(renewed as u64);
         Ok(results)
     }
 
@@ -67,7 +66,8 @@ impl Leases {
         query: LeaseQuery,
         leases: &[i64],
     ) -> Result<Vec<Option<LeaseRemaining>>, Unavailable> {
-        let mut call = LeaseCall::new(query, self.store(), leases, self.process.request_timeout());
+        let mut call =
+            LeaseCall::new(query, self.store(), leases, self.base.process.request_timeout());
         let mut step = self.ask(&mut call);
         loop {
             step = match step {
@@ -88,12 +88,12 @@ impl Leases {
                     let (mut request, deadline) = (Vec::new(), Instant::now() + timeout);
                     store.into_iter().for_each(|store| request.u64(store));
                     leases.iter().for_each(|lease| request.i64(*lease));
-                    let response = self.links.request(leader, kind, &request, deadline).await;
+                    let response = self.base.links.request(leader, kind, &request, deadline).await;
                     // Treat a timeout like the empty response of a member that is no longer the
                     // leader.
                     call.receive(response.unwrap_or_default())
                 }
-                LeaseStep::LookUp => self.state.view(|state| call.look_up(state)).await,
+                LeaseStep::LookUp => self.base.state.view(|state| call.look_up(state)).await,
                 LeaseStep::AwaitReadIndex => {
                     self.reader.read_index().await.map(|()| LeaseStep::LookUp)?
                 }
@@ -115,7 +115,7 @@ impl Leases {
     }
 
     fn ask(&self, call: &mut LeaseCall) -> LeaseStep {
-        self.cluster.with_member(|member, now| call.ask(member.consensus_mut(), now))
+        self.base.cluster.with_member(|member, now| call.ask(member.consensus_mut(), now))
     }
 
     async fn propose(&self, operation: Operation) -> Result<Option<Reply>, Unavailable> {
@@ -129,7 +129,8 @@ impl Leases {
     /// The response to another member, whose request has the ids of the leases.
     pub(crate) fn respond(&self, query: LeaseQuery, store: StoreId, mut request: Read) -> Bytes {
         let leases: Vec<_> = std::iter::from_fn(|| request.i64().ok()).take(MAX_RENEWALS).collect();
-        self.cluster
+        self.base
+            .cluster
             .with_member(|member, now| query.respond(member.consensus_mut(), now, store, &leases))
     }
 }

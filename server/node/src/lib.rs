@@ -25,6 +25,7 @@ mod activity;
 pub mod audit;
 pub mod auth;
 mod backup;
+mod base;
 mod budget;
 mod clients;
 mod cluster;

@@ -9,8 +9,8 @@ use quorate_store::auth::{Change, Login, Refusal, Reply};
 use quorate_store::{Operation, Requester};
 
 use crate::auth::{self, Caller, Identities, Tokens};
+use crate::base::Base;
 use crate::error::Unavailable;
-use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 
@@ -36,13 +36,17 @@ pub enum LoginError {
 
 /// Identifies clients and logs them in.
 pub struct Logins {
-    pub(crate) process: Arc<Process>,
-    pub(crate) reader: Arc<Reader>,
-    pub(crate) proposer: Arc<Proposer>,
-    pub(crate) identities: Arc<Identities>,
+    base: Arc<Base>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
 }
 
 impl Logins {
+    pub(crate) fn new(proposer: &Arc<Proposer>) -> Self {
+        let (base, reader) = (proposer.base.clone(), proposer.reader.clone());
+        Self { base, reader, proposer: proposer.clone() }
+    }
+
     fn note_user(&self, name: &Arc<str>) {
         quorate_net::note_user(name);
         self.reader.scope.meter.logged_in();
@@ -50,7 +54,7 @@ impl Logins {
 
     /// Tokens and passwords.
     pub fn identities(&self) -> &Identities {
-        &self.identities
+        &self.reader.identities
     }
 
     /// Identifies a caller.
@@ -58,8 +62,8 @@ impl Logins {
     /// # Errors
     /// [`IdentifyError`].
     pub async fn identify(&self, caller: &Caller) -> Result<Requester, IdentifyError> {
-        let known = || self.reader.view(|store| self.identities.of(caller, store.auth()));
-        if !self.identities.is_enabled() {
+        let known = || self.reader.view(|store| self.identities().of(caller, store.auth()));
+        if !self.identities().is_enabled() {
             // This member may not know yet that authentication was enabled. Without a leader, its
             // own state decides.
             let _ = self.reader.read_index().await;
@@ -100,8 +104,8 @@ impl Logins {
             if refused.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
             }
-            let passwords = &self.identities.passwords;
-            let compared = &self.process.metrics().passwords_compared;
+            let passwords = &self.identities().passwords;
+            let compared = &self.base.process.metrics().passwords_compared;
             let proven = passwords.verify(name, hash.clone(), password, compared);
             let too_many = |_| IdentifyError::Unavailable(Unavailable::TooManyPasswords);
             if proven.await.map_err(too_many)? {
@@ -142,11 +146,11 @@ impl Logins {
             Err(IdentifyError::Unavailable(reason)) => return Err(LoginError::Unavailable(reason)),
             _ => return Err(failed),
         };
-        let token = match &self.identities.tokens {
+        let token = match &self.identities().tokens {
             Tokens::None | Tokens::Operator(..) => return Err(failed),
             // A JWT is verified by its signature, so this login needs no log entry.
             Tokens::Jwt(jwt) => {
-                let tenant = (self.identities.tenant, self.identities.instance);
+                let tenant = (self.identities().tenant, self.identities().instance);
                 return jwt.make(&name, revision, tenant).ok_or(failed);
             }
             Tokens::Simple(_) => auth::random_token(),

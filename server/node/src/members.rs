@@ -6,19 +6,17 @@ use std::sync::atomic::Ordering;
 use quorate_member::join::{self, Application, ServerStatus, Verdict};
 use quorate_store::{MemberChange, Operation, Refusal, Requester, Role};
 
+use crate::base::Base;
 use crate::error::Unavailable;
 use crate::inbox::PeerInput;
 use crate::peer::Admission;
-use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::random::random;
-use crate::reader::Reader;
 use quorate_net::Url;
 
 /// Changes the members.
 pub struct Members {
-    pub(crate) process: Arc<Process>,
-    pub(crate) reader: Arc<Reader>,
+    pub(crate) base: Arc<Base>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) admission: Arc<Admission>,
 }
@@ -37,7 +35,8 @@ impl Members {
     /// This member's status for other servers with `--join`: for the response to `caller`, or for
     /// a request.
     pub async fn server_status(&self, caller: Option<&ServerStatus>) -> ServerStatus {
-        let name_and_urls = (self.process.config().name.clone(), self.admission.peer_urls().await);
+        let name_and_urls =
+            (self.base.process.config().name.clone(), self.admission.peer_urls().await);
         self.admission
             .decide(|handshake, view| join::member_status(handshake, view, name_and_urls, caller))
             .await
@@ -63,14 +62,14 @@ impl Members {
             admission.expel(quorate_member::Halt::Removed.to_string())
         } else {
             // The status may have revealed a peer's new address.
-            admission.inbox.peer_input(PeerInput::Relink)
+            self.base.inbox.peer_input(PeerInput::Relink)
         }
     }
 
     /// Adds an empty server to the cluster, if a quorum agrees.
     pub async fn admit(&self, application: &Application) -> Verdict {
         // Decide on the current membership: another member may have admitted this server already.
-        if let Err(error) = self.reader.read_index().await {
+        if let Err(error) = self.proposer.reader.read_index().await {
             return Verdict::Refused(error.to_string());
         }
         // Each successful proposal changes the membership, so decide again until there is a
@@ -107,7 +106,7 @@ impl Members {
         id: u64,
         change: MemberChange,
     ) -> Result<Result<(), Refusal>, Unavailable> {
-        let removes_itself = id == self.process.member_id() && change == MemberChange::Remove;
+        let removes_itself = id == self.base.process.member_id() && change == MemberChange::Remove;
         let operation = Operation::Member { id, change };
         match self.proposer.propose(requester, operation).await {
             Ok(outcome) => Ok(outcome.result.map(drop)),
@@ -130,7 +129,8 @@ impl Members {
         MemberChange::Add {
             peer_urls: urls.iter().map(Url::to_string).collect(),
             role: if is_learner { Role::Learner } else { Role::Joining },
-            max_learners: u32::try_from(self.process.config().max_learners).unwrap_or(u32::MAX),
+            max_learners: u32::try_from(self.base.process.config().max_learners)
+                .unwrap_or(u32::MAX),
         }
     }
 }

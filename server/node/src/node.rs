@@ -4,32 +4,24 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 use quorate_backup::Backlog;
-use quorate_member::Member;
 use quorate_member::handshake::Handshake;
-use quorate_net::tls::Tls;
 use quorate_store::{ReplicatedState, StoreId};
 use tokio::sync::Semaphore;
 
 use crate::activity::Activity;
 use crate::backup::Backups;
+use crate::base::Base;
 use crate::clients::Clients;
-use crate::cluster::{Cluster, Handover};
-use crate::handle::{Access, StoreHandle, StoreParts};
-use crate::inbox::Inbox;
+use crate::cluster::Handover;
+use crate::handle::{Access, StoreHandle};
 use crate::inspect::Inspector;
-use crate::leader::Leadership;
 use crate::leases::Leases;
-use crate::links::Links;
-use crate::login::Logins;
-use crate::member::SharedMember;
 use crate::members::Members;
 use crate::peer::{Admission, Peers};
-use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 use crate::repair::Repairer;
 use crate::slow::SlowRequests;
-use crate::space::Space;
 use crate::state::State;
 
 /// A running member with its whole cluster, for the operator and the server. Clones are cheap.
@@ -40,87 +32,31 @@ pub struct Node(Arc<Parts>);
 
 struct Parts {
     default_store: StoreHandle,
-    inbox: Arc<Inbox>,
-    state: Arc<State>,
-    members: Arc<Members>,
+    base: Arc<Base>,
+    members: Members,
     peers: Arc<Peers>,
     backups: Arc<Backups>,
     inspector: Arc<Inspector>,
     activity: Arc<Activity>,
 }
 
-/// The lowest parts, and what the others start from.
-pub(crate) struct Base {
-    pub process: Arc<Process>,
-    pub inbox: Arc<Inbox>,
-    pub state: Arc<State>,
-    pub space: Arc<Space>,
-    pub tls: Arc<Tls>,
-    pub member: Member,
-    /// The applied entries that a backup may still need.
-    pub backlog: Backlog,
-    pub handshake: Handshake,
-}
-
 impl Node {
-    /// Creates the parts, each from those below it.
-    pub(crate) fn new(base: Base) -> Self {
-        let Base { process, inbox, state, space, tls, member, backlog, handshake } = base;
-        let scope = state.scopes.default.clone();
-        let identities = scope.identities.clone();
-        let links = Arc::new(Links::default());
-        let cluster = Arc::new(Cluster {
-            process: process.clone(),
-            inbox: inbox.clone(),
-            member: SharedMember::new(member),
-            leadership: Leadership::default(),
-        });
-        let repairer = Arc::new(Repairer {
-            process: process.clone(),
-            state: state.clone(),
-            links: links.clone(),
-            repairing: Default::default(),
-        });
+    /// Creates the parts, each from those below it. `backlog` has the applied entries that a backup
+    /// may still need.
+    pub(crate) fn new(base: Arc<Base>, backlog: Backlog, handshake: Handshake) -> Self {
+        let scope = base.state.scopes.default.clone();
         let reader = Arc::new(Reader {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
-            inbox: inbox.clone(),
-            space: space.clone(),
-            repairer: repairer.clone(),
-            identities: identities.clone(),
-            scope: scope.clone(),
+            base: base.clone(),
+            repairer: Arc::new(Repairer { base: base.clone(), repairing: Default::default() }),
+            identities: scope.identities.clone(),
+            scope,
             is_operator: false,
             limits: quorate_store::CostLimits::WIDE,
             scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
         });
-        let proposer = Arc::new(Proposer {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
-            inbox: inbox.clone(),
-            space: space.clone(),
-            links: links.clone(),
-            reader: reader.clone(),
-        });
-        let leases = Arc::new(Leases {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
-            links: links.clone(),
-            reader: reader.clone(),
-            proposer: proposer.clone(),
-        });
-        let logins = Arc::new(Logins {
-            process: process.clone(),
-            reader: reader.clone(),
-            proposer: proposer.clone(),
-            identities: identities.clone(),
-        });
+        let proposer = Arc::new(Proposer { base: base.clone(), reader: reader.clone() });
         let backups = Arc::new(Backups {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
+            base: base.clone(),
             reader: reader.clone(),
             proposer: proposer.clone(),
             backlog,
@@ -129,80 +65,40 @@ impl Node {
             started: std::time::Instant::now(),
         });
         let inspector = Arc::new(Inspector {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
-            space: space.clone(),
-            links: links.clone(),
-            tls: tls.clone(),
+            base: base.clone(),
             backups: backups.clone(),
             background: Default::default(),
             disk_usage: Arc::default(),
         });
         let activity = Arc::new(Activity {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
-            links: links.clone(),
+            base: base.clone(),
             backups: backups.clone(),
-            clients: Clients {
-                process: process.clone(),
-                state: state.clone(),
-                hubs: scope.hubs.clone(),
-            },
+            clients: Clients { base: base.clone() },
             events: Default::default(),
             samples: Default::default(),
         });
-        let slow_requests = Arc::new(SlowRequests {
-            process: process.clone(),
-            cluster: cluster.clone(),
-            links: links.clone(),
-            unlogged: Default::default(),
-        });
+        let slow_requests = SlowRequests { base: base.clone(), unlogged: Default::default() };
         let admission = Arc::new(Admission {
-            process: process.clone(),
-            state: state.clone(),
-            cluster: cluster.clone(),
-            inbox: inbox.clone(),
+            base: base.clone(),
             handshake: Mutex::new(handshake),
             is_expelled: false.into(),
             logged: Mutex::default(),
         });
-        let members = Arc::new(Members {
-            process: process.clone(),
-            reader: reader.clone(),
+        let members = Members {
+            base: base.clone(),
             proposer: proposer.clone(),
             admission: admission.clone(),
-        });
+        };
         let peers = Arc::new(Peers {
-            process: process.clone(),
-            inbox: inbox.clone(),
-            links: links.clone(),
-            tls: tls.clone(),
-            admission: admission.clone(),
-            reader: reader.clone(),
-            leases: leases.clone(),
+            base: base.clone(),
+            admission,
+            reader,
+            leases: Leases::new(&proposer),
             inspector: inspector.clone(),
             activity: activity.clone(),
         });
-        let default_store = StoreHandle(Arc::new(StoreParts {
-            reader,
-            proposer,
-            leases,
-            logins,
-            inspector: inspector.clone(),
-            slow_requests,
-        }));
-        Self(Arc::new(Parts {
-            default_store,
-            inbox,
-            state,
-            members,
-            peers,
-            backups,
-            inspector,
-            activity,
-        }))
+        let default_store = StoreHandle::new(proposer, inspector.clone(), Arc::new(slow_requests));
+        Self(Arc::new(Parts { default_store, base, members, peers, backups, inspector, activity }))
     }
 
     /// The handle of a tenant's store; `None` if that does not exist. Find its id with
@@ -225,11 +121,11 @@ impl Node {
 
     /// Whether the state can be trusted, is complete, and is purged.
     pub fn state(&self) -> &State {
-        &self.0.state
+        &self.0.base.state
     }
 
     /// Changes the members.
-    pub fn members(&self) -> &Arc<Members> {
+    pub fn members(&self) -> &Members {
         &self.0.members
     }
 
@@ -260,7 +156,7 @@ impl Node {
 
     /// Waits until the member has stopped by itself, and returns the reason.
     pub async fn halted(&self) -> String {
-        self.0.inbox.halted().await
+        self.0.base.inbox.halted().await
     }
 }
 

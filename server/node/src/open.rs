@@ -23,15 +23,19 @@ use crate::audit::AuditLog;
 use crate::auth::Identities;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::backup::thread::BackupThread;
+use crate::base::Base;
 use crate::budget::MemoryBudget;
+use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::data_dir::WipeAdvice;
 use crate::disk::{DirLock, FsDisk, LogQueue, LogThread, ReserveOptions, Segments, stays_alone};
 use crate::driver::{CHUNKS, EventLoop, Jobs};
 use crate::error::Unavailable;
 use crate::inbox::Inbox;
+use crate::leader::Leadership;
+use crate::member::SharedMember;
 use crate::metrics::DiskTimes;
-use crate::node::{Base, Node};
+use crate::node::Node;
 use crate::peer::Sockets;
 use crate::process::Process;
 use crate::random;
@@ -214,23 +218,22 @@ impl Running {
             queue.clone(),
             segments.clone(),
         ));
-        let node = Node::new(Base {
+        let cluster = Arc::new(Cluster {
             process: process.clone(),
             inbox: inbox.clone(),
-            state: state.clone(),
-            space: space.clone(),
-            tls,
-            member: local_member,
-            backlog,
-            handshake,
+            member: SharedMember::new(local_member),
+            leadership: Leadership::default(),
         });
-        let reports = inbox.clone();
+        let links = Arc::default();
+        let base = Arc::new(Base { process, state, cluster, inbox, space, links, tls });
+        let node = Node::new(base.clone(), backlog, handshake);
+        let reports = base.inbox.clone();
         let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
             reports.lock().arrived.persisted.push(done);
             reports.wake();
         });
         // A single voter has elected itself already; its first effects are waiting.
-        inbox.wake();
+        base.inbox.wake();
         let settings = quorate_driver::Settings {
             directory,
             segment_bytes,
@@ -238,17 +241,13 @@ impl Running {
             election_ms: settings.tick_ms * settings.election_ticks as u64,
             chunks: CHUNKS,
         };
-        let upkeep = Upkeep::new(process.member_id(), limits, process.now().monotonic);
+        let upkeep = Upkeep::new(base.process.member_id(), limits, base.process.now().monotonic);
         let event_loop = EventLoop {
             log,
             jobs: Jobs::new(node.reader().clone(), disk, checkpoint_disk),
             sockets: Sockets::new(node.peers().clone()),
             turns: Default::default(),
-            process,
-            state,
-            inbox,
-            space,
-            cluster: node.cluster().clone(),
+            base,
             reader: node.reader().clone(),
             proposer: node.proposer().clone(),
             peers: node.peers().clone(),

@@ -66,7 +66,7 @@ pub async fn accept(
         PULL_STATE => Purpose::SendState,
         _ => Purpose::Link,
     };
-    let (upgraded, inbox) = (hyper::upgrade::on(&mut request), peers.inbox.clone());
+    let (upgraded, inbox) = (hyper::upgrade::on(&mut request), peers.base.inbox.clone());
     // The upgrade completes only after the response is sent, so it cannot be awaited here.
     tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {

@@ -18,15 +18,12 @@ use tracing::Instrument as _;
 
 use crate::audit::{Client, LeaseKeys, PendingWrite};
 use crate::auth::Identities;
-use crate::cluster::Cluster;
+use crate::base::Base;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
-use crate::inbox::{Inbox, Queue};
-use crate::links::Links;
-use crate::process::{Process, wall_clock};
+use crate::inbox::Queue;
+use crate::process::wall_clock;
 use crate::reader::{Reader, check_cost};
 use crate::scope::{NoSpace, Scope};
-use crate::space::Space;
-use crate::state::State;
 use crate::waiters::{ProposalResult, Responder, WaitingWrite};
 
 /// A write with a longer response waits until there is memory for it.
@@ -48,14 +45,8 @@ pub struct Waiting {
 }
 
 /// Proposes writes.
-#[derive(Clone)]
 pub struct Proposer {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) space: Arc<Space>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) base: Arc<Base>,
     pub(crate) reader: Arc<Reader>,
 }
 
@@ -144,7 +135,7 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
-        let Some(log) = self.process.audit_log() else {
+        let Some(log) = self.base.process.audit_log() else {
             return self.propose(requester, operation).await;
         };
         // The write stays in one place: each move would make the future of every request larger.
@@ -234,12 +225,12 @@ impl Proposer {
     /// The memory that a tenant's writes in flight may add to its store, in bytes. Fails if this
     /// write alone has no room.
     async fn free_memory(&self, operation: &Operation, cost: &Cost) -> Result<u64, Unavailable> {
-        let free_bytes = self.state.view(|state_machine| {
+        let free_bytes = self.base.state.view(|state_machine| {
             let store = self.reader.store_in(state_machine);
             let store = store.ok_or(Unavailable::TenantClosed)?;
             let pools = Pools {
-                resources: self.space.shortages.resources(),
-                usage: self.space.shortages.memory_use(),
+                resources: self.base.space.shortages.resources(),
+                usage: self.base.space.shortages.memory_use(),
                 tenants: state_machine.state().tenant_count() as u64,
             };
             let admitted = pools.admit(store, operation, cost.memory_bytes);
@@ -254,8 +245,8 @@ impl Proposer {
     /// Waits until the responses of earlier writes leave room for one of this length (APPLY-2).
     async fn reserve_response(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Unavailable> {
         let kib = u32::try_from(bytes >> 10).expect("`check` has limited it");
-        let room = self.space.response_room.clone().acquire_many_owned(kib);
-        let room = timeout(self.process.request_timeout(), room).await;
+        let room = self.base.space.response_room.clone().acquire_many_owned(kib);
+        let room = timeout(self.base.process.request_timeout(), room).await;
         let room = room.map_err(|_| self.too_many_requests())?;
         Ok(room.expect("it is never closed"))
     }
@@ -286,7 +277,7 @@ impl Proposer {
             Ok(admitted)
         };
         let checked =
-            self.state.view(|state_machine| self.reader.store_in(state_machine).map(check));
+            self.base.state.view(|state_machine| self.reader.store_in(state_machine).map(check));
         checked.await.ok_or(Unavailable::TenantClosed)?
     }
 
@@ -298,11 +289,11 @@ impl Proposer {
         room: Room,
         client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
-        let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
+        let (store, deadline) = (self.reader.scope.store(), self.base.process.deadline());
         let (responder, receiver) = Responder::new(client);
         // Hold the lock from numbering the proposal to adding its waiter, so that the counter
         // matches the waiter's slot.
-        let mut inbox = self.inbox.lock();
+        let mut inbox = self.base.inbox.lock();
         let proposal = self.proposal(&inbox, store, requester, operation)?;
         let mut lane = None;
         if let Room::Lane(cost, free_bytes) = &room {
@@ -339,7 +330,7 @@ impl Proposer {
         inbox.arrived.proposals.push(proposal);
         drop(inbox);
         if is_first {
-            self.inbox.request_turn();
+            self.base.inbox.request_turn();
         }
         Ok(Submitted::Queued(receiver, deadline))
     }
@@ -352,14 +343,14 @@ impl Proposer {
         proposal: &Proposal,
     ) -> Result<Decision, Unavailable> {
         let (is_crowded, is_disk_full) = (self.is_crowded(inbox), self.is_disk_full());
-        let decision = self.state.scopes.ledger.with(|accounts| {
+        let decision = self.base.state.scopes.ledger.with(|accounts| {
             if is_disk_full && !lane.is_upkeep {
                 accounts.use_reserve(lane.account, proposal.len() as u64)?;
             }
             inbox.waiters.lanes.submit(accounts, lane, weight, is_crowded)
         });
         decision.map_err(|refusal| {
-            self.process.metrics().requests_refused.increment();
+            self.base.process.metrics().requests_refused.increment();
             self.reader.scope.meter.error(refusal)
         })
     }
@@ -376,16 +367,16 @@ impl Proposer {
             return Err(Unavailable::Stopped);
         }
         let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
-        if !(self.space.queue).admits(operation, requests, bytes, inbox.others) {
+        if !(self.base.space.queue).admits(operation, requests, bytes, inbox.others) {
             return Err(self.too_many_requests());
         }
         let id = RequestId {
-            member: self.process.member_id(),
-            incarnation: self.process.incarnation(),
+            member: self.base.process.member_id(),
+            incarnation: self.base.process.incarnation(),
             counter: inbox.waiters.next_counter(),
         };
         let proposal = Proposal::for_store(store, requester, id, wall_clock(), operation);
-        if proposal.len() > self.space.longest_entry {
+        if proposal.len() > self.base.space.longest_entry {
             Err(Unavailable::TooLarge)
         } else {
             Ok(proposal)
@@ -394,31 +385,33 @@ impl Proposer {
 
     /// Whether this member or another one has only its reserve left.
     fn is_disk_full(&self) -> bool {
-        self.space.is_low_on_space() || self.state.scopes.default.no_space.borrow().in_cluster
+        self.base.space.is_low_on_space()
+            || self.base.state.scopes.default.no_space.borrow().in_cluster
     }
 
     fn is_crowded(&self, inbox: &Queue) -> bool {
-        inbox.waiters.len() >= self.space.queue.max_requests() / 2
-            || inbox.waiters.bytes() >= self.space.queue.max_bytes(inbox.others) / 2
+        inbox.waiters.len() >= self.base.space.queue.max_requests() / 2
+            || inbox.waiters.bytes() >= self.base.space.queue.max_bytes(inbox.others) / 2
     }
 
     fn too_many_requests(&self) -> Unavailable {
-        self.process.metrics().requests_refused.increment();
+        self.base.process.metrics().requests_refused.increment();
         Unavailable::TooManyRequests
     }
 
     /// Queues the waiting writes of all tenants that fit into their windows now, for the driver's
     /// next turn.
     pub(crate) fn release_lanes(&self) {
-        if !self.inbox.lock().waiters.lanes.has_ready() {
+        if !self.base.inbox.lock().waiters.lanes.has_ready() {
             return;
         }
         // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
         let is_full = self.is_disk_full();
-        let (now, mut inbox) = (Instant::now(), self.inbox.lock());
+        let (now, mut inbox) = (Instant::now(), self.base.inbox.lock());
         loop {
             let is_crowded = self.is_crowded(&inbox);
             let next = self
+                .base
                 .state
                 .scopes
                 .ledger
@@ -450,7 +443,7 @@ impl Proposer {
             }
         }
         if inbox.arrived.has_requests() {
-            self.inbox.wake();
+            self.base.inbox.wake();
         }
     }
 
@@ -460,20 +453,20 @@ impl Proposer {
         result: ProposalResult,
         deadline: Instant,
     ) -> Result<Outcome, Unavailable> {
-        let began = || deadline - self.process.request_timeout();
+        let began = || deadline - self.base.process.request_timeout();
         match result {
             // Clients retry this elsewhere, or later.
             Ok((Outcome { result: Err(Refusal::Tenant(tenant::Refusal::Closed)), .. }, _)) => {
                 Err(Unavailable::TenantClosed)
             }
             Ok((outcome, times)) => {
-                if let (Some(tracer), Some(times)) = (self.process.tracer(), times) {
+                if let (Some(tracer), Some(times)) = (self.base.process.tracer(), times) {
                     tracer.write(began(), &times);
                 }
                 Ok(outcome)
             }
             Err(error) => {
-                self.process.metrics().proposals_failed.increment();
+                self.base.process.metrics().proposals_failed.increment();
                 Err(match error {
                     Unavailable::TimedOut(_) => {
                         Unavailable::TimedOut(self.timeout_cause(began()).await)
@@ -486,12 +479,12 @@ impl Proposer {
 
     /// Number and size of the unanswered proposals.
     pub fn waiting(&self) -> Waiting {
-        let inbox = self.inbox.lock();
+        let inbox = self.base.inbox.lock();
         Waiting {
             requests: inbox.waiters.len(),
             bytes: inbox.waiters.bytes(),
-            max_requests: self.space.queue.max_requests(),
-            max_bytes: self.space.queue.max_bytes(inbox.others),
+            max_requests: self.base.space.queue.max_requests(),
+            max_bytes: self.base.space.queue.max_bytes(inbox.others),
         }
     }
 
@@ -503,9 +496,9 @@ impl Proposer {
         let Some(mut check) = SpaceCheck::of(operation) else {
             return Ok(None);
         };
-        let (space, local_id) = (&self.space, self.process.member_id());
+        let (space, local_id) = (&self.base.space, self.base.process.member_id());
         loop {
-            let advanced = self.state.view(|state_machine| {
+            let advanced = self.base.state.view(|state_machine| {
                 let (state, store) = (state_machine.state(), self.reader.store_in(state_machine)?);
                 let step = check.advance(
                     local_id,
@@ -529,7 +522,7 @@ impl Proposer {
                     // Disk alarms live in the default store, quota alarms in the store that is
                     // full.
                     let scope = if refusal.refused_for_disk {
-                        &self.state.scopes.default
+                        &self.base.state.scopes.default
                     } else {
                         &self.reader.scope
                     };
@@ -537,7 +530,7 @@ impl Proposer {
                     // the error also sees the alarm.
                     let mut no_space = scope.no_space.subscribe();
                     space.refuse(self.reader.scope.store(), refusal);
-                    self.inbox.wake();
+                    self.base.inbox.wake();
                     let is_raised = |alarm: &NoSpace| {
                         alarm.in_cluster || alarm.in_store && !refusal.refused_for_disk
                     };
@@ -563,7 +556,7 @@ impl Proposer {
         if reader.is_limited() {
             (reader.limits, reader.scans) = (CostLimits::TENANT, reader.scope.scans.clone());
         }
-        Arc::new(Self { reader: Arc::new(reader), ..self.clone() })
+        Arc::new(Self { base: self.base.clone(), reader: Arc::new(reader) })
     }
 
     /// Proposes a command that this member has decided on.
@@ -605,15 +598,15 @@ impl Proposer {
 
     /// The likely reason why a request that was made at `began` timed out.
     async fn timeout_cause(&self, began: Instant) -> TimeoutCause {
-        let election = self.process.config().election_timeout;
-        if self.cluster.leadership.was_between(began, election) {
+        let election = self.base.process.config().election_timeout;
+        if self.base.cluster.leadership.was_between(began, election) {
             return TimeoutCause::LeaderLost;
         }
-        let local_id = self.process.member_id();
+        let local_id = self.base.process.member_id();
         // A link that reconnected in the meantime may have dropped the request.
         let is_connected =
-            |member: u64| member == local_id || self.links.is_up_since(member, began);
-        let is_cut_off = match self.cluster.status().leader {
+            |member: u64| member == local_id || self.base.links.is_up_since(member, began);
+        let is_cut_off = match self.base.cluster.status().leader {
             None => false,
             Some(leader) if leader == local_id => {
                 let voters = self

@@ -15,16 +15,13 @@ use quorate_member::{LiveValue, StateMachine};
 use quorate_store::codec::Write as _;
 use quorate_store::{CorruptValue, Store, StoreId, Value};
 
-use crate::links::{Links, RequestKind};
-use crate::process::Process;
-use crate::state::State;
+use crate::base::Base;
+use crate::links::RequestKind;
 use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Repairs one value at a time.
 pub(crate) struct Repairer {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) base: Arc<Base>,
     /// Held while a corrupt value is fetched from other members.
     pub(crate) repairing: tokio::sync::Mutex<()>,
 }
@@ -43,7 +40,7 @@ impl Repairer {
             let mut stores = state.state().walked_stores();
             stores.find(is_referenced).map(|(id, _)| id)
         };
-        let Some(store) = self.state.view(owner).await else {
+        let Some(store) = self.base.state.view(owner).await else {
             // The value was relocated or purged, so a retry will not read the corrupt bytes.
             return true;
         };
@@ -69,7 +66,7 @@ impl Repairer {
             spawn_blocking(move |thread| repairer.store_copy(thread, store, &corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());
         if is_repaired {
-            self.process.metrics().values_repaired.increment();
+            self.base.process.metrics().values_repaired.increment();
             tracing::warn!(
                 key,
                 revision,
@@ -89,11 +86,11 @@ impl Repairer {
         if let Some(store) = store.to_wire() {
             request.u64(store);
         }
-        for link in self.links.states().iter().filter(|link| link.is_up) {
-            let deadline = Instant::now() + self.process.config().election_timeout;
+        for link in self.base.links.states().iter().filter(|link| link.is_up) {
+            let deadline = Instant::now() + self.base.process.config().election_timeout;
             // An empty response means that the member has no such value.
             let data =
-                self.links.request(link.member, RequestKind::Value, &request, deadline).await;
+                self.base.links.request(link.member, RequestKind::Value, &request, deadline).await;
             if let Some(data) = data.filter(|data| Value::verifies(&corrupt.at, data)) {
                 return Some(data);
             }
@@ -111,6 +108,6 @@ impl Repairer {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
         let live = LiveValue { store, key, revision, at };
-        self.state.relocate(thread, live, data)
+        self.base.state.relocate(thread, live, data)
     }
 }

@@ -7,19 +7,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
-use crate::links::Links;
+use crate::base::Base;
 use crate::mutex::Mutex;
-use crate::process::Process;
 
 /// Minimum time between two log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Logs slow requests.
 pub struct SlowRequests {
-    pub(crate) process: Arc<Process>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) links: Arc<Links>,
+    pub(crate) base: Arc<Base>,
     /// The number of slow requests that were not logged, and when one was.
     pub(crate) unlogged: Mutex<(u64, Option<Instant>)>,
 }
@@ -28,7 +24,7 @@ impl SlowRequests {
     /// Logs a request if it took long. Logs at most one request per second, and how many others
     /// were slow.
     pub fn report_if_slow(&self, request: &str, took: Duration) {
-        if took < self.process.config().slow_request {
+        if took < self.base.process.config().slow_request {
             return;
         }
         let now = Instant::now();
@@ -48,19 +44,22 @@ impl SlowRequests {
 
     /// What took most of the last `took`, since `began`.
     fn cause_since(&self, began: Instant, took: Duration) -> String {
-        let has_leader = self.cluster.status().leader.is_some();
-        let led = has_leader.then(|| self.cluster.leader_known_for());
+        let has_leader = self.base.cluster.status().leader.is_some();
+        let led = has_leader.then(|| self.base.cluster.leader_known_for());
         // Count everything before the current leader was found as time without a leader.
         let leaderless = took.saturating_sub(led.unwrap_or_default());
         let steps = [
             ("waiting for a leader", leaderless),
-            ("syncing the log to disk", self.process.disk_times().log.long_sync.share_since(began)),
-            ("applying log entries", self.process.metrics().applied.long.share_since(began)),
+            (
+                "syncing the log to disk",
+                self.base.process.disk_times().log.long_sync.share_since(began),
+            ),
+            ("applying log entries", self.base.process.metrics().applied.long.share_since(began)),
         ];
         let longest = steps.into_iter().max_by_key(|(_, share)| *share);
         match longest.filter(|(_, share)| *share > took / 2) {
             Some((step, share)) => format!("spent {} ms {step}", share.as_millis()),
-            None if self.links.is_empty() => {
+            None if self.base.links.is_empty() => {
                 "no single step dominated; the host may be overloaded".to_owned()
             }
             None => {

@@ -82,7 +82,7 @@ impl Spool {
             queue: FileQueue::default(),
             in_flight: Vec::new(),
             purge_delay: Duration::ZERO,
-            delayed_writes: reader.space.delayed_writes(),
+            delayed_writes: reader.base.space.delayed_writes(),
             initial_free_bytes: free_bytes(reader),
             time_limits: None,
         }
@@ -112,11 +112,11 @@ impl Spool {
                 progress = Instant::now();
                 continue;
             }
-            let is_purge_due = !*self.reader.state.is_purged.borrow();
+            let is_purge_due = !*self.reader.base.state.is_purged.borrow();
             let free_bytes = free_bytes(&self.reader);
             // No segment is freed meanwhile, and a full disk would stop the writes of all members.
             let delays_writes = free_bytes <= self.initial_free_bytes.min(2 * MIN_FREE_BYTES) / 2
-                || self.reader.space.delayed_writes() > self.delayed_writes;
+                || self.reader.base.space.delayed_writes() > self.delayed_writes;
             match decide(
                 is_purge_due,
                 free_bytes,
@@ -125,7 +125,7 @@ impl Spool {
                 delays_writes,
             ) {
                 Action::WriteToFile => {
-                    return self.queue.push(&self.reader.process.config().data_dir, &chunk);
+                    return self.queue.push(&self.reader.base.process.config().data_dir, &chunk);
                 }
                 Action::Abort => return Err(no_space()),
                 Action::Wait => std::thread::sleep(POLL_INTERVAL - wait),
@@ -181,10 +181,10 @@ impl Spool {
 }
 
 fn free_bytes(reader: &Reader) -> u64 {
-    if reader.space.is_low_on_space() {
+    if reader.base.space.is_low_on_space() {
         return 0;
     }
-    reader.space.free_bytes().unwrap_or(u64::MAX)
+    reader.base.space.free_bytes().unwrap_or(u64::MAX)
 }
 
 fn decide(

@@ -40,7 +40,7 @@ pub(super) fn take_full_copy(
     let tick = backups.proposer.propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(member_error)?;
     // Under one lock, so that the position, the digest and the walk describe the same state.
-    let mut state_machine = backups.state.write(unlocked);
+    let mut state_machine = backups.base.state.write(unlocked);
     let point = Point::of(&state_machine, wall_clock());
     let digest = state_machine.state().digest();
     let sending = Sending::begin(&mut state_machine, HoldPurpose::FullCopy);
@@ -64,7 +64,7 @@ pub(super) fn take_full_copy(
     drop(frames);
     // Report the upload's error first: the reader's may be just a consequence of it.
     added.and(reader.join().expect("reading the state does not panic"))?;
-    let throttle = RequestThrottle::new(backups.process.metrics());
+    let throttle = RequestThrottle::new(backups.base.process.metrics());
     let copy = upload.finish(&|| throttle.pause())?;
     tracing::info!(
         revision = copy.point.revision,
@@ -85,7 +85,7 @@ fn read_state(
     // An upload that hangs must keep neither the walk nor the spool's file.
     spool.limit_time(timeout, None);
     let spool_error = |error| member_error(format!("cannot take a full copy: {error}"));
-    let throttle = RequestThrottle::new(backups.process.metrics());
+    let throttle = RequestThrottle::new(backups.base.process.metrics());
     spool.send(sending.head().into()).map_err(spool_error)?;
     let mut has_more = true;
     while has_more {

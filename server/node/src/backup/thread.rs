@@ -47,7 +47,7 @@ struct BackupDriver {
 impl BackupThread {
     /// Returns `None` if backups are disabled.
     pub(crate) fn start(backups: &Arc<Backups>) -> Option<Self> {
-        let config = backups.process.config().backup.clone()?;
+        let config = backups.base.process.config().backup.clone()?;
         let ((sender, inputs), (end, ended)) = (mpsc::channel(), oneshot::channel());
         backups.inputs.get_or_init(|| sender);
         let driver = BackupDriver {
@@ -56,7 +56,7 @@ impl BackupThread {
                 copy_interval: config.interval,
                 retention: config.retention,
                 needs_probe: config.location.needs_probe(),
-                follower_interval: backups.process.config().heartbeat_interval,
+                follower_interval: backups.base.process.config().heartbeat_interval,
                 ..WriterConfig::default()
             },
             location: config.location,
@@ -123,7 +123,7 @@ impl BackupDriver {
     }
 
     fn step(&self, writer: &mut BackupWriter, input: Input, unlocked: &mut Unlocked) -> Effect {
-        let (backups, state_machine) = (&*self.backups, self.backups.state.read(unlocked));
+        let (backups, state_machine) = (&*self.backups, self.backups.base.state.read(unlocked));
         let applied = Point::of(&state_machine, wall_clock());
         let digest = state_machine.state().digest();
         let members = state_machine.membership().members().values();
@@ -138,17 +138,17 @@ impl BackupDriver {
             applied,
             digest,
             cluster_time,
-            cluster_id: backups.process.cluster_id(),
+            cluster_id: backups.base.process.cluster_id(),
             directories,
             backlog: &backups.backlog,
-            log: &LogReader(&backups.state, RefCell::new(unlocked)),
+            log: &LogReader(&backups.base.state, RefCell::new(unlocked)),
         };
         writer.step(input, &member)
     }
 
     fn open(&self) -> Result<Repository, BackupError> {
         // Any member may become the leader, and must then read the end of the backup.
-        let cluster = self.backups.cluster.clone();
+        let cluster = self.backups.base.cluster.clone();
         let may_compress =
             move || cluster.member.with(|member| member.consensus().all_read(COMPRESSION_FORMAT));
         self.location.create_compressed(may_compress)

@@ -47,12 +47,12 @@ impl EventLoop {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         let recipients = Recipients::From(RequestId {
-            member: self.process.member_id(),
-            incarnation: self.process.incarnation(),
-            counter: self.inbox.lock().waiters.first_counter(),
+            member: self.base.process.member_id(),
+            incarnation: self.base.process.incarnation(),
+            counter: self.base.inbox.lock().waiters.first_counter(),
         });
         let mut stopwatch = take(&mut self.turns.stopwatch);
-        let (state_machine, values) = self.state.write_with_values(unlocked);
+        let (state_machine, values) = self.base.state.write_with_values(unlocked);
         let mut applying = Applying {
             event_loop: self,
             batch,
@@ -71,7 +71,7 @@ impl EventLoop {
         let (timing, has_new_members) = (applying.timing, applying.has_new_members);
         // Ends the borrows of `self` and `unlocked`, which the steps below need.
         drop(applying);
-        stopwatch.charge(&entries, &self.state.scopes, &self.inbox);
+        stopwatch.charge(&entries, &self.base.state.scopes, &self.base.inbox);
         self.turns.stopwatch = stopwatch;
         // Also before the responses, but it must lock the state again.
         if has_new_members {
@@ -104,12 +104,12 @@ impl Applier for Applying<'_> {
             loader.clear();
         }
         if !cold.is_empty() {
-            let segments = self.event_loop.state.segments.clone();
-            let inbox = self.event_loop.inbox.clone();
+            let segments = self.event_loop.base.state.segments.clone();
+            let inbox = self.event_loop.base.inbox.clone();
             Arc::clone(loader).start(segments, cold, move || inbox.wake());
         }
         self.timing.1 = self.timing.0.elapsed();
-        if self.event_loop.process.config().backup.is_some() {
+        if self.event_loop.base.process.config().backup.is_some() {
             self.event_loop.backups.backlog.add(&applied.entries);
             self.event_loop.backups.backlog.add(&applied.located);
         }
@@ -118,7 +118,7 @@ impl Applier for Applying<'_> {
 
     fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
         tracing::error!(%halt, "could not apply a log entry");
-        self.event_loop.cluster.with_member(|member, _| member.failed(halt))
+        self.event_loop.base.cluster.with_member(|member, _| member.failed(halt))
     }
 
     fn publish(&mut self, applied: &Applied) {
@@ -131,11 +131,12 @@ impl Applier for Applying<'_> {
     fn step(&mut self, input: Input) -> Result<(), Halt> {
         let (event_loop, effects) = (self.event_loop, &mut *self.effects);
         let (stepped, is_purged) = event_loop
+            .base
             .cluster
             .with_member(|member, now| (member.step(now, input, effects), member.is_purged()));
         // Publish now, not at the end of the turn. Otherwise a client that waits for its compaction
         // to be purged could see a stale `true`.
-        event_loop.state.publish_purge(is_purged);
+        event_loop.base.state.publish_purge(is_purged);
         stepped
     }
 

@@ -42,15 +42,15 @@ impl Shared for Server<'_> {
     type Disk = FsDisk;
 
     fn member<T>(&mut self, work: impl FnOnce(&mut Member, Now) -> T + RefUnwindSafe) -> T {
-        self.parts.cluster.with_member(work)
+        self.parts.base.cluster.with_member(work)
     }
 
     fn read<T>(&mut self, work: impl FnOnce(&StateMachine) -> T) -> T {
-        work(&self.parts.state.read(self.unlocked))
+        work(&self.parts.base.state.read(self.unlocked))
     }
 
     fn write<T>(&mut self, work: impl FnOnce(&mut StateMachine) -> T) -> T {
-        work(&mut self.parts.state.write(self.unlocked))
+        work(&mut self.parts.base.state.write(self.unlocked))
     }
 
     fn log(&mut self, request: LogRequest) {
@@ -60,7 +60,7 @@ impl Shared for Server<'_> {
             let segment = quorate_member::last_freed_segment(checkpoints);
             self.parts.backups.backlog.forget_segment(segment);
         }
-        self.parts.state.log.request(request);
+        self.parts.base.state.log.request(request);
     }
 }
 
@@ -69,9 +69,9 @@ impl Host for Server<'_> {
         &mut self,
         work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
     ) -> T {
-        let state_machine = self.parts.state.read(self.unlocked);
+        let state_machine = self.parts.base.state.read(self.unlocked);
         let state = state_machine.state();
-        (self.parts.cluster).with_member(|member, now| work(state, member, now))
+        (self.parts.base.cluster).with_member(|member, now| work(state, member, now))
     }
 
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {
@@ -85,43 +85,44 @@ impl Host for Server<'_> {
     fn replace_state(&mut self, state_machine: StateMachine) {
         let (parts, (index, _)) = (&mut *self.parts, state_machine.applied());
         let old = {
-            let mut current = parts.state.write(self.unlocked);
+            let mut current = parts.base.state.write(self.unlocked);
             let old = current.replace(state_machine);
             // Under the write lock, so that a multi-step read notices the swap at its next step.
-            parts.state.installs.fetch_add(1, Ordering::Relaxed);
+            parts.base.state.installs.fetch_add(1, Ordering::Relaxed);
             parts.publish_replacement(current.state());
             old
         };
         // Dropping an index of millions of keys takes a while.
         std::thread::spawn(move || drop(old));
         // The received state may include the effects of waiting proposals.
-        parts.inbox.lock().waiters.give_up();
+        parts.base.inbox.lock().waiters.give_up();
         parts.link(self.unlocked);
         tracing::info!(index, "installed the state received from another member");
     }
 
     fn reserve(&self) -> ReserveState {
-        self.parts.space.reserve().unwrap_or_default()
+        self.parts.base.space.reserve().unwrap_or_default()
     }
 
     fn resources(&self) -> Resources {
-        self.parts.space.shortages.resources()
+        self.parts.base.space.shortages.resources()
     }
 
     fn has_refusals(&self) -> bool {
-        self.parts.space.has_refused()
+        self.parts.base.space.has_refused()
     }
 
     fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)> {
-        self.parts.space.take()
+        self.parts.base.space.take()
     }
 
     fn is_awaited(&mut self, counter: u64) -> bool {
-        self.parts.inbox.lock().waiters.is_awaited(counter)
+        self.parts.base.inbox.lock().waiters.is_awaited(counter)
     }
 
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
-        let (segments, inbox) = (self.parts.state.segments.clone(), self.parts.inbox.clone());
+        let (segments, inbox) =
+            (self.parts.base.state.segments.clone(), self.parts.base.inbox.clone());
         // Old entries may not be in the page cache, and the event loop must not wait for the disk.
         spawn_blocking(move |thread| {
             let read = |at| segments.copy(thread, at).ok().map(Bytes::from);
@@ -156,11 +157,11 @@ impl Host for Server<'_> {
     }
 
     fn send(&mut self, member: u64, frame: Bytes) {
-        self.parts.peers.links.send(member, REPLICA, frame);
+        self.parts.base.links.send(member, REPLICA, frame);
     }
 
     fn offer_state(&mut self, member: u64) {
-        (self.parts.peers.links).send(member, OFFER_STATE, Bytes::new());
+        (self.parts.base.links).send(member, OFFER_STATE, Bytes::new());
     }
 
     fn report(&mut self, event: Event) {

@@ -54,9 +54,9 @@ impl Jobs {
             let _runtime = runtime.enter();
             let run = || JobThread::new(&reader, thread, disk, pipe).run(job);
             match catch_unwind(AssertUnwindSafe(run)) {
-                Ok(finished) => reader.inbox.finished(finished),
+                Ok(finished) => reader.base.inbox.finished(finished),
                 // The driver would otherwise wait forever for the job's result.
-                Err(_) => (reader.inbox).halt(format!("the {work} job panicked; see the log")),
+                Err(_) => (reader.base.inbox).halt(format!("the {work} job panicked; see the log")),
             }
         };
         let thread = spawn_thread(work.name(), run).expect("a thread can be started");
@@ -104,7 +104,7 @@ impl<'a> JobThread<'a> {
     }
 
     fn run(mut self, mut job: BackgroundJob<FsDisk>) -> Finished {
-        let throttle = RequestThrottle::new(self.reader.process.metrics());
+        let throttle = RequestThrottle::new(self.reader.base.process.metrics());
         let (work, mut reported) = (job.work(), Instant::now());
         loop {
             let began = Instant::now();
@@ -136,23 +136,23 @@ impl Shared for JobThread<'_> {
     type Disk = FsDisk;
 
     fn member<T>(&mut self, work: impl FnOnce(&mut Member, Now) -> T + RefUnwindSafe) -> T {
-        self.reader.cluster.with_member(work)
+        self.reader.base.cluster.with_member(work)
     }
 
     fn read<T>(&mut self, work: impl FnOnce(&StateMachine) -> T) -> T {
-        work(&self.reader.state.read(self.thread))
+        work(&self.reader.base.state.read(self.thread))
     }
 
     fn write<T>(&mut self, work: impl FnOnce(&mut StateMachine) -> T) -> T {
-        work(&mut self.reader.state.write(self.thread))
+        work(&mut self.reader.base.state.write(self.thread))
     }
 
     fn log(&mut self, request: LogRequest) {
         if let LogRequest::Copy(copies, _) = &request {
             let bytes = copies.iter().map(|copy| copy.data.len() as u64).sum();
-            self.reader.process.metrics().bytes_moved.add(bytes);
+            self.reader.base.process.metrics().bytes_moved.add(bytes);
         }
-        self.reader.state.log.request(request);
+        self.reader.base.state.log.request(request);
     }
 }
 

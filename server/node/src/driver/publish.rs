@@ -24,10 +24,10 @@ impl EventLoop {
     ) {
         // First, so that a tenant created in this batch has a scope in the loop below.
         if notice.has_changed_tenants {
-            self.state.scopes.follow_tenants(state);
+            self.base.state.scopes.follow_tenants(state);
         }
         for (id, changed) in &notice.stores {
-            let Some((store, scope)) = state.get(*id).zip(self.state.scopes.get(*id)) else {
+            let Some((store, scope)) = state.get(*id).zip(self.base.state.scopes.get(*id)) else {
                 // The store was deleted later in the same batch.
                 continue;
             };
@@ -38,7 +38,7 @@ impl EventLoop {
             if changed.expire_commands > 0 {
                 let changes = store.changes(changes_from);
                 let ended = changes.filter(|change| self.is_end_of_ttl(store, values, change));
-                self.process.metrics().tree.expired(ended.count() as u64);
+                self.base.process.metrics().tree.expired(ended.count() as u64);
             }
         }
         stopwatch.stop();
@@ -46,8 +46,8 @@ impl EventLoop {
 
     /// The same for a state that has replaced this member's.
     pub(super) fn publish_replacement(&self, state: &ReplicatedState) {
-        self.state.scopes.follow_tenants(state);
-        for scope in self.state.scopes.all() {
+        self.base.state.scopes.follow_tenants(state);
+        for scope in self.base.state.scopes.all() {
             let before = scope.follow(scope.find(state).expect("SCOPE-1"));
             scope.hubs.publish_replacement(before);
         }
@@ -57,22 +57,22 @@ impl EventLoop {
     pub(super) fn set_quarantine(&self, reason: Option<Quarantine>) {
         // The gate is shut whenever the hubs are paused, so streams wait instead of spinning.
         let Some(reason) = reason else {
-            for scope in self.state.scopes.all() {
+            for scope in self.base.state.scopes.all() {
                 scope.hubs.resume();
             }
-            if let Some(waiting) = self.state.gate.open() {
+            if let Some(waiting) = self.base.state.gate.open() {
                 waiting.into_iter().for_each(Waker::wake);
-                self.process.metrics().states_rebuilt.increment();
+                self.base.process.metrics().states_rebuilt.increment();
                 tracing::info!("this member's state was rebuilt; serving clients again");
             }
             return;
         };
-        if self.state.gate.shut(reason) {
-            for scope in self.state.scopes.all() {
+        if self.base.state.gate.shut(reason) {
+            for scope in self.base.state.scopes.all() {
                 scope.hubs.pause(scope.revision());
             }
             // Waiting requests would be answered from a wrong state.
-            self.inbox.lock().waiters.give_up();
+            self.base.inbox.lock().waiters.give_up();
             tracing::error!(reason = describe(reason), "{QUARANTINED}");
         }
     }

@@ -36,20 +36,20 @@ impl EventLoop {
             Event::ReadReady { last } => self.turns.reads.complete(last),
             Event::NotDone { counter, reason } => {
                 let error = Unavailable::NotDone(reason);
-                self.inbox.lock().waiters.complete(counter, Err(error));
+                self.base.inbox.lock().waiters.complete(counter, Err(error));
             }
             Event::Quarantine(reason) => self.set_quarantine(reason),
             Event::Propose(store, operation) => {
-                let scope = self.state.scopes.get(store).expect("SCOPE-1");
+                let scope = self.base.state.scopes.get(store).expect("SCOPE-1");
                 let identities = scope.identities.clone();
                 (self.proposer.for_scope(scope, identities, false)).propose_upkeep(operation);
             }
             Event::Diverged { members, index } => diverged(&members, index),
-            Event::DiskStalled { to } => disk_stalled(&self.cluster, to),
+            Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
             Event::Resources { memory, compactions } => {
-                self.space.shortages.publish(memory);
+                self.base.space.shortages.publish(memory);
                 for compaction in &compactions {
-                    self.space.shortages.report(compaction);
+                    self.base.space.shortages.report(compaction);
                 }
             }
             Event::Throttled => tracing::warn!(
@@ -58,7 +58,7 @@ impl EventLoop {
             ),
             Event::CheckpointTaken(checkpoint) => {
                 tracing::info!(bytes = checkpoint.bytes, "checkpoint taken");
-                self.process.metrics().took_checkpoint(checkpoint.bytes);
+                self.base.process.metrics().took_checkpoint(checkpoint.bytes);
             }
             Event::Reclaimed => tracing::info!("copied live values out of sparse segments"),
             Event::DialFailed { peer, url, reason } => {

@@ -8,11 +8,9 @@ use std::time::{Duration, Instant};
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal};
 use quorate_net::RecentErrors;
 
-use crate::cluster::Cluster;
+use crate::base::Base;
 use crate::data_dir::WipeAdvice;
-use crate::inbox::{Inbox, PeerInput};
-use crate::process::Process;
-use crate::state::State;
+use crate::inbox::PeerInput;
 use crate::unlocked::{Unlocked, unlocked};
 
 /// How long a refusal of the same peer for the same reason is not logged again.
@@ -20,10 +18,7 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The handshake, and the parts whose state it needs.
 pub(crate) struct Admission {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) base: Arc<Base>,
     /// Nothing is locked under it.
     pub(crate) handshake: Mutex<Handshake>,
     /// See [`Self::expel`].
@@ -50,8 +45,8 @@ impl Admission {
         unlocked: &mut Unlocked,
         decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
     ) -> T {
-        let (state_machine, handshake) = (&*self.state.read(unlocked), &self.handshake);
-        self.cluster.with_member(|member, now| {
+        let (state_machine, handshake) = (&*self.base.state.read(unlocked), &self.handshake);
+        self.base.cluster.with_member(|member, now| {
             let view = MemberView { state_machine, consensus: member.consensus(), now };
             decide(&mut handshake.lock().unwrap_or_else(PoisonError::into_inner), view)
         })
@@ -72,7 +67,7 @@ impl Admission {
         let may_have_moved = theirs.is_some_and(|theirs| theirs.is_duplex);
         let needs_link = may_have_moved || self.handshake().has_unknown_peers();
         match &result {
-            Ok(_) if needs_link => self.inbox.peer_input(PeerInput::Relink),
+            Ok(_) if needs_link => self.base.inbox.peer_input(PeerInput::Relink),
             Ok(_) => {}
             Err(refusal) => self.log(theirs.map(|theirs| theirs.member), refusal),
         }
@@ -89,15 +84,17 @@ impl Admission {
     }
 
     pub(crate) async fn peer_urls(&self) -> Vec<String> {
-        let id = self.process.member_id();
-        let local_member =
-            self.state.view(|state_machine| state_machine.membership().members().get(&id).cloned());
+        let id = self.base.process.member_id();
+        let local_member = self
+            .base
+            .state
+            .view(|state_machine| state_machine.membership().members().get(&id).cloned());
         // With --join, addresses can change between starts, so the flags override the recorded
         // URLs.
         match local_member.await {
-            Some(member) if self.process.config().join_urls.is_empty() => member.peer_urls,
+            Some(member) if self.base.process.config().join_urls.is_empty() => member.peer_urls,
             Some(_) | None => {
-                let urls = self.process.config().advertise_peer_urls.iter();
+                let urls = self.base.process.config().advertise_peer_urls.iter();
                 urls.map(ToString::to_string).collect()
             }
         }
@@ -105,10 +102,10 @@ impl Admission {
 
     /// Stops this member, because its cluster will never accept its data directory again.
     pub(crate) fn expel(&self, reason: String) {
-        let config = self.process.config();
+        let config = self.base.process.config();
         // Set before halting, so that a task that sees the halt also sees its cause.
         self.is_expelled.store(true, Relaxed);
-        self.inbox.halt(if config.join_urls.is_empty() {
+        self.base.inbox.halt(if config.join_urls.is_empty() {
             format!("{reason}. {}", WipeAdvice::new(&config.data_dir))
         } else {
             "this member was removed from the cluster or its data is outdated; the server will \
@@ -120,6 +117,7 @@ impl Admission {
     /// Whether the cluster has removed this member, as far as it knows.
     pub(crate) async fn is_removed(&self) -> bool {
         let is_removed = self
+            .base
             .state
             .view(|state_machine| self.handshake().is_removed(state_machine.membership()));
         is_removed.await

@@ -121,7 +121,7 @@ pub(crate) async fn has_leader(
 /// Returns the response status for [`hello::LEADER`]. A linearizable read decides, because the
 /// leader that a member remembers may have lost its quorum.
 pub async fn confirm_leader(reader: &Reader) -> StatusCode {
-    let timeout = LEADER_WAIT_ELECTIONS * reader.process.config().election_timeout;
+    let timeout = LEADER_WAIT_ELECTIONS * reader.base.process.config().election_timeout;
     match tokio::time::timeout(timeout, reader.read_index()).await {
         Ok(Ok(())) => StatusCode::NO_CONTENT,
         Ok(Err(_)) | Err(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -178,7 +178,7 @@ async fn exchange_hellos(
     hello::write_urls(request.headers_mut(), &admission.peer_urls().await);
     let mut response = sender.send_request(request).await?;
     let other_cluster = |error| {
-        let advice = WipeAdvice::new(&admission.process.config().data_dir);
+        let advice = WipeAdvice::new(&admission.base.process.config().data_dir);
         LinkError::OtherCluster(Box::new(error), advice)
     };
     // Members serve this path, so some other server has answered.

@@ -71,7 +71,7 @@ impl Connection {
         }
         let reason =
             result.map_or_else(|error| error.to_string(), |()| "connection closed by peer".into());
-        (self.peers.inbox).network(NetworkInput::Closed(self.id, reason));
+        (self.peers.base.inbox).network(NetworkInput::Closed(self.id, reason));
     }
 
     async fn read(&self, read: ReadHalf<Connected>, member: u64) -> io::Result<()> {
@@ -81,13 +81,13 @@ impl Connection {
                 // A keepalive. `Frames` has already counted it as traffic.
                 _ if frame.is_empty() => {}
                 Purpose::Link => {
-                    let metrics = peers.process.metrics();
+                    let metrics = peers.base.process.metrics();
                     metrics.peers.received(member, frame.len() as u64);
                     peers.peer_frame(member, frame).await;
                 }
                 Purpose::SendState if frame.len() == 1 => {}
                 Purpose::SendState => {
-                    peers.inbox.network(NetworkInput::Response(self.id, frame));
+                    peers.base.inbox.network(NetworkInput::Response(self.id, frame));
                     break;
                 }
                 Purpose::ReceiveState => {
@@ -135,7 +135,7 @@ impl Writer {
     }
 
     async fn write_link(&mut self, outbox: &Outbox) -> io::Result<()> {
-        let (process, mut ping_at) = (self.peers.process.clone(), Instant::now());
+        let (process, mut ping_at) = (self.peers.base.process.clone(), Instant::now());
         loop {
             if Instant::now() >= ping_at {
                 ping_at = Instant::now() + PING_INTERVAL;

@@ -32,7 +32,7 @@ impl Peers {
         let admission = &self.admission;
         let dial = admission.decide(|handshake, view| handshake.dial(view, member));
         let dial = dial.await;
-        let error = match connect(admission, &self.tls, &dial, url, path).await {
+        let error = match connect(admission, &self.base.tls, &dial, url, path).await {
             Ok((connected, theirs)) => return Ok((connected, (&theirs).into())),
             Err(error) => error,
         };
@@ -44,7 +44,7 @@ impl Peers {
             if matches!(error, LinkError::Refused { .. }) {
                 admission.expel(reason);
             } else {
-                admission.inbox.halt(reason);
+                admission.base.inbox.halt(reason);
             }
         }
         Err(error)
@@ -53,7 +53,7 @@ impl Peers {
     /// Passes a refusal to the handshake, and runs the probe that it requests. Returns the text for
     /// the operator if this member must stop.
     async fn stop_reason(&self, dial: &Dial, url: &str, error: &LinkError) -> Option<String> {
-        let config = self.admission.process.config();
+        let config = self.base.process.config();
         let (status, reason) = match error {
             LinkError::Refused { status, text } => (*status, text.clone()),
             LinkError::NotQuorate => {
@@ -70,9 +70,9 @@ impl Peers {
             probe = Some(match reaction.await {
                 Reaction::Retry => return None,
                 Reaction::Stop => return Some(reason),
-                Reaction::ProbeEtcd => is_etcd(&self.tls, url, PROBE_TIMEOUT).await,
+                Reaction::ProbeEtcd => is_etcd(&self.base.tls, url, PROBE_TIMEOUT).await,
                 Reaction::ProbeLeader => {
-                    let result = has_leader(&self.tls, url, config.election_timeout).await;
+                    let result = has_leader(&self.base.tls, url, config.election_timeout).await;
                     // An unreachable peer is no evidence of a leader.
                     result.unwrap_or(false)
                 }

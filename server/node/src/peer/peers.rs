@@ -12,11 +12,11 @@ use quorate_store::{Revision, StoreId, UnixMs};
 
 use super::admission::Admission;
 use crate::activity::Activity;
-use crate::inbox::Inbox;
+use crate::base::Base;
 use crate::inspect::Inspector;
 use crate::leases::Leases;
 use crate::links::{Links, OFFER_STATE, PING, PONG, REPLICA, REQUEST, RESPONSE, RequestKind};
-use crate::process::{Process, wall_clock};
+use crate::process::wall_clock;
 use crate::reader::Reader;
 
 /// Largest accepted difference between members' wall clocks. As in etcd.
@@ -24,13 +24,10 @@ const MAX_DRIFT: Duration = Duration::from_secs(1);
 
 /// The connections to and from other members.
 pub struct Peers {
-    pub(crate) process: Arc<Process>,
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) links: Arc<Links>,
-    pub(crate) tls: Arc<Tls>,
+    pub(crate) base: Arc<Base>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) reader: Arc<Reader>,
-    pub(crate) leases: Arc<Leases>,
+    pub(crate) leases: Leases,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) activity: Arc<Activity>,
 }
@@ -38,12 +35,12 @@ pub struct Peers {
 impl Peers {
     /// The connections to the other members.
     pub fn links(&self) -> &Links {
-        &self.links
+        &self.base.links
     }
 
     /// TLS for connections between members.
     pub fn tls(&self) -> &Arc<Tls> {
-        &self.tls
+        &self.base.tls
     }
 
     /// Handles a frame from a member. Waits while too many frames are queued.
@@ -54,26 +51,26 @@ impl Peers {
         let frame = frame.slice(1..);
         match channel {
             REPLICA => {
-                let retry_interval = self.process.config().heartbeat_interval;
-                self.inbox.peer_frame(member, frame, retry_interval).await;
+                let retry_interval = self.base.process.config().heartbeat_interval;
+                self.base.inbox.peer_frame(member, frame, retry_interval).await;
             }
             REQUEST => {
                 // Reading a value may block, which must not delay the next frames.
                 let peers = self.clone();
                 tokio::spawn(async move { peers.respond(member, frame).await });
             }
-            RESPONSE => self.links.complete(frame),
+            RESPONSE => self.base.links.complete(frame),
             PING => {
-                let now = self.process.now().monotonic;
+                let now = self.base.process.now().monotonic;
                 self.admission.handshake().note_alive(member, Some(now));
                 // Echo the peer's timestamp for the round trip, and append our clock for its drift
                 // check.
                 let mut pong = frame.to_vec();
                 pong.u64(wall_clock().0);
-                self.links.send(member, PONG, pong.into());
+                self.base.links.send(member, PONG, pong.into());
             }
             PONG => self.handle_pong(member, frame),
-            OFFER_STATE => self.inbox.network(NetworkInput::Offer(member)),
+            OFFER_STATE => self.base.inbox.network(NetworkInput::Offer(member)),
             // Ignore frames that only a later version knows.
             _ => {}
         }
@@ -110,7 +107,7 @@ impl Peers {
         let mut frame = Vec::new();
         frame.u64(number);
         frame.extend_from_slice(&response.unwrap_or_default());
-        self.links.send(member, RESPONSE, frame.into());
+        self.base.links.send(member, RESPONSE, frame.into());
         Some(())
     }
 
@@ -120,12 +117,13 @@ impl Peers {
         let Ok(sent) = read.u64() else {
             return;
         };
-        let Some(took) = self.process.started().1.checked_sub(Duration::from_nanos(sent)) else {
+        let Some(took) = self.base.process.started().1.checked_sub(Duration::from_nanos(sent))
+        else {
             return;
         };
         let sent = quorate_member::Monotonic(sent / 1_000_000);
         self.admission.handshake().note_pong(member, sent);
-        self.process.metrics().peers.round_trip(member, took);
+        self.base.process.metrics().peers.round_trip(member, took);
         // The first versions did not send their time.
         if let Ok(theirs) = read.u64() {
             self.compare_clocks(member, UnixMs(theirs), wall_clock(), took);
@@ -136,7 +134,7 @@ impl Peers {
     fn compare_clocks(&self, member: u64, theirs: UnixMs, ours: UnixMs, took: Duration) {
         let drift = clock_drift(theirs, ours, took);
         let ahead_ms = drift.unwrap_or_default();
-        let is_new = self.process.metrics().peers.clock_ahead(member, ahead_ms);
+        let is_new = self.base.process.metrics().peers.clock_ahead(member, ahead_ms);
         if let Some(drift_ms) = drift.filter(|_| is_new) {
             tracing::warn!(
                 peer = format!("{member:x}"),

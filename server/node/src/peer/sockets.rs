@@ -52,10 +52,12 @@ impl Sockets {
             let (id, peers) = (connection.id, connection.peers.clone());
             match peers.dial(member, &url, purpose).await {
                 Ok((connected, peer)) => {
-                    peers.inbox.network(NetworkInput::Connected(id, peer));
+                    peers.base.inbox.network(NetworkInput::Connected(id, peer));
                     connection.serve(connected, peer, orders).await;
                 }
-                Err(error) => (peers.inbox).network(NetworkInput::Closed(id, error.to_string())),
+                Err(error) => {
+                    (peers.base.inbox).network(NetworkInput::Closed(id, error.to_string()))
+                }
             }
         })
     }
@@ -99,7 +101,7 @@ impl Sockets {
 
     pub(crate) fn set_link(&self, member: u64, connection: Option<ConnectionId>) {
         // If the member was just removed, the driver learns of that in its next turn.
-        let Some(outbox) = self.peers.links.outbox(member) else {
+        let Some(outbox) = self.peers.base.links.outbox(member) else {
             return;
         };
         if let Some(id) = connection {
@@ -108,7 +110,7 @@ impl Sockets {
             tracing::info!(peer = format!("{member:x}"), "connected to peer");
         } else {
             outbox.down();
-            self.peers.process.metrics().peers.broke(member);
+            self.peers.base.process.metrics().peers.broke(member);
         }
     }
 
@@ -120,7 +122,7 @@ impl Sockets {
         }
         // During a rolling upgrade, the receiver may not support compression yet.
         let all_read = |member: &mut Member| member.consensus().all_read(COMPRESSION_FORMAT);
-        let may_compress = self.peers.reader.cluster.member.with(all_read);
+        let may_compress = self.peers.base.cluster.member.with(all_read);
         let (sender, frames) = channel(QUEUED_FRAMES);
         self.order(id, Order::WriteState(frames, may_compress));
         Pipe::Send(sender)
@@ -164,6 +166,6 @@ impl Sockets {
 impl Drop for Sockets {
     fn drop(&mut self) {
         self.open.values().for_each(|socket| socket.task.abort());
-        self.peers.links.set(std::iter::empty());
+        self.peers.base.links.set(std::iter::empty());
     }
 }

@@ -17,14 +17,10 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::values::Waits;
 use crate::auth::Identities;
-use crate::cluster::Cluster;
+use crate::base::Base;
 use crate::error::{TIMED_OUT, Unavailable};
-use crate::inbox::Inbox;
-use crate::process::Process;
 use crate::repair::Repairer;
 use crate::scope::Scope;
-use crate::space::Space;
-use crate::state::State;
 use crate::unlocked::Unlocked;
 
 /// How often a request in a cluster with tenants checks whether its store is purged.
@@ -33,11 +29,7 @@ pub(super) const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Reads one store. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
 #[derive(Clone)]
 pub struct Reader {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) space: Arc<Space>,
+    pub(crate) base: Arc<Base>,
     pub(crate) repairer: Arc<Repairer>,
     pub(crate) identities: Arc<Identities>,
     pub(crate) scope: Arc<Scope>,
@@ -85,8 +77,8 @@ impl Reader {
     pub fn cost_limits(&self) -> CostLimits {
         let mut limits = self.limits;
         // A value that could be written must also be readable.
-        let max_bytes = limits.response_bytes.max(2 * self.process.config().max_request_bytes);
-        limits.response_bytes = max_bytes.min(self.space.shortages.budget.unread_bytes());
+        let max_bytes = limits.response_bytes.max(2 * self.base.process.config().max_request_bytes);
+        limits.response_bytes = max_bytes.min(self.base.space.shortages.budget.unread_bytes());
         limits
     }
 
@@ -95,7 +87,7 @@ impl Reader {
     /// # Errors
     /// [`Unavailable::Quarantined`], [`Unavailable::TenantClosed`].
     pub fn admit(&self) -> Result<(), Unavailable> {
-        self.state.admit()?;
+        self.base.state.admit()?;
         self.check_open()
     }
 
@@ -117,7 +109,7 @@ impl Reader {
     /// Looks at the store, without its values. Does not wait, not even during a quarantine.
     pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
         if let Some(result) =
-            self.state.view(|state_machine| self.store_in(state_machine).map(look)).await
+            self.base.state.view(|state_machine| self.store_in(state_machine).map(look)).await
         {
             return result;
         }
@@ -127,7 +119,7 @@ impl Reader {
 
     /// Looks at the members, the jobs and all stores. Not public (HANDLE-1).
     pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
-        self.state.view(|state_machine| look(state_machine.state())).await
+        self.base.state.view(|state_machine| look(state_machine.state())).await
     }
 
     /// [`Self::view`] for a `poll` function; `None` if the store is closed.
@@ -136,13 +128,13 @@ impl Reader {
         context: &mut Context<'_>,
         look: impl FnOnce(&Store) -> T,
     ) -> Option<T> {
-        self.store_in(&self.state.read(Unlocked::of(context))).map(look)
+        self.store_in(&self.base.state.read(Unlocked::of(context))).map(look)
     }
 
     /// The same, also while its tenant is suspended or has moved. Nothing of its keys may reach a
     /// client then.
     pub fn view_inactive_in_poll(&self, context: &mut Context<'_>, look: impl FnOnce(&Store)) {
-        let state_machine = self.state.read(Unlocked::of(context));
+        let state_machine = self.base.state.read(Unlocked::of(context));
         if let Some(store) = self.scope.find(state_machine.state()) {
             look(store);
         }
@@ -153,7 +145,7 @@ impl Reader {
         // The global flag covers all stores. With tenants, poll this store instead, so that another
         // tenant's snapshot cannot delay the response.
         if !self.view_cluster(ReplicatedState::has_had_tenants).await {
-            return self.state.purged().await;
+            return self.base.state.purged().await;
         }
         let _awaited = self.scope.long_reads.await_purge();
         while !self.view(Store::is_purged).await {
@@ -169,7 +161,7 @@ impl Reader {
 
     /// The newest format of the commands that were applied.
     pub async fn format(&self) -> u8 {
-        self.state.view(StateMachine::format).await
+        self.base.state.view(StateMachine::format).await
     }
 
     /// Waits until this member has applied everything that was committed when this was called.
@@ -179,27 +171,27 @@ impl Reader {
     /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`], [`Unavailable::Stalled`].
     pub async fn read_index(&self) -> Result<(), Unavailable> {
         self.admit()?;
-        if self.cluster.member.reads_at_once() {
+        if self.base.cluster.member.reads_at_once() {
             return Ok(());
         }
-        self.cluster.check_not_stalled()?;
+        self.base.cluster.check_not_stalled()?;
         let (sender, confirmed) = oneshot::channel();
         let is_first = {
-            let mut inbox = self.inbox.lock();
+            let mut inbox = self.base.inbox.lock();
             if inbox.closed {
                 return Err(Unavailable::Stopped);
             }
-            if inbox.arrived.reads.len() >= self.space.queue.max_requests() {
-                self.process.metrics().requests_refused.increment();
+            if inbox.arrived.reads.len() >= self.base.space.queue.max_requests() {
+                self.base.process.metrics().requests_refused.increment();
                 return Err(Unavailable::TooManyRequests);
             }
             let is_first = !inbox.arrived.has_requests();
             inbox.arrived.reads.push(sender);
             is_first
         };
-        let began = self.process.tracer().map(|tracer| (tracer, Instant::now()));
+        let began = self.base.process.tracer().map(|tracer| (tracer, Instant::now()));
         if is_first {
-            self.inbox.request_turn();
+            self.base.inbox.request_turn();
         }
         // If there is no leader, the driver drops the read at its deadline.
         let confirmed = confirmed.await;
@@ -207,7 +199,7 @@ impl Reader {
             tracer.step("quorum", began);
         }
         confirmed.map_err(|_| {
-            self.process.metrics().reads_failed.increment();
+            self.base.process.metrics().reads_failed.increment();
             TIMED_OUT
         })?;
         // The entries that it has waited for may have closed the store.
@@ -243,7 +235,7 @@ impl Reader {
         &self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
-        let began = self.process.tracer().map(|tracer| (tracer, Instant::now()));
+        let began = self.base.process.tracer().map(|tracer| (tracer, Instant::now()));
         let mut waits = Waits::default();
         let read = poll_fn(|context| self.poll_read(context, &mut waits, &mut attempt)).await;
         if let Some((tracer, began)) = began {
@@ -307,10 +299,10 @@ impl Reader {
                 is_repaired = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
                 waits.repairing = None;
             }
-            if self.state.gate.keeps(context) {
+            if self.base.state.gate.keeps(context) {
                 return Poll::Pending;
             }
-            match ready!(waits.poll(context, &self.state, &mut attempt)) {
+            match ready!(waits.poll(context, &self.base.state, &mut attempt)) {
                 // After a failed repair, read once more and return that result instead of looping.
                 (Err(_), Some(corrupt)) if is_repaired => {
                     let repairer = self.repairer.clone();
@@ -333,7 +325,7 @@ impl Reader {
         // for each other.
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
-            waits.poll(context, &self.state, |state_machine, values| {
+            waits.poll(context, &self.base.state, |state_machine, values| {
                 let store = state_machine.state().get(store);
                 let version = store.and_then(|store| store.version_written_at(&key, revision));
                 let value = version.map(|version| version.read(&key, values)).transpose();
@@ -345,14 +337,14 @@ impl Reader {
 
     /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
     pub(crate) fn purge(&self, unlocked: &mut Unlocked, max: usize) -> Purged {
-        let mut state_machine = self.state.write(unlocked);
+        let mut state_machine = self.base.state.write(unlocked);
         // Only `State::purged` subscribes.
-        let is_awaited = self.state.is_purged.receiver_count() > 0;
-        let (now, mut scopes) = (self.process.started.elapsed(), Vec::new());
+        let is_awaited = self.base.state.is_purged.receiver_count() > 0;
+        let (now, mut scopes) = (self.base.process.started.elapsed(), Vec::new());
         // The driver tries again in each turn, so at least once per tick.
         let purged = state_machine.purge_unless(max, |id, store| {
-            let is_urgent = is_awaited && id == StoreId::DEFAULT || self.space.is_low(store);
-            scopes.extend(self.state.scopes.get(id));
+            let is_urgent = is_awaited && id == StoreId::DEFAULT || self.base.space.is_low(store);
+            scopes.extend(self.base.state.scopes.get(id));
             let scope = scopes.last().filter(|scope| scope.store() == id);
             !is_urgent && scope.is_some_and(|scope| scope.long_reads.delays_purge(store, now))
         });

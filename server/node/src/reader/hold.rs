@@ -28,7 +28,7 @@ impl Reader {
         spawn_blocking(move |thread| {
             await_store_purge(&self, thread);
             // Under one lock, so that nothing is purged between the header and the hold.
-            let mut state_machine = self.state.write(thread);
+            let mut state_machine = self.base.state.write(thread);
             let hold = state_machine.hold(HoldPurpose::Snapshot(self.scope.store()));
             let header = self.store_in(&state_machine).map(|store| {
                 let head = state_machine.state().head_of(store);
@@ -46,7 +46,7 @@ impl Reader {
                 reader: &self,
                 thread,
                 _hold: hold,
-                throttle: RequestThrottle::new(self.process.metrics()),
+                throttle: RequestThrottle::new(self.base.process.metrics()),
             };
             write(header, source);
         });
@@ -57,9 +57,9 @@ impl Reader {
 fn await_store_purge(reader: &Reader, thread: &mut Unlocked) {
     let is_purged =
         |state_machine: &StateMachine| reader.store_in(state_machine).is_none_or(Store::is_purged);
-    while reader.is_limited() && !is_purged(&reader.state.read(thread)) {
+    while reader.is_limited() && !is_purged(&reader.base.state.read(thread)) {
         // A stopped member never finishes the purge.
-        if reader.inbox.lock().closed {
+        if reader.base.inbox.lock().closed {
             return;
         }
         std::thread::sleep(PURGE_POLL_INTERVAL);
@@ -77,7 +77,7 @@ fn with_walked<R>(state_machine: &StateMachine, id: StoreId, work: impl FnOnce(&
 impl Source for SnapshotSource<'_> {
     fn with_store<R>(&mut self, work: impl FnOnce(&Store) -> R) -> R {
         let id = self.reader.scope.store();
-        let result = with_walked(&self.reader.state.read(self.thread), id, work);
+        let result = with_walked(&self.reader.base.state.read(self.thread), id, work);
         self.throttle.pause();
         result
     }

@@ -35,7 +35,7 @@ impl Reader {
     /// Pins a revision from within a read, which has found it to be readable in its store.
     pub fn pin_in(self: &Arc<Self>, _store: &Store, revision: Revision) -> Pinned {
         self.scope.long_reads.begin(revision);
-        Pinned { reader: self.clone(), revision, state: self.state.state_number() }
+        Pinned { reader: self.clone(), revision, state: self.base.state.state_number() }
     }
 }
 
@@ -95,7 +95,8 @@ impl Pinned {
 
     /// PINNED-1: a state that has replaced this member's may have other keys at the revision.
     pub(super) fn check(&self, store: &Store) -> Result<(), Refusal> {
-        if self.state != self.reader.state.state_number() || self.revision < store.oldest_unpurged()
+        if self.state != self.reader.base.state.state_number()
+            || self.revision < store.oldest_unpurged()
         {
             return Err(store.refuse_compacted(self.revision.to_wire()));
         }

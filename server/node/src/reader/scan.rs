@@ -87,10 +87,10 @@ impl Reader {
         let scanned = on_thread(move |thread, caller| {
             // The thread holds the permit, because it can outlive a canceled request.
             let _permit = permit;
-            let version = |store: &Store| (store.compacted(), reader.state.state_number());
+            let version = |store: &Store| (store.compacted(), reader.base.state.state_number());
             loop {
                 let begin = |store: &Store| (store.resolve_revision(revision), version(store));
-                let begun = reader.store_in(&reader.state.read(thread)).map(begin);
+                let begun = reader.store_in(&reader.base.state.read(thread)).map(begin);
                 let (last, first_version) = begun.ok_or(CLOSED)?;
                 let last = last?;
                 let check = |store: &Store| {

@@ -1,0 +1,26 @@
+//! The lowest parts of a member, which all the others share.
+
+use std::sync::Arc;
+
+use quorate_net::tls::Tls;
+
+use crate::cluster::Cluster;
+use crate::inbox::Inbox;
+use crate::links::Links;
+use crate::process::Process;
+use crate::space::Space;
+use crate::state::State;
+
+/// What a member has once, for all its stores. None of these refers to a part that has a `Base`.
+///
+/// Every request reads these pointers. Each part therefore has an allocation of its own, where its
+/// locks cannot share a cache line with them.
+pub(crate) struct Base {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) tls: Arc<Tls>,
+}
