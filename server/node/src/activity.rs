@@ -51,14 +51,24 @@ pub enum NoAnswer {
 
 /// The recent events and load of the members.
 pub struct Activity {
-    pub(crate) base: Arc<Base>,
-    pub(crate) backups: Arc<Backups>,
+    base: Arc<Base>,
+    backups: Arc<Backups>,
     pub(crate) clients: Clients,
-    pub(crate) events: Mutex<EventLog>,
-    pub(crate) samples: Mutex<Samples>,
+    events: Mutex<EventLog>,
+    samples: Mutex<Samples>,
 }
 
 impl Activity {
+    pub(crate) fn new(base: &Arc<Base>, backups: &Arc<Backups>) -> Arc<Self> {
+        Arc::new(Self {
+            base: base.clone(),
+            backups: backups.clone(),
+            clients: Clients { base: base.clone() },
+            events: Mutex::default(),
+            samples: Mutex::default(),
+        })
+    }
+
     /// The activity of all members, without a header. Waits at most two seconds for the others.
     pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
         let names = self.base.state.view(|state_machine| {

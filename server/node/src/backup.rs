@@ -30,19 +30,32 @@ pub(crate) const BACKLOG_ENTRIES: usize = 1 << 20;
 
 /// The backup state of a member.
 pub struct Backups {
-    pub(crate) base: Arc<Base>,
-    pub(crate) reader: Arc<Reader>,
-    pub(crate) proposer: Arc<Proposer>,
+    base: Arc<Base>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
     pub(crate) backlog: Backlog,
     /// The writer's progress after its last step.
-    pub(crate) progress: Mutex<Progress>,
+    progress: Mutex<Progress>,
     /// Reaches the writer, once its thread has started.
-    pub(crate) inputs: OnceLock<Sender<Input>>,
+    inputs: OnceLock<Sender<Input>>,
     /// The origin of the writer's monotonic clock.
-    pub(crate) started: Instant,
+    started: Instant,
 }
 
 impl Backups {
+    /// `backlog` has the applied entries that a backup may still need.
+    pub(crate) fn new(proposer: &Arc<Proposer>, backlog: Backlog) -> Arc<Self> {
+        Arc::new(Self {
+            base: proposer.base.clone(),
+            reader: proposer.reader.clone(),
+            proposer: proposer.clone(),
+            backlog,
+            progress: Mutex::default(),
+            inputs: OnceLock::new(),
+            started: Instant::now(),
+        })
+    }
+
     /// The state of the backup when this member last wrote it; `None` if backups are disabled.
     pub fn backup_status(&self) -> Option<BackupStatus> {
         let location = &self.base.process.config().backup.as_ref()?.location;

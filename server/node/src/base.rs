@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_member::Member;
 use quorate_net::tls::Tls;
 
 use crate::cluster::Cluster;
 use crate::inbox::Inbox;
+use crate::leader::Leadership;
 use crate::links::Links;
+use crate::member::SharedMember;
 use crate::process::Process;
 use crate::space::Space;
 use crate::state::State;
@@ -23,4 +26,25 @@ pub(crate) struct Base {
     pub(crate) space: Arc<Space>,
     pub(crate) links: Arc<Links>,
     pub(crate) tls: Arc<Tls>,
+}
+
+impl Base {
+    /// Call this on the driver's thread.
+    pub(crate) fn new(
+        process: Process,
+        state: State,
+        space: Space,
+        member: Member,
+        tls: Arc<Tls>,
+    ) -> Arc<Self> {
+        let inbox = Arc::new(Inbox::new(space.shortages.budget.queue_bytes()));
+        let (process, state, space) = (Arc::new(process), Arc::new(state), Arc::new(space));
+        let cluster = Arc::new(Cluster {
+            process: process.clone(),
+            inbox: inbox.clone(),
+            member: SharedMember::new(member),
+            leadership: Leadership::default(),
+        });
+        Arc::new(Self { process, state, cluster, inbox, space, links: Arc::default(), tls })
+    }
 }

@@ -30,6 +30,7 @@ use crate::data_dir::WipeAdvice;
 use crate::disk::LogThread;
 use crate::inbox::PeerInput;
 use crate::inspect::Background;
+use crate::node::Node;
 use crate::peer::{Peers, Sockets};
 use crate::proposer::Proposer;
 use crate::reader::Reader;
@@ -51,20 +52,20 @@ pub(crate) const CHUNKS: Chunks = Chunks {
 
 /// Passes input to the driver, and its effects to the parts. No part refers to it.
 pub(crate) struct EventLoop {
-    pub(crate) base: Arc<Base>,
-    pub(crate) reader: Arc<Reader>,
-    pub(crate) proposer: Arc<Proposer>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) backups: Arc<Backups>,
-    pub(crate) log: LogThread,
-    pub(crate) jobs: Jobs,
-    pub(crate) sockets: Sockets,
-    pub(crate) turns: TurnState,
+    base: Arc<Base>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
+    peers: Arc<Peers>,
+    backups: Arc<Backups>,
+    log: LogThread,
+    jobs: Jobs,
+    sockets: Sockets,
+    turns: TurnState,
 }
 
 /// What the event loop keeps from one turn to the next.
 #[derive(Default)]
-pub(crate) struct TurnState {
+struct TurnState {
     reads: Reads,
     loader: Arc<Loader>,
     stopwatch: stopwatch::Stopwatch,
@@ -76,6 +77,20 @@ pub(crate) struct TurnState {
 }
 
 impl EventLoop {
+    pub(crate) fn new(node: &Node, log: LogThread, jobs: Jobs) -> Self {
+        Self {
+            base: node.reader().base.clone(),
+            reader: node.reader().clone(),
+            proposer: node.proposer().clone(),
+            peers: node.peers().clone(),
+            backups: node.backups().clone(),
+            log,
+            jobs,
+            sockets: Sockets::new(node.peers().clone()),
+            turns: TurnState::default(),
+        }
+    }
+
     /// Runs until the member stops, then syncs the log and ends its thread.
     pub(super) async fn run(mut self, mut driver: Driver, mut stop: oneshot::Receiver<()>) {
         // A corrupt log can put the member in quarantine from the start.

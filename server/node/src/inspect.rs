@@ -47,15 +47,15 @@ pub struct PeerStatus {
 
 /// Reports on this member and on others.
 pub struct Inspector {
-    pub(crate) base: Arc<Base>,
-    pub(crate) backups: Arc<Backups>,
+    base: Arc<Base>,
+    backups: Arc<Backups>,
     pub(crate) background: Mutex<Background>,
-    pub(crate) disk_usage: Arc<DiskUsage>,
+    disk_usage: Arc<DiskUsage>,
 }
 
 /// The last measured sizes on the disk.
 #[derive(Default)]
-pub(crate) struct DiskUsage {
+struct DiskUsage {
     /// Locked during a measurement, so that a hung disk blocks only one thread.
     measuring: Arc<tokio::sync::Mutex<()>>,
     directory_bytes: Mutex<Option<u64>>,
@@ -93,6 +93,15 @@ pub struct Background {
 }
 
 impl Inspector {
+    pub(crate) fn new(base: &Arc<Base>, backups: &Arc<Backups>) -> Arc<Self> {
+        Arc::new(Self {
+            base: base.clone(),
+            backups: backups.clone(),
+            background: Mutex::default(),
+            disk_usage: Arc::default(),
+        })
+    }
+
     /// This member's background work.
     pub fn background(&self) -> Background {
         self.background.lock().clone()

@@ -1,12 +1,11 @@
 //! Creates the parts of a member, and hands them out. No part refers to [`Node`].
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use quorate_backup::Backlog;
 use quorate_member::handshake::Handshake;
 use quorate_store::{ReplicatedState, StoreId};
-use tokio::sync::Semaphore;
 
 use crate::activity::Activity;
 use crate::backup::Backups;
@@ -20,7 +19,6 @@ use crate::members::Members;
 use crate::peer::{Admission, Peers};
 use crate::proposer::Proposer;
 use crate::reader::Reader;
-use crate::repair::Repairer;
 use crate::slow::SlowRequests;
 use crate::state::State;
 
@@ -41,63 +39,23 @@ struct Parts {
 }
 
 impl Node {
-    /// Creates the parts, each from those below it. `backlog` has the applied entries that a backup
-    /// may still need.
+    /// Creates the parts, each from those below it.
     pub(crate) fn new(base: Arc<Base>, backlog: Backlog, handshake: Handshake) -> Self {
-        let scope = base.state.scopes.default.clone();
-        let reader = Arc::new(Reader {
-            base: base.clone(),
-            repairer: Arc::new(Repairer { base: base.clone(), repairing: Default::default() }),
-            identities: scope.identities.clone(),
-            scope,
-            is_operator: false,
-            limits: quorate_store::CostLimits::WIDE,
-            scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-        });
-        let proposer = Arc::new(Proposer { base: base.clone(), reader: reader.clone() });
-        let backups = Arc::new(Backups {
-            base: base.clone(),
-            reader: reader.clone(),
-            proposer: proposer.clone(),
-            backlog,
-            progress: Default::default(),
-            inputs: Default::default(),
-            started: std::time::Instant::now(),
-        });
-        let inspector = Arc::new(Inspector {
-            base: base.clone(),
-            backups: backups.clone(),
-            background: Default::default(),
-            disk_usage: Arc::default(),
-        });
-        let activity = Arc::new(Activity {
-            base: base.clone(),
-            backups: backups.clone(),
-            clients: Clients { base: base.clone() },
-            events: Default::default(),
-            samples: Default::default(),
-        });
-        let slow_requests = SlowRequests { base: base.clone(), unlogged: Default::default() };
-        let admission = Arc::new(Admission {
-            base: base.clone(),
-            handshake: Mutex::new(handshake),
-            is_expelled: false.into(),
-            logged: Mutex::default(),
-        });
-        let members = Members {
-            base: base.clone(),
-            proposer: proposer.clone(),
-            admission: admission.clone(),
-        };
+        let proposer = Proposer::new(Reader::new(&base));
+        let backups = Backups::new(&proposer, backlog);
+        let inspector = Inspector::new(&base, &backups);
+        let activity = Activity::new(&base, &backups);
+        let admission = Admission::new(&base, handshake);
         let peers = Arc::new(Peers {
             base: base.clone(),
-            admission,
-            reader,
+            admission: admission.clone(),
+            reader: proposer.reader.clone(),
             leases: Leases::new(&proposer),
             inspector: inspector.clone(),
             activity: activity.clone(),
         });
-        let default_store = StoreHandle::new(proposer, inspector.clone(), Arc::new(slow_requests));
+        let members = Members { base: base.clone(), proposer: proposer.clone(), admission };
+        let default_store = StoreHandle::new(proposer, inspector.clone(), SlowRequests::new(&base));
         Self(Arc::new(Parts { default_store, base, members, peers, backups, inspector, activity }))
     }
 

@@ -89,6 +89,11 @@ impl Drop for Audited {
 }
 
 impl Proposer {
+    /// The proposer for the store that `reader` reads.
+    pub(crate) fn new(reader: Arc<Reader>) -> Arc<Self> {
+        Arc::new(Self { base: reader.base.clone(), reader })
+    }
+
     /// Proposes a write that gets no line in the audit log: one of this member itself, with
     /// [`Requester::Member`], or an administrative call that the API logs.
     ///
@@ -556,7 +561,7 @@ impl Proposer {
         if reader.is_limited() {
             (reader.limits, reader.scans) = (CostLimits::TENANT, reader.scope.scans.clone());
         }
-        Arc::new(Self { base: self.base.clone(), reader: Arc::new(reader) })
+        Self::new(Arc::new(reader))
     }
 
     /// Proposes a command that this member has decided on.

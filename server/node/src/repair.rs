@@ -21,12 +21,16 @@ use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Repairs one value at a time.
 pub(crate) struct Repairer {
-    pub(crate) base: Arc<Base>,
+    base: Arc<Base>,
     /// Held while a corrupt value is fetched from other members.
-    pub(crate) repairing: tokio::sync::Mutex<()>,
+    repairing: tokio::sync::Mutex<()>,
 }
 
 impl Repairer {
+    pub(crate) fn new(base: &Arc<Base>) -> Arc<Self> {
+        Arc::new(Self { base: base.clone(), repairing: Default::default() })
+    }
+
     /// Replaces a corrupt value with another member's copy. Returns whether to read it again.
     pub(crate) async fn repair_value(self: &Arc<Self>, corrupt: &CorruptValue) -> bool {
         // Another task may have repaired it in the meantime.

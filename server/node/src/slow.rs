@@ -15,12 +15,16 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Logs slow requests.
 pub struct SlowRequests {
-    pub(crate) base: Arc<Base>,
+    base: Arc<Base>,
     /// The number of slow requests that were not logged, and when one was.
-    pub(crate) unlogged: Mutex<(u64, Option<Instant>)>,
+    unlogged: Mutex<(u64, Option<Instant>)>,
 }
 
 impl SlowRequests {
+    pub(crate) fn new(base: &Arc<Base>) -> Arc<Self> {
+        Arc::new(Self { base: base.clone(), unlogged: Mutex::default() })
+    }
+
     /// Logs a request if it took long. Logs at most one request per second, and how many others
     /// were slow.
     pub fn report_if_slow(&self, request: &str, took: Duration) {

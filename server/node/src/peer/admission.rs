@@ -20,13 +20,22 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) struct Admission {
     pub(crate) base: Arc<Base>,
     /// Nothing is locked under it.
-    pub(crate) handshake: Mutex<Handshake>,
+    handshake: Mutex<Handshake>,
     /// See [`Self::expel`].
     pub(crate) is_expelled: AtomicBool,
-    pub(crate) logged: Mutex<RecentErrors<(Option<u64>, PeerRefusal)>>,
+    logged: Mutex<RecentErrors<(Option<u64>, PeerRefusal)>>,
 }
 
 impl Admission {
+    pub(crate) fn new(base: &Arc<Base>, handshake: Handshake) -> Arc<Self> {
+        Arc::new(Self {
+            base: base.clone(),
+            handshake: Mutex::new(handshake),
+            is_expelled: false.into(),
+            logged: Mutex::default(),
+        })
+    }
+
     pub(crate) fn handshake(&self) -> MutexGuard<'_, Handshake> {
         self.handshake.lock().unwrap_or_else(PoisonError::into_inner)
     }

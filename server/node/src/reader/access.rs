@@ -53,6 +53,20 @@ pub(crate) fn check_cost(cost: &Cost, limits: &CostLimits) -> Result<(), Unavail
 }
 
 impl Reader {
+    /// The reader of the default store.
+    pub(crate) fn new(base: &Arc<Base>) -> Arc<Self> {
+        let scope = base.state.scopes.default.clone();
+        Arc::new(Self {
+            base: base.clone(),
+            repairer: Repairer::new(base),
+            identities: scope.identities.clone(),
+            scope,
+            is_operator: false,
+            limits: CostLimits::WIDE,
+            scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+        })
+    }
+
     /// The latest revision. It is set before watchers are woken, so a watcher that was registered
     /// before this call learns of all later changes, but perhaps not yet of this one.
     pub fn revision(&self) -> Revision {

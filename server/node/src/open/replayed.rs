@@ -1,0 +1,323 @@
+//! The steps of a start, from the replay of the log to a running event loop.
+//!
+//! [`Running::start`](super::Running::start) gives their order.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use quorate_backup::Backlog;
+use quorate_driver::Driver;
+use quorate_log::{Config as JournalConfig, Disk as _, Identity, LogError};
+use quorate_member::handshake::{Force, ForceFlag, Handshake, PeerUrls, Startup};
+use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
+use quorate_net::Ledger;
+use quorate_net::tls::Tls;
+use quorate_store::{Alarm, AlarmBy, AlarmKind};
+use tokio::sync::watch;
+
+use super::error::OpenError;
+use super::force;
+use crate::audit::AuditLog;
+use crate::auth::Identities;
+use crate::backup::BACKLOG_ENTRIES;
+use crate::base::Base;
+use crate::budget::MemoryBudget;
+use crate::config::Config;
+use crate::data_dir::WipeAdvice;
+use crate::disk::{FsDisk, LogQueue, LogThread, ReserveOptions, Segments, stays_alone};
+use crate::driver::{CHUNKS, EventLoop, Jobs};
+use crate::metrics::DiskTimes;
+use crate::node::Node;
+use crate::process::Process;
+use crate::random;
+use crate::shortage::Shortages;
+use crate::space::Space;
+use crate::state::State;
+use crate::unlocked::unlocked;
+
+/// Applied entries kept in memory for members that lag slightly, in bytes. Older ones are read from
+/// the log.
+const RECENT_BYTES: usize = 1 << 20;
+/// Applied entries that a member can still send after a restart, in bytes.
+const REPLAY_BYTES: u64 = 16 << 20;
+/// Maximum number of changes purged per turn; more if the turn itself made many.
+const PURGE_CHANGES: usize = 500;
+/// Maximum number of connected peers that the state does not contain.
+const MAX_UNKNOWN_PEERS: usize = 8;
+
+/// A member that has replayed its log, and does not run yet.
+pub(super) struct Replayed {
+    config: Config,
+    budget: MemoryBudget,
+    identity: Identity,
+    disk: FsDisk,
+    /// The same directory, with separate timing for checkpoints.
+    checkpoint_disk: FsDisk,
+    times: DiskTimes,
+    journal_config: JournalConfig,
+    opened: Opened<FsDisk>,
+    segments: Arc<Segments>,
+    /// The applied entries that a backup may still need.
+    backlog: Backlog,
+}
+
+impl Replayed {
+    /// Loads the newest checkpoint, and replays the log after it.
+    pub(super) async fn read(
+        config: Config,
+        identity: Identity,
+        disk: FsDisk,
+        journal_config: JournalConfig,
+    ) -> Result<Self, OpenError> {
+        // Map the segments before the replay, because replayed commands may read values.
+        let segments = Segments::open(&disk).map_err(LogError::from)?;
+        let (log_disk, log_times) = disk.timed();
+        let (checkpoint_disk, checkpoint_times) = disk.timed();
+        let budget = MemoryBudget::of(&config);
+        let backlog = Backlog::new(BACKLOG_ENTRIES.min(budget.backlog_entries()));
+        let opened = unlocked(|unlocked| {
+            // The backup may not have received the last entries before the restart.
+            let mut seen = |applied: &[_]| {
+                if config.backup.is_some() {
+                    backlog.add(applied);
+                }
+            };
+            let reader = segments.reader(unlocked);
+            Opened::read(
+                log_disk,
+                identity.directory,
+                journal_config,
+                RECENT_BYTES,
+                &reader,
+                &mut seen,
+            )
+        });
+        let opened = opened.await.map_err(|error| match error {
+            quorate_member::OpenError::Corrupt(_) => {
+                OpenError::Corrupt(error.into(), WipeAdvice::new(&config.data_dir))
+            }
+            other => OpenError::Read(other),
+        })?;
+        // Recovery may have removed or replaced some of the files that were mapped above.
+        segments.unmap_removed();
+        log_discarded(&opened);
+        let times = DiskTimes { log: log_times, checkpoints: checkpoint_times };
+        Ok(Self {
+            config,
+            budget,
+            identity,
+            disk,
+            checkpoint_disk,
+            times,
+            journal_config,
+            opened,
+            segments,
+            backlog,
+        })
+    }
+
+    /// Honours `--unsafe-no-fsync`, or syncs what an earlier process has written with it.
+    pub(super) fn choose_syncs(&self) -> Result<(), LogError> {
+        // This needs the log, because an unapplied entry may add a member.
+        let is_alone = stays_alone(&self.opened, self.identity.member);
+        if self.config.unsafe_no_fsync && is_alone {
+            tracing::warn!(
+                "--unsafe-no-fsync is set, so writes are not synced: a power failure or kernel \
+                 crash can destroy all data"
+            );
+            return Ok(self.disk.skip_syncs()?);
+        }
+        if self.config.unsafe_no_fsync {
+            tracing::warn!("--unsafe-no-fsync is ignored because the cluster has other members");
+        }
+        Ok(self.disk.resume_syncs()?)
+    }
+
+    /// Honours `--force-new-cluster`. Returns whether this start turns the member into a cluster of
+    /// one. `has_state` is false if this start has created the member.
+    pub(super) async fn force_new_cluster(
+        &mut self,
+        tls: &Arc<Tls>,
+        has_state: bool,
+    ) -> Result<bool, OpenError> {
+        let Self { config, identity, disk, opened, .. } = self;
+        let flag = ForceFlag::check(disk, config.force_new_cluster, has_state)?;
+        let is_forced = force::acts(config, flag);
+        if is_forced {
+            let force = Force::new(opened, identity.member, config.force_despite_leader)?;
+            force::leave_cluster(config, tls, force, disk, identity).await?;
+        }
+        Ok(is_forced)
+    }
+
+    /// What this member announces to its peers when they connect, and to the cluster through the
+    /// log.
+    pub(super) fn introduce(&self, others: PeerUrls, is_forced: bool) -> (Handshake, Startup) {
+        let Self { config, identity, opened, .. } = self;
+        let process_id = u64::from_le_bytes(random());
+        let mut handshake = Handshake::new(identity, process_id, others, MAX_UNKNOWN_PEERS);
+        let urls = config.advertise_client_urls.iter().map(ToString::to_string);
+        let mut startup = Startup::new(identity, config.name.clone(), urls.collect(), is_forced);
+        if !config.join_urls.is_empty() {
+            let urls = config.advertise_peer_urls.iter().map(ToString::to_string);
+            (handshake, startup) = (handshake.duplex(), startup.announcing(urls.collect()));
+        }
+        if config.is_replica {
+            startup = startup.becoming_replica();
+            if opened.state_machine.membership().voters().any(|id| id == identity.member) {
+                tracing::warn!(
+                    "--replica is ignored because this member is a voter; remove it from the \
+                     cluster first"
+                );
+            }
+        }
+        (handshake, startup)
+    }
+
+    pub(super) fn log_opened(&self, began: Instant) {
+        let Self { identity, opened, .. } = self;
+        tracing::info!(
+            member_id = format!("{:x}", identity.member),
+            cluster_id = format!("{:x}", identity.cluster),
+            incarnation = identity.incarnation,
+            revision = opened.state_machine.default_store().revision().get(),
+            applied_index = opened.state_machine.applied().0,
+            last_index = opened.recovered.last_index,
+            took_ms = began.elapsed().as_millis() as u64,
+            "opened the data directory"
+        );
+    }
+
+    /// Creates the `Member`, and the driver that performs its effects.
+    pub(super) fn boot(&mut self, is_forced: bool) -> Result<(Member, Driver), OpenError> {
+        let (sizes, opened) = (self.sizes(), &mut self.opened);
+        let schedule = opened.schedule(sizes.segment_bytes.into());
+        let settings = settings(&self.config, &self.identity, self.budget);
+        let boot = if is_forced { opened.boot_alone(settings) } else { opened.boot(settings) };
+        let member = Member::new(boot, sizes, schedule)?;
+        let upkeep = Upkeep::new(self.identity.member, self.limits(), settings.now.monotonic);
+        let settings = quorate_driver::Settings {
+            directory: self.identity.directory,
+            segment_bytes: sizes.segment_bytes,
+            tick_ms: settings.tick_ms,
+            election_ms: settings.tick_ms * settings.election_ticks as u64,
+            chunks: CHUNKS,
+        };
+        Ok((member, Driver::new(settings, upkeep)))
+    }
+
+    /// Creates the parts around `member`, and starts the thread that writes the log.
+    pub(super) fn assemble(
+        self,
+        member: Member,
+        handshake: Handshake,
+        tls: Arc<Tls>,
+        audit_log: Option<Arc<AuditLog>>,
+    ) -> Result<(Node, EventLoop), OpenError> {
+        let (space, room) = self.space()?;
+        let Self {
+            config, budget, segments, opened: Opened { journal, state_machine, .. }, ..
+        } = self;
+        let identities = Identities::load(&config)?;
+        let process = Process::new(config, self.identity, self.times, audit_log);
+        let network = &process.metrics().network;
+        network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
+        network.limit_connections(budget.connections());
+        // The queue is created ahead of its thread, because `State` needs the sending end.
+        let (queue, requests) = LogQueue::new();
+        let ledger = Ledger::new(budget.tenant_buffer_bytes());
+        let state = State::new(state_machine, identities, ledger, queue.clone(), segments.clone());
+        let base = Base::new(process, state, space, member, tls);
+        let node = Node::new(base.clone(), self.backlog, handshake);
+        let inbox = base.inbox.clone();
+        let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
+            inbox.lock().arrived.persisted.push(done);
+            inbox.wake();
+        });
+        // A single voter has elected itself already; its first effects are waiting.
+        base.inbox.wake();
+        let jobs = Jobs::new(node.reader().clone(), self.disk, self.checkpoint_disk);
+        let event_loop = EventLoop::new(&node, log, jobs);
+        Ok((node, event_loop))
+    }
+
+    /// The disk's reserve: as requests see it, and for the log's thread, which maintains it.
+    fn space(&self) -> Result<(Space, ReserveOptions), LogError> {
+        let local_alarm = Alarm { member: self.identity.member, kind: AlarmKind::NoSpace };
+        let alarms = self.opened.state_machine.default_store().alarms();
+        let (reserve, reserved) = watch::channel(None);
+        let (disk_size, measured) = watch::channel(None);
+        let room = ReserveOptions {
+            checkpoint_bytes: longest_checkpoint(&self.disk)? + self.sizes().checkpoint_growth,
+            // Only an alarm that the member raised itself says anything about its disk.
+            is_low_on_space: alarms.get(&local_alarm) == Some(&AlarmBy::Member),
+            reserve_state: reserve,
+            disk_size,
+        };
+        let (disk, shortages) = (self.disk.clone(), Shortages::new(measured, self.budget));
+        Ok((Space::new(disk, self.limits(), self.journal_config, reserved, shortages), room))
+    }
+
+    fn sizes(&self) -> Sizes {
+        let segment_bytes = self.journal_config.segment_bytes;
+        Sizes {
+            segment_bytes,
+            checkpoint_growth: u64::from(segment_bytes / 2),
+            reclaim_bytes: segment_bytes.into(),
+            purge_changes: PURGE_CHANGES,
+        }
+    }
+
+    fn limits(&self) -> StateLimits {
+        StateLimits {
+            quota_bytes: self.config.quota_bytes,
+            history_bytes: self.config.history_memory_bytes,
+            compaction: self.config.auto_compaction,
+        }
+    }
+}
+
+/// Logs the data that the replay could not use.
+fn log_discarded(opened: &Opened<FsDisk>) {
+    for corrupt in &opened.rejected {
+        tracing::warn!(%corrupt, "ignored corrupt data that is not needed for startup");
+    }
+    if let Some(torn) = &opened.recovered.torn {
+        tracing::warn!(
+            file = torn.file,
+            offset = torn.offset,
+            last_index = torn.last_index,
+            "discarded an incomplete batch at the end of the log. If the member was killed or \
+             lost power, the batch was never acknowledged; otherwise, the disk lost a write"
+        );
+    }
+}
+
+fn settings(config: &Config, identity: &Identity, budget: MemoryBudget) -> Settings {
+    let tick = config.heartbeat_interval.as_millis().max(1);
+    // Round up, so that the effective timeout is never shorter than the configured one.
+    let ticks = config.election_timeout.as_millis().div_ceil(tick);
+    Settings {
+        member: identity.member,
+        incarnation: identity.incarnation,
+        strict_reconfig: config.strict_reconfig_check,
+        election_ticks: usize::try_from(ticks).unwrap_or(usize::MAX).max(2),
+        tick_ms: tick as u64,
+        max_unsynced_bytes: budget.unsynced_bytes(),
+        recent_bytes: RECENT_BYTES,
+        replay_bytes: REPLAY_BYTES,
+        seed: u64::from_le_bytes(random()),
+        now: quorate_member::Now::default(),
+        early_election: config.initial_election_tick_advance,
+    }
+}
+
+fn longest_checkpoint(disk: &FsDisk) -> Result<u64, LogError> {
+    let mut longest = 0;
+    for name in disk.list()? {
+        if name.ends_with(".checkpoint") {
+            longest = disk.len(&name)?.max(longest);
+        }
+    }
+    Ok(longest)
+}
