@@ -29,7 +29,7 @@ impl ClusterInspectApi<'_> {
         };
         let mut tenants = Vec::new();
         while tenants.len() < count {
-            quorate_net::long_read_turn().await;
+            quorate_scheduler::long_read_turn().await;
             // Release the lock between steps, so that listing many tenants does not hold up writes.
             let step = self.node.view_cluster(|state| {
                 let stores = state.stores(next).take(count.min(STEP_TENANTS));

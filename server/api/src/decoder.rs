@@ -93,7 +93,7 @@ pub(crate) async fn run_in_turn<T: Send + 'static>(
 ) -> Result<T, Status> {
     // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task waits
     // for it, which is aborted with this call.
-    let (mut task, work) = (JoinSet::new(), quorate_net::charged(work));
+    let (mut task, work) = (JoinSet::new(), quorate_scheduler::charged(work));
     task.spawn(async move {
         // The thread owns the guard, because it continues if the client disconnects.
         let guard = turn.lock_owned().await;

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_scheduler::{Waiter, in_slices, serves_tenants, turn_of};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -11,11 +12,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::eviction::{self, Candidate};
 use crate::limits::Role;
 use crate::listener::Listener;
-use crate::open::{CONNECTION, OpenConnection, OpenConnections};
+use crate::open::{OpenConnection, OpenConnections};
 use crate::port::{Handler, Port, shutdown};
 use crate::threads::ClientThreads;
 use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
-use crate::turns::{Waiter, in_slices, serves_tenants, turn_of};
 use crate::{Scheme, connection};
 
 /// How long to wait after a connection could not be accepted.
@@ -175,11 +175,11 @@ impl<H: Handler> Port<H> {
             let serving = pin!(connection::serve(accepted, open.clone(), self, stopping));
             let serving = async {
                 match role {
-                    Role::Client => in_slices(open, serving).await,
+                    Role::Client => in_slices(&open.account, serving).await,
                     Role::Peer | Role::Metrics => serving.await,
                 }
             };
-            CONNECTION.scope(open.clone(), serving).await;
+            open.clone().scope(serving).await;
         }
     }
 

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
+use quorate_scheduler::MemoryCharge;
 
-use crate::{Counters, MemoryCharge};
+use crate::Counters;
 
 /// Maximum time between two pieces of a body.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -144,15 +145,15 @@ impl Drop for ArrivingBytes {
 mod tests {
     use super::*;
     use crate::counters::MAX_ARRIVING_BYTES;
-    use crate::open::connect_to;
-    use crate::{CONNECTION, Ledger};
+    use crate::open::{connect_to, run_for};
+    use quorate_scheduler::Ledger;
 
     #[tokio::test]
     async fn the_unfinished_requests_of_a_tenant_use_only_its_own_account() {
         let (counters, ledger) = (Arc::default(), Ledger::new(1 << 30));
         let [flooding, other] = [(); 2].map(|()| connect_to(&ledger.open()));
         let receive = |open: &Arc<crate::OpenConnection>, bytes| {
-            let mut body = CONNECTION.sync_scope(open.clone(), || ArrivingBytes::new(&counters));
+            let mut body = run_for(open, || ArrivingBytes::new(&counters));
             body.set(bytes).ok().map(|()| body)
         };
         let bodies: Vec<_> = (0..10_000).filter_map(|_| receive(&flooding, 1 << 20)).collect();

@@ -20,6 +20,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_scheduler::MemoryCharge;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
@@ -34,7 +35,7 @@ use crate::tls::{
     Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret, server_name,
 };
 use crate::unread::Unread;
-use crate::{MemoryCharge, fast_path, panics};
+use crate::{fast_path, panics};
 
 /// The response to a request whose head did not arrive in time.
 const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\

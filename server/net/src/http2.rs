@@ -33,6 +33,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
+use quorate_scheduler::{is_slice_over, without_long_reads};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
@@ -40,7 +41,6 @@ use crate::open::Counted;
 use crate::panics;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
-use crate::turns::{is_slice_over, without_long_reads};
 use crate::unread::Unread;
 use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve, Writes};

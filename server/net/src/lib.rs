@@ -1,18 +1,17 @@
 //! Connections: listening, TLS, HTTP/1.1 and HTTP/2, and limits while a request arrives.
 //!
 //! Independent of the APIs and of the member. [`accept()`] serves the connections of a
-//! [`Listener`]; the [`Handler`] of their [`Port`] answers the requests.
+//! [`Listener`]; the [`Handler`] of their [`Port`] answers the requests. `quorate_scheduler`
+//! decides when the connection of a tenant runs, and how much memory it may use.
 
 mod accept;
 pub mod body;
-mod charge;
 mod connection;
 mod counters;
 pub mod dns;
 mod eviction;
 pub mod fast_path;
 mod http2;
-mod ledger;
 pub mod limits;
 mod listener;
 mod open;
@@ -26,27 +25,22 @@ mod redact;
 mod threads;
 pub mod timeouts;
 pub mod tls;
-mod turns;
 mod unix;
 mod unread;
 mod url;
 
 pub use accept::accept;
-pub use charge::{MemoryCharge, charged};
 pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use http2::{Continuous, WakesItself};
-pub use ledger::{Account, Ledger};
 pub use listener::{ListenError, Listener};
-pub use open::{CONNECTION, OpenConnection, OpenConnections, connection_id, note_user};
+pub use open::{
+    CONNECTION, OpenConnection, OpenConnections, connection_id, note_user, spawn_for_client,
+};
 pub use pacer::PacedWaker;
 pub use port::{CallResponse, ClientInfo, Handler, Parsed, Port};
 pub use recent::RecentErrors;
 pub use redact::{redact, redact_arguments};
 pub use threads::{ClientThreads, runtime};
-pub use turns::{
-    await_rest, has_response_room, long_read_turn, response_room, share_thread, spawn_for_client,
-    thread_turn, while_room,
-};
 pub use unread::Unread;
 pub use url::{ListenUrl, Scheme, Url, UrlError};

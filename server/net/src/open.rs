@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -15,11 +15,11 @@ use std::time::{Duration, SystemTime};
 
 use quorate_accounts::Refusal;
 use quorate_metrics::Counter;
+use quorate_scheduler::{Account, ConnectionAccount, in_slices};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::ledger::Account;
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
 
@@ -63,15 +63,10 @@ pub struct OpenConnection {
     pub common_name: OnceLock<Arc<str>>,
     /// The name of the tenant that it has selected.
     pub tenant: OnceLock<Arc<str>>,
-    account: Mutex<Option<Arc<Account>>>,
-    /// Saves the lock for connections without a tenant.
-    has_account: AtomicBool,
-    /// Tasks that it has spawned may outlive it.
-    is_closed: AtomicBool,
+    /// Links it to the account of its tenant.
+    pub account: Arc<ConnectionAccount>,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
-    /// Whether it has opened a keep-alive stream in a tenant.
-    pub has_keep_alives: AtomicBool,
     pub(crate) is_tls: AtomicBool,
     pub(crate) has_proved_secret: AtomicBool,
     pub(crate) stage: Arc<Stage>,
@@ -95,11 +90,8 @@ impl OpenConnection {
             user: Mutex::default(),
             common_name: OnceLock::new(),
             tenant: OnceLock::new(),
-            account: Mutex::default(),
-            has_account: AtomicBool::new(false),
-            is_closed: AtomicBool::new(false),
+            account: ConnectionAccount::new(id),
             protocol: OnceLock::new(),
-            has_keep_alives: AtomicBool::new(false),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
             stage: Stage::new(),
@@ -144,28 +136,19 @@ impl OpenConnection {
     /// # Errors
     /// If that account has no room for it.
     pub fn join(&self, account: &Arc<Account>) -> Result<(), Refusal> {
-        let mut current = self.locked_account();
-        let has_joined = current.as_ref().is_some_and(|current| current.id == account.id);
-        // ACCOUNTS-5: `remove` sets the flag before it takes this lock.
-        if !has_joined && !self.is_closed.load(Relaxed) {
-            // The accepting thread sets the task right after it has spawned it.
-            account.connect(self.id, self.network(), self.task.wait().clone())?;
-            *current = Some(account.clone());
-            self.has_account.store(true, Relaxed);
-        }
-        Ok(())
+        // The accepting thread sets the task right after it has spawned it.
+        self.account.join(account, self.network(), self.task.wait())
     }
 
     /// The account of its tenant.
     pub fn account(&self) -> Option<Arc<Account>> {
-        if !self.has_account.load(Relaxed) {
-            return None;
-        }
-        self.locked_account().clone()
+        self.account.get()
     }
 
-    fn locked_account(&self) -> MutexGuard<'_, Option<Arc<Account>>> {
-        self.account.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Runs `task` for this connection, which it then finds in [`CONNECTION`].
+    pub(crate) fn scope<F: Future>(self: Arc<Self>, task: F) -> impl Future<Output = F::Output> {
+        let task = self.account.clone().scope(task);
+        CONNECTION.scope(self, task)
     }
 
     /// Whether it uses TLS.
@@ -216,10 +199,7 @@ impl OpenConnections {
         let Some(open) = self.state().open.remove(&id) else {
             return;
         };
-        open.is_closed.store(true, Relaxed);
-        if let Some(account) = &*open.locked_account() {
-            account.ledger.disconnect(id);
-        }
+        open.account.close();
     }
 
     /// The number of connections.
@@ -257,9 +237,14 @@ pub fn connection_id() -> u64 {
     CONNECTION.try_with(|open| open.id).unwrap_or(0)
 }
 
-/// The account of the connection that this task serves.
-pub(crate) fn current_account() -> Option<Arc<Account>> {
-    CONNECTION.try_with(|open| open.account()).ok().flatten()
+/// Spawns a task that may outlive this task's connection, but has its client and its turns.
+pub fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
+    match CONNECTION.try_with(Arc::clone) {
+        Ok(open) => tokio::spawn(open.clone().scope(async move {
+            in_slices(&open.account, pin!(task)).await;
+        })),
+        Err(_) => tokio::spawn(task),
+    };
 }
 
 /// Notes which user a request on this task's connection is from.
@@ -356,12 +341,19 @@ pub(crate) fn connect_to(account: &Arc<Account>) -> Arc<OpenConnection> {
     open
 }
 
+/// Runs `work` as the task of a connection would.
+#[cfg(test)]
+pub(crate) fn run_for<T>(open: &Arc<OpenConnection>, work: impl FnOnce() -> T) -> T {
+    let task = open.clone().scope(async { work() });
+    futures_util::FutureExt::now_or_never(task).unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_accounts::Accounts;
+    use quorate_scheduler::Ledger;
 
     use super::*;
-    use crate::ledger::Ledger;
 
     #[tokio::test]
     async fn accounts_5_a_login_that_outlives_its_connection_charges_nothing() {

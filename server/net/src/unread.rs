@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use quorate_scheduler::MemoryCharge;
 use tokio::time::{Sleep, sleep};
 
-use crate::{Counters, MemoryCharge};
+use crate::Counters;
 
 /// Connections with fewer unread bytes are not closed.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
@@ -109,7 +110,7 @@ mod tests {
 
     #[tokio::test]
     async fn tenants_that_read_nothing_lose_only_their_own_connections() {
-        let (counters, ledger) = (Arc::default(), crate::Ledger::new(1 << 30));
+        let (counters, ledger) = (Arc::default(), quorate_scheduler::Ledger::new(1 << 30));
         let connect = |count| {
             let account = ledger.open();
             (0..count).map(move |_| crate::open::connect_to(&account))
@@ -117,7 +118,7 @@ mod tests {
         let all: Vec<_> = connect(1).chain([1_000; 8].into_iter().flat_map(connect)).collect();
         let respond = |open: &Arc<crate::OpenConnection>| {
             let mut unread = Unread::new(&counters);
-            crate::CONNECTION.sync_scope(open.clone(), || unread.set(4 << 20));
+            crate::open::run_for(open, || unread.set(4 << 20));
             unread
         };
         let responses: Vec<_> = all.iter().map(respond).collect();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_accounts::Usage;
-use quorate_net::Ledger;
+use quorate_scheduler::Ledger;
 use quorate_store::tenant::{Limit, Tenant};
 use quorate_store::{AlarmKind, ReplicatedState, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};

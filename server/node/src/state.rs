@@ -51,7 +51,7 @@ impl State {
     pub(crate) fn new(
         state_machine: StateMachine,
         identities: Identities,
-        ledger: Arc<quorate_net::Ledger>,
+        ledger: Arc<quorate_scheduler::Ledger>,
         log: LogQueue,
         segments: Arc<Segments>,
     ) -> Self {

@@ -246,7 +246,7 @@ impl StoreApi {
                 (store.leases().get(id)).is_none_or(|lease| may(rights, lease))
             });
             permitted.await.map_err(|status| (position, status))?;
-            quorate_net::share_thread().await;
+            quorate_scheduler::share_thread().await;
         }
         Ok(())
     }

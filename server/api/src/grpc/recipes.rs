@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_net::{share_thread, spawn_for_client};
+use quorate_net::spawn_for_client;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
 use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
@@ -27,6 +27,7 @@ use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRe
 use quorate_recipes::{
     Contender, LeaderStatus, LockGrant, Next, Op, Row, Txn, TxnResponse, below, leader,
 };
+use quorate_scheduler::share_thread;
 use quorate_store::auth::Rights;
 use quorate_store::command::Range;
 use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision, Store};

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quorate_net::body::OverBudget;
-use quorate_net::{CONNECTION, CallResponse, MemoryCharge};
+use quorate_net::{CONNECTION, CallResponse};
 use quorate_node::{Scope, Unavailable};
 use quorate_proto::method::{Method, StreamMethod};
+use quorate_scheduler::MemoryCharge;
 use quorate_store::tenant::Limit;
 
 use crate::grpc::status;

@@ -204,7 +204,7 @@ impl Selector {
                     None => {
                         let bound = found.bound()?;
                         let target = self.target.get_or_init(|| bound);
-                        quorate_net::await_rest(is_keep_alive).await;
+                        quorate_scheduler::await_rest(is_keep_alive).await;
                         target
                     }
                 }

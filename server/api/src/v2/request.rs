@@ -4,8 +4,8 @@ use axum_core::body::Body;
 use http::header::{self, HeaderValue};
 use http::{Method, Request};
 use quorate_net::body::{ArrivingBytes, BodyError, next_frame};
-use quorate_net::share_thread;
 use quorate_node::StoreHandle;
+use quorate_scheduler::share_thread;
 
 use super::params;
 use crate::MAX_LIST_ITEMS;

@@ -82,7 +82,7 @@ impl Passwords {
     pub async fn hash(&self, user: &str, password: &str) -> Result<String, TooLong> {
         let (cost, new) = (self.cost, password.to_owned());
         let permit = self.hashing.clone().acquire_owned().await;
-        let hashed = spawn_blocking(quorate_net::charged(move || {
+        let hashed = spawn_blocking(quorate_scheduler::charged(move || {
             // The thread holds the permit, because bcrypt keeps running if the client disconnects.
             let _permit = permit;
             bcrypt::non_truncating_hash(new, cost)

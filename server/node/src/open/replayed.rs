@@ -10,8 +10,8 @@ use quorate_driver::Driver;
 use quorate_log::{Config as JournalConfig, Disk as _, Identity, LogError};
 use quorate_member::handshake::{Force, ForceFlag, Handshake, PeerUrls, Startup};
 use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
-use quorate_net::Ledger;
 use quorate_net::tls::Tls;
+use quorate_scheduler::Ledger;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
 use tokio::sync::watch;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
-use quorate_net::{long_read_turn, response_room, thread_turn, while_room};
+use quorate_scheduler::{long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
 use quorate_store::tenant::Tenant;
 use quorate_store::{Cost, CostLimits, ReplicatedState, Revision, Store, StoreId, Values};

@@ -9,8 +9,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_net::MemoryCharge;
-use quorate_net::{long_read_turn, response_room, while_room};
+use quorate_scheduler::{MemoryCharge, long_read_turn, response_room, while_room};
 use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
     Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,

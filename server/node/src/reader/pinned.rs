@@ -5,7 +5,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use quorate_net::long_read_turn;
+use quorate_scheduler::long_read_turn;
 use quorate_store::{ReadError, Refusal, Revision, Store, Values};
 
 use super::access::Reader;

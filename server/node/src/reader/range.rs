@@ -12,7 +12,9 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn, while_room};
+use quorate_scheduler::{
+    has_response_room, long_read_turn, response_room, thread_turn, while_room,
+};
 use quorate_store::command::{Range, Txn};
 use quorate_store::{
     CostLimits, ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values,

@@ -137,7 +137,7 @@ mod tests {
             State::new(
                 state_machine,
                 crate::auth::Identities::for_test(),
-                quorate_net::Ledger::new(0),
+                quorate_scheduler::Ledger::new(0),
                 LogQueue::new().0,
                 segments,
             ),

@@ -5,12 +5,12 @@
 //!     They cannot use up the account of the tenant's users.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_accounts::{Accounts, LaneId, Refusal, Usage};
-use quorate_net::{Account, CONNECTION, Ledger, MemoryCharge};
+use quorate_net::CONNECTION;
 use quorate_proto::inspect::LimitRefusals;
+use quorate_scheduler::{Account, Ledger, MemoryCharge};
 use quorate_store::tenant::{Limit, Tenant, TenantLimits};
 
 use super::refusals::{Cause, Refusals};
@@ -96,7 +96,7 @@ impl Meter {
         let (mut charge, bytes) = (MemoryCharge::current(), REQUEST_BYTES + bytes as u64);
         // Rejecting a keep-alive would let the lease expire, and delete its keys.
         if is_keep_alive {
-            let _ = CONNECTION.try_with(|open| open.has_keep_alives.store(true, Relaxed));
+            let _ = CONNECTION.try_with(|open| open.account.note_keep_alive());
             charge.set(bytes);
         } else {
             self.grow(&mut charge, bytes)?;

@@ -52,7 +52,7 @@ impl Tenants {
         let has_tenants = node.has_tenants().await;
         let mut next = has_tenants.then_some(StoreId::DEFAULT);
         while let Some(first) = next {
-            quorate_net::long_read_turn().await;
+            quorate_scheduler::long_read_turn().await;
             // The lock is released between steps, so that a scrape of many tenants does not hold up
             // writes. The totals are therefore not from a single point in time.
             let step = node.view_cluster(|state| {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use quorate_net::MemoryCharge;
 use quorate_node::IdentifyError;
 use quorate_node::auth::{Caller, Identities};
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use quorate_scheduler::MemoryCharge;
 use quorate_store::auth::Refusal;
 use quorate_store::{Auth, Requester, ValueError};
 use quorate_stream::{Content, CreateError, Event, EventSource, NO_WATCHER, Output, Response};

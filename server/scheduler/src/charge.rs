@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_accounts::Refusal;
 use quorate_os::thread_cpu_time;
 
+use crate::connection::{CONNECTION, current_account};
 use crate::ledger::Account;
-use crate::open::{CONNECTION, current_account};
 
 /// Memory that counts for a connection of a tenant until this is dropped. For any other
 /// connection, it does nothing.
@@ -18,14 +18,16 @@ pub struct MemoryCharge {
 
 impl MemoryCharge {
     /// An empty charge for the connection that this task serves.
+    #[inline]
     pub fn current() -> Self {
-        let connection = CONNECTION.try_with(|open| Some((open.account()?, open.id)));
+        let connection = CONNECTION.try_with(|connection| Some((connection.get()?, connection.id)));
         Self { connection: connection.ok().flatten(), bytes: 0 }
     }
 
     /// For a buffer that is older than its connection's account: finds that account once it
     /// exists. Returns [`Self::has_account`].
-    pub(crate) fn attach(&mut self) -> bool {
+    #[inline]
+    pub fn attach(&mut self) -> bool {
         if !self.has_account() {
             *self = Self::current();
         }
@@ -82,7 +84,8 @@ impl MemoryCharge {
     }
 
     /// See [`quorate_accounts::Accounts::is_tight`]; `None` without an account.
-    pub(crate) fn is_tight(&self) -> Option<bool> {
+    #[inline]
+    pub fn is_tight(&self) -> Option<bool> {
         let (account, connection) = self.connection.as_ref()?;
         Some(account.with(|accounts, _| accounts.is_tight(*connection)))
     }

@@ -24,15 +24,15 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
+use crate::connection::{ConnectionAccount, current_account};
 use crate::ledger::{Account, Ledger};
-use crate::open::{CONNECTION, OpenConnection, current_account};
 
 /// How long a connection runs before it lets others run.
 const SLICE: Duration = Duration::from_micros(500);
 
 /// Who waits for a turn.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Waiter {
+pub enum Waiter {
     /// A tenant, or all connections without one.
     Account(Option<AccountId>),
     /// The TLS handshakes of this address.
@@ -63,7 +63,7 @@ enum Gate {
 
 /// Runs `poll` such that it stops at [`long_read_turn`]. Also returns whether it has stopped there:
 /// nothing wakes such a call, so the caller must poll it again when its response has room.
-pub(crate) fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+pub fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
     // A guard, so that a panicking call does not leave the gate closed for the whole thread.
     struct Reopen;
     impl Drop for Reopen {
@@ -77,7 +77,8 @@ pub(crate) fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
 }
 
 /// Whether the call that is being polled has stopped at [`long_read_turn`].
-pub(crate) fn is_paused() -> bool {
+#[inline]
+pub fn is_paused() -> bool {
     GATE.get() == Gate::Reached
 }
 
@@ -101,7 +102,7 @@ pub async fn thread_turn() {
 }
 
 /// [`thread_turn`] for any owner.
-pub(crate) async fn turn_of(owner: Waiter) {
+pub async fn turn_of(owner: Waiter) {
     if let Some(turn) = request_turn(owner) {
         // An error means that the runtime stops.
         let _ = turn.await;
@@ -128,7 +129,7 @@ fn request_turn(owner: Waiter) -> Option<oneshot::Receiver<()>> {
 
 /// Runs the future that serves a connection. While its tenant is busy, each poll waits for a turn
 /// (TURNS-1).
-pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl Future>) {
+pub async fn in_slices(connection: &ConnectionAccount, mut serving: Pin<&mut impl Future>) {
     struct EndSlice;
     impl Drop for EndSlice {
         fn drop(&mut self) {
@@ -137,7 +138,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
     }
     let (mut waiting, mut time) = (None, ConnectionTime::default());
     let sliced = poll_fn(|context| {
-        let account = open.account();
+        let account = connection.get();
         let ledger = account.as_ref().map(|account| account.ledger.clone());
         let Some(ledger) = ledger.or_else(|| LEDGER.with_borrow(Clone::clone)) else {
             // This thread has never served a tenant, so skip the accounting.
@@ -145,7 +146,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
         };
         let id = account.as_ref().map_or(ledger.operator, |account| account.id);
         let now = ledger.now();
-        let step = time.next_step(now, open.has_keep_alives.load(Relaxed));
+        let step = time.next_step(now, connection.has_keep_alives.load(Relaxed));
         if waiting.is_none() && ledger.with(|accounts| accounts.pace(id, step)) != Pace::Free {
             waiting = Some(Box::pin(await_slice(account, step, time.is_heavy(now))));
         }
@@ -164,7 +165,7 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             time.add(now, duration);
         }
         // The first request of a connection selects its tenant within this slice.
-        ledger.charge_slice(open.account().map_or(id, |account| account.id), step, duration);
+        ledger.charge_slice(connection.get().map_or(id, |account| account.id), step, duration);
         LEDGER.set(Some(ledger));
         polled
     });
@@ -212,16 +213,6 @@ pub async fn await_rest(is_keep_alive: bool) {
     }
 }
 
-/// Spawns a task that may outlive this task's connection, but has its client and its turns.
-pub fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
-    match CONNECTION.try_with(Arc::clone) {
-        Ok(open) => tokio::spawn(CONNECTION.scope(open.clone(), async move {
-            in_slices(&open, pin!(task)).await;
-        })),
-        Err(_) => tokio::spawn(task),
-    };
-}
-
 /// Lets others run if this task has had its share. For loops whose steps never wait.
 pub async fn share_thread() {
     if is_slice_over() { yield_now().await } else { consume_budget().await }
@@ -229,16 +220,17 @@ pub async fn share_thread() {
 
 /// Whether the connection that is being polled must leave its further calls for the next poll.
 #[inline]
-pub(crate) fn is_slice_over() -> bool {
+pub fn is_slice_over() -> bool {
     SLICE_END.get().is_some_and(|end| Instant::now() >= end)
 }
 
 /// Whether this thread has served a tenant.
-pub(crate) fn serves_tenants() -> bool {
+pub fn serves_tenants() -> bool {
     LEDGER.with_borrow(Option::is_some)
 }
 
 /// Whether [`response_room`] would return at once.
+#[inline]
 pub fn has_response_room() -> bool {
     GATE.get() == Gate::Open
 }
@@ -291,7 +283,7 @@ impl Drop for Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::open::connect_to;
+    use crate::connection::{CONNECTION, connect_to};
     use futures_util::FutureExt;
     use std::cell::Cell;
     use std::rc::Rc;
@@ -328,7 +320,7 @@ mod tests {
     async fn the_reads_of_a_tenant_count_as_one() {
         let ledger = Ledger::new(1 << 30);
         let [flooding, other] = [(); 2].map(|()| connect_to(&ledger.open()));
-        let wait = |open: &Arc<crate::OpenConnection>| {
+        let wait = |open: &Arc<ConnectionAccount>| {
             let mut turn = Box::pin(thread_turn());
             let polled = CONNECTION.sync_scope(open.clone(), || turn.as_mut().now_or_never());
             assert!(polled.is_none());
@@ -346,11 +338,8 @@ mod tests {
         let (account, slices) = (Ledger::new(1 << 30).open(), Rc::new(Cell::new(0)));
         let run = async move {
             for number in 0..200 {
-                let open = if number % 2 == 0 {
-                    connect_to(&account)
-                } else {
-                    OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true)
-                };
+                let open =
+                    if number % 2 == 0 { connect_to(&account) } else { ConnectionAccount::new(0) };
                 let slices = slices.clone();
                 spawn_local(CONNECTION.scope(open.clone(), async move {
                     let work = async {
