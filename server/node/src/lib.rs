@@ -23,7 +23,6 @@
 
 mod activity;
 pub mod audit;
-pub mod auth;
 mod backup;
 mod base;
 mod budget;
@@ -52,7 +51,6 @@ pub mod peer;
 mod process;
 mod proposer;
 mod quarantine;
-mod random;
 mod reader;
 mod repair;
 mod scope;
@@ -87,7 +85,7 @@ pub use proposer::{Proposer, Waiting};
 pub use quarantine::describe;
 pub use quorate_driver::Work;
 pub use quorate_member::handshake::{cluster_id, member_id};
-pub use random::random;
+pub use quorate_os::random;
 pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,

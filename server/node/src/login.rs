@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use quorate_auth::{Caller, Identities, NewToken};
 use quorate_store::auth::{Change, Login, Refusal, Reply};
 use quorate_store::{Operation, Requester};
 
-use crate::auth::{self, Caller, Identities, Tokens};
 use crate::base::Base;
 use crate::error::Unavailable;
 use crate::proposer::Proposer;
@@ -146,14 +146,9 @@ impl Logins {
             Err(IdentifyError::Unavailable(reason)) => return Err(LoginError::Unavailable(reason)),
             _ => return Err(failed),
         };
-        let token = match &self.identities().tokens {
-            Tokens::None | Tokens::Operator(..) => return Err(failed),
-            // A JWT is verified by its signature, so this login needs no log entry.
-            Tokens::Jwt(jwt) => {
-                let tenant = (self.identities().tenant, self.identities().instance);
-                return jwt.make(&name, revision, tenant).ok_or(failed);
-            }
-            Tokens::Simple(_) => auth::random_token(),
+        let token = match self.identities().new_token(&name, revision).ok_or(failed)? {
+            NewToken::Signed(token) => return Ok(token),
+            NewToken::Simple(token) => token,
         };
         let login = Login { user: name, token, revision };
         // Replicate the token, so that the client can use it on every member.

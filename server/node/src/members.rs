@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_member::join::{self, Application, ServerStatus, Verdict};
+use quorate_os::random;
 use quorate_store::{MemberChange, Operation, Refusal, Requester, Role};
 
 use crate::base::Base;
@@ -11,7 +12,6 @@ use crate::error::Unavailable;
 use crate::inbox::PeerInput;
 use crate::peer::Admission;
 use crate::proposer::Proposer;
-use crate::random::random;
 use quorate_net::Url;
 
 /// Changes the members.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use quorate_accounts::{Decision, LaneId, Weight};
+use quorate_auth::Identities;
 use quorate_member::admission::{NoRoom, Pools, SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Cost, CostLimits, Outcome, Refusal, Requester, Store, StoreId, tenant};
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use crate::audit::{Client, LeaseKeys, PendingWrite};
-use crate::auth::Identities;
 use crate::base::Base;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Queue;

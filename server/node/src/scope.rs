@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_accounts::Usage;
+use quorate_auth::Identities;
 use quorate_scheduler::Ledger;
 use quorate_store::tenant::{Limit, Tenant};
 use quorate_store::{AlarmKind, ReplicatedState, Revision, Store, StoreId};
@@ -20,7 +21,6 @@ use quorate_stream::{Hubs, Mark};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
 
-use crate::auth::Identities;
 use crate::error::Unavailable;
 use crate::mutex::Mutex;
 use long_reads::LongReads;

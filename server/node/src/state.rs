@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use quorate_auth::Identities;
 use quorate_driver::Relocation;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
 use quorate_store::{Role, StoreId};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
 
-use crate::auth::Identities;
 use crate::disk::{self, Fetched, LogQueue, Segments};
 use crate::error::Unavailable;
 use crate::mutex::Mutex;

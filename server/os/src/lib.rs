@@ -12,6 +12,7 @@ mod linux;
 #[cfg(any(test, not(target_os = "linux")))]
 #[cfg_attr(target_os = "linux", allow(unreachable_pub))]
 mod portable;
+mod random;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -20,4 +21,5 @@ mod tests;
 pub use linux::*;
 #[cfg(not(target_os = "linux"))]
 pub use portable::*;
+pub use random::random;
 pub use shared::{Usage, thread_cpu_time};

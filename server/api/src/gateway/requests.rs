@@ -9,8 +9,8 @@ use futures_util::{Stream, stream};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
 use prost_reflect::MessageDescriptor;
+use quorate_auth::Caller;
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, OverBudget, next_frame};
-use quorate_node::auth::Caller;
 use quorate_proto::method::Method;
 use tonic::Status;
 

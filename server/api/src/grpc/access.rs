@@ -12,7 +12,7 @@ use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
 use super::{StoreApi, status};
-use quorate_node::auth::Caller;
+use quorate_auth::Caller;
 use quorate_node::{IdentifyError, Unavailable};
 
 impl StoreApi {

@@ -5,9 +5,9 @@
 //!
 //! Source: docs/spec/v3-api.md §1.3, §2.13.
 
+use quorate_auth::Caller;
 use quorate_net::tls::ClientCertificate;
 use quorate_node::Unavailable;
-use quorate_node::auth::Caller;
 use quorate_node::trace::RequestSpan;
 use quorate_proto::method::Method;
 use quorate_store::Requester;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
-use quorate_node::auth::Caller;
+use quorate_auth::Caller;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
 use quorate_proto::inspect::change_job_request::Action;
 use quorate_proto::inspect::{ChangeJobRequest, UndoRequest};

@@ -24,7 +24,7 @@ use tonic::Status;
 use super::messages::{self, Messages, Responses};
 use super::unary::{decode, framed};
 use super::{StoreApi, encode, limits, status};
-use quorate_node::auth::Caller;
+use quorate_auth::Caller;
 use quorate_node::{MAX_RENEWALS, Unavailable};
 
 const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits { leases: MAX_RENEWALS, batches: 4 };

@@ -21,8 +21,8 @@ use super::unary::{decode, framed};
 use super::{Api, StoreApi, encode, hash, snapshot, status};
 use crate::audit::{AuditEntry, Outcome};
 use crate::version;
+use quorate_auth::Caller;
 use quorate_node::Unavailable;
-use quorate_node::auth::Caller;
 
 /// Added to the quota usage when the store's size is reported: etcd's file has at least four pages,
 /// and clients divide by its size.

@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::grpc::unary::{decode, framed};
 use crate::grpc::{StoreApi, status};
 use crate::tenant::is_tenant;
-use quorate_node::auth::Caller;
+use quorate_auth::Caller;
 
 /// Time that a batch waits for the one before it.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);

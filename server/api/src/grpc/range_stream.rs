@@ -15,7 +15,7 @@ use tonic::Status;
 use super::messages::Responses;
 use super::rows::{Encoder, Frame, nested_len, put_len};
 use super::{StoreApi, status, unary};
-use quorate_node::auth::Caller;
+use quorate_auth::Caller;
 
 /// Number of keys in the first message. Each further one may have twice as many as the one before.
 const FIRST_KEYS: u64 = 10;

@@ -39,8 +39,8 @@ use super::messages::{self, Responses};
 use super::status::without_code;
 use super::unary::{decode, framed};
 use super::{StoreApi, status};
+use quorate_auth::Caller;
 use quorate_node::Unavailable;
-use quorate_node::auth::Caller;
 use quorate_stream::Inbox;
 
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has

@@ -32,7 +32,7 @@ use super::unary::{self, PREFIX_BYTES, decode};
 use super::{Api, ClusterHandle, InspectHandler, StoreApi, health, limits, status};
 use crate::audit::Source;
 use crate::tenant::{self, Selection};
-use quorate_node::auth::Caller;
+use quorate_auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_node::{Node, StoreHandle};
 use quorate_proto::etcdserverpb::SnapshotRequest;

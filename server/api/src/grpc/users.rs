@@ -22,8 +22,8 @@ use tonic::Status;
 use super::unary::{decode, framed};
 use super::{Api, StoreApi, status};
 use crate::exposure;
+use quorate_auth::Caller;
 use quorate_node::LoginError;
-use quorate_node::auth::Caller;
 
 impl Api {
     /// Executes a call of the Auth service.

@@ -16,8 +16,8 @@ use quorate_proto::etcdserverpb::WatchRequest;
 
 use super::messages::Messages;
 use super::{StoreApi, unary};
+use quorate_auth::Caller;
 use quorate_node::Unavailable;
-use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use stream::WatchBody;
 use tonic::Status;

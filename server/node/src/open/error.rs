@@ -2,12 +2,12 @@
 
 use std::io;
 
+use quorate_auth::KeyError;
 use quorate_log::LogError;
 use quorate_member::Halt;
 use quorate_member::handshake::ForceError;
 use quorate_store::Refusal;
 
-use crate::auth::KeyError;
 use crate::data_dir::{NotDataDir, WipeAdvice};
 use crate::disk::LockError;
 use crate::error::Unavailable;

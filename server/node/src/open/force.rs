@@ -5,12 +5,12 @@ use std::sync::Arc;
 use quorate_log::Identity;
 use quorate_member::handshake::{FORCE_MARKER, Force, ForceError, ForceFlag};
 use quorate_net::tls::Tls;
+use quorate_os::random;
 use tokio::task::JoinSet;
 
 use crate::config::Config;
 use crate::disk::FsDisk;
 use crate::peer::has_leader;
-use crate::random;
 
 /// Logs a flag that is ignored. Returns whether it acts.
 pub(super) fn acts(config: &Config, flag: ForceFlag) -> bool {

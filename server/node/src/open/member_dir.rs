@@ -5,13 +5,13 @@ use std::os::unix::fs::DirBuilderExt;
 use quorate_log::{Config as JournalConfig, DiskErrorKind, Identity, LogError};
 use quorate_member::handshake::PeerUrls;
 use quorate_member::{has_no_state, write_genesis};
+use quorate_os::random;
 use quorate_store::MemberInfo;
 
 use super::OpenError;
 use crate::config::Config;
 use crate::data_dir::{self, WipeAdvice};
 use crate::disk::{DirLock, FsDisk};
-use crate::random;
 
 /// If the disk has room for fewer segments than this, segments are shorter.
 const SEGMENTS_ON_DISK: u64 = 16;

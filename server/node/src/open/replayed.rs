@@ -5,12 +5,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorate_auth::Identities;
 use quorate_backup::Backlog;
 use quorate_driver::Driver;
 use quorate_log::{Config as JournalConfig, Disk as _, Identity, LogError};
 use quorate_member::handshake::{Force, ForceFlag, Handshake, PeerUrls, Startup};
 use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_net::tls::Tls;
+use quorate_os::random;
 use quorate_scheduler::Ledger;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
 use tokio::sync::watch;
@@ -18,7 +20,6 @@ use tokio::sync::watch;
 use super::error::OpenError;
 use super::force;
 use crate::audit::AuditLog;
-use crate::auth::Identities;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::base::Base;
 use crate::budget::MemoryBudget;
@@ -29,7 +30,6 @@ use crate::driver::{CHUNKS, EventLoop, Jobs};
 use crate::metrics::DiskTimes;
 use crate::node::Node;
 use crate::process::Process;
-use crate::random;
 use crate::shortage::Shortages;
 use crate::space::Space;
 use crate::state::State;
@@ -218,7 +218,7 @@ impl Replayed {
         let Self {
             config, budget, segments, opened: Opened { journal, state_machine, .. }, ..
         } = self;
-        let identities = Identities::load(&config)?;
+        let identities = Identities::load(&config.logins, config.client_cert_auth)?;
         let process = Process::new(config, self.identity, self.times, audit_log);
         let network = &process.metrics().network;
         network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());

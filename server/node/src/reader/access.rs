@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_auth::Identities;
 use quorate_member::{Purged, StateMachine};
 use quorate_scheduler::{long_read_turn, response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
@@ -16,7 +17,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::values::Waits;
-use crate::auth::Identities;
 use crate::base::Base;
 use crate::error::{TIMED_OUT, Unavailable};
 use crate::repair::Repairer;

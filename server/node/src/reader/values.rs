@@ -119,10 +119,17 @@ async fn load(
 
 #[cfg(test)]
 mod tests {
+    use quorate_auth::{Identities, LoginConfig, TokenKind};
     use std::future::poll_fn;
 
     use super::*;
     use crate::disk::{FsDisk, LogQueue};
+
+    fn identities() -> Identities {
+        let logins =
+            LoginConfig { tokens: TokenKind::None, simple_ttl: Duration::MAX, bcrypt_cost: 4 };
+        Identities::load(&logins, false).unwrap()
+    }
 
     /// A sparse segment without data: pages that were never read are not in memory.
     fn cold() -> (tempfile::TempDir, State) {
@@ -136,7 +143,7 @@ mod tests {
             directory,
             State::new(
                 state_machine,
-                crate::auth::Identities::for_test(),
+                identities(),
                 quorate_scheduler::Ledger::new(0),
                 LogQueue::new().0,
                 segments,

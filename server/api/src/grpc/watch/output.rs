@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use quorate_auth::{Caller, Identities};
 use quorate_node::IdentifyError;
-use quorate_node::auth::{Caller, Identities};
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use quorate_scheduler::MemoryCharge;

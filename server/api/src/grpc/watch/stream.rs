@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
+use quorate_auth::Caller;
 use quorate_metrics::Open;
 use quorate_net::PacedWaker;
-use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_node::{Unavailable, Waits};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;

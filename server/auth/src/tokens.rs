@@ -5,12 +5,10 @@
 //! again.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_store::auth::Login;
-
-use crate::mutex::Mutex;
 
 /// Maximum number of tokens.
 const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
@@ -53,7 +51,7 @@ impl SimpleTokens {
 
     pub(super) fn add(&self, login: &Login) {
         let now = Instant::now();
-        let mut known = self.known.lock();
+        let mut known = self.known();
         if now - known.tidied > TIDY_EVERY {
             known.tidied = now;
             known.tokens.retain(|_, token| now - token.used < self.ttl);
@@ -73,18 +71,22 @@ impl SimpleTokens {
     /// The user of a token, and the auth revision of the login. Restarts the token's TTL.
     pub(super) fn user(&self, text: &str) -> Option<(Arc<str>, u64)> {
         let now = Instant::now();
-        let mut known = self.known.lock();
+        let mut known = self.known();
         let token = known.tokens.get_mut(text);
         // Expired tokens stay in the map until a later login sweeps them.
         let token = token.filter(|token| now - token.used < self.ttl)?;
         token.used = now;
         Some((token.user.clone(), token.revision))
     }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A token that cannot be guessed: 32 random letters from an alphabet of 32.
-pub fn random() -> Arc<str> {
-    let bytes: [u8; 32] = crate::random();
+pub(crate) fn random() -> Arc<str> {
+    let bytes: [u8; 32] = quorate_os::random();
     // 32 divides 256, so the modulo is unbiased: a token has 160 bits of entropy.
     let letters = bytes.map(|byte| b"abcdefghijkmnpqrstuvwxyzABCDEFGH"[usize::from(byte % 32)]);
     std::str::from_utf8(&letters).expect("ASCII").into()
@@ -117,7 +119,7 @@ mod tests {
         tokens.add(&login("in use".into()));
         let mut evictions = 0;
         for number in 0..20 * MAX_TOKENS {
-            let count = || tokens.known.lock().tokens.len();
+            let count = || tokens.known().tokens.len();
             let before = count();
             tokens.add(&login(number.to_string().into()));
             evictions += usize::from(count() <= before);
@@ -128,6 +130,6 @@ mod tests {
         assert!(evictions <= 20 * EVICTED_ONE_IN);
         let of_tenant = tokens.for_tenant();
         (0..2 * MAX_TOKENS).for_each(|number| of_tenant.add(&login(number.to_string().into())));
-        assert_eq!(of_tenant.known.lock().tokens.len(), MAX_TENANT_TOKENS);
+        assert_eq!(of_tenant.known().tokens.len(), MAX_TENANT_TOKENS);
     }
 }

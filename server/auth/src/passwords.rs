@@ -4,7 +4,7 @@
 //! needs no invalidation.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_metrics::Counter;
 use quorate_net::CONNECTION;
@@ -14,7 +14,6 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::queue::{Attempt, Fingerprint, Queue};
-use crate::mutex::Mutex;
 
 /// Hash to compare for unknown users, so that the response time does not reveal which users exist.
 const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
@@ -53,7 +52,7 @@ impl Passwords {
         Self {
             cost,
             max_cost: u32::MAX,
-            key: crate::random(),
+            key: quorate_os::random(),
             max_running: (cores / 2).max(1),
             queue: Arc::default(),
             tenant: 0,
@@ -89,7 +88,7 @@ impl Passwords {
         }));
         let hash = hashed.await.ok().and_then(Result::ok).ok_or(TooLong)?;
         // Seed the cache, so that the user's first login on this member skips bcrypt.
-        self.queue.lock().finish(self.fingerprint(user, &hash, password), true);
+        lock(&self.queue).finish(self.fingerprint(user, &hash, password), true);
         Ok(hash)
     }
 
@@ -117,7 +116,7 @@ impl Passwords {
         let hash = hash.unwrap_or_else(|| format!("$2b${:02}${DUMMY_HASH}", self.cost));
         let fingerprint = self.fingerprint(user, &hash, password);
         let mut result = {
-            let mut queue = self.queue.lock();
+            let mut queue = lock(&self.queue);
             if let Some(is_right) = queue.result(&fingerprint) {
                 return Ok(is_user && is_right);
             }
@@ -157,6 +156,10 @@ impl Passwords {
     }
 }
 
+fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+    queue.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// The network of the client that this task serves.
 fn client_address() -> IpAddr {
     let network = CONNECTION.try_with(|connection| connection.network());
@@ -170,7 +173,7 @@ fn compare(queue: &Mutex<Queue>, mut attempt: Attempt, compared: &Counter) {
         let is_right = matches!(bcrypt::verify(&attempt.password, &attempt.hash), Ok(true));
         // Finish and dequeue under one lock. Otherwise `verify` could see a free slot in between,
         // and start one worker too many.
-        let mut queue = queue.lock();
+        let mut queue = lock(queue);
         queue.finish(attempt.fingerprint, is_right);
         match queue.next() {
             Some(next) => attempt = next,

@@ -1,7 +1,9 @@
 //! Authenticates clients.
 //!
-//! Supports simple tokens ([`tokens`]), JSON Web Tokens ([`jwt`]), passwords ([`passwords`]) and
-//! the common names of client certificates. `quorate_store::auth` decides what a user may do.
+//! Supports simple tokens (`tokens`), JSON Web Tokens (`jwt`), passwords (`passwords`) and the
+//! common names of client certificates. Each store has its own [`Identities`].
+//! `quorate_store::auth` decides what a user may do. This crate neither reads nor writes the log:
+//! `quorate_node::Logins` catches up with the cluster, and replicates a login.
 //!
 //! ISSUER-1: a token or a certificate names a user only in the store for which it was issued.
 //!
@@ -10,10 +12,13 @@
 //!   atomic flag.
 //! - bcrypt never runs on a connection's thread, and runs once for all requests with the same user
 //!   and password.
-//! - A flood of wrong passwords delays other clients by a few comparisons at most ([`queue`]).
+//! - A flood of wrong passwords delays other clients by a few comparisons at most (`queue`).
 //!
 //! Source: docs/spec/v3-api.md §1.3, §2.10.
 
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
+mod config;
 mod jwt;
 mod passwords;
 mod queue;
@@ -22,16 +27,15 @@ mod tokens;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use quorate_net::tls::ClientCertificate;
 use quorate_store::auth::Login;
 use quorate_store::{Auth, Requester};
 
-use crate::config::{Config, TokenKind};
+pub use config::{JwtKeys, LoginConfig, TokenKind};
 use jwt::Jwt;
 pub use jwt::KeyError;
 pub use passwords::Passwords;
-use quorate_net::tls::ClientCertificate;
 use tokens::SimpleTokens;
-pub use tokens::random as random_token;
 
 /// Authenticates clients.
 pub struct Identities {
@@ -41,22 +45,30 @@ pub struct Identities {
     is_open: AtomicBool,
     /// Hashes and compares passwords.
     pub passwords: Arc<Passwords>,
-    pub(crate) tokens: Tokens,
+    tokens: Tokens,
     /// Whether clients without a token are identified by the common name of their certificate.
     takes_certificates: bool,
     /// The id of the tenant whose users these are; 0 for the default store.
-    pub(crate) tenant: u64,
+    tenant: u64,
     /// Its [`Tenant::instance`](quorate_store::tenant::Tenant::instance).
-    pub(crate) instance: u64,
+    instance: u64,
 }
 
-pub(crate) enum Tokens {
+enum Tokens {
     None,
     Simple(SimpleTokens),
     Jwt(Arc<Jwt>),
     /// The default store has identified every caller as its root, who may have a name, and acts as
     /// this requester.
     Operator(OnceLock<Arc<str>>, Requester),
+}
+
+/// The token for a user who has logged in.
+pub enum NewToken {
+    /// Every member can verify its signature, so the login needs no log entry.
+    Signed(Arc<str>),
+    /// It is valid on the members that have applied the login.
+    Simple(Arc<str>),
 }
 
 /// The credentials of a call.
@@ -103,12 +115,12 @@ impl Caller {
 }
 
 impl Identities {
-    /// Reads the key files that the flags name.
+    /// The identities of the default store. Reads the key files that the flags name.
+    /// `takes_certificates` is `--client-cert-auth`.
     ///
     /// # Errors
     /// [`KeyError`].
-    pub fn load(config: &Config) -> Result<Self, KeyError> {
-        let logins = &config.logins;
+    pub fn load(logins: &LoginConfig, takes_certificates: bool) -> Result<Self, KeyError> {
         let tokens = match &logins.tokens {
             TokenKind::None => Tokens::None,
             TokenKind::Simple => Tokens::Simple(SimpleTokens::new(logins.simple_ttl)),
@@ -119,27 +131,14 @@ impl Identities {
             is_open: AtomicBool::new(false),
             passwords: Arc::new(Passwords::new(logins.bcrypt_cost)),
             tokens,
-            takes_certificates: config.client_cert_auth,
+            takes_certificates,
             tenant: 0,
             instance: 0,
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn for_test() -> Self {
-        Self {
-            enabled: AtomicBool::new(false),
-            is_open: AtomicBool::new(false),
-            passwords: Arc::new(Passwords::new(4)),
-            tokens: Tokens::None,
-            takes_certificates: false,
-            tenant: 0,
-            instance: 0,
-        }
-    }
-
     /// The same settings for the users of a tenant. No token is valid for both.
-    pub(crate) fn for_tenant(&self, tenant: u64, instance: u64) -> Self {
+    pub fn for_tenant(&self, tenant: u64, instance: u64) -> Self {
         let tokens = match &self.tokens {
             Tokens::None | Tokens::Operator(..) => Tokens::None,
             // Simple tokens are isolated by a separate table, JWTs by their `tenant` claim.
@@ -158,7 +157,7 @@ impl Identities {
     }
 
     /// Identifies every caller as the operator, who acts as `requester`.
-    pub(crate) fn for_operator(&self, requester: Requester) -> Self {
+    pub fn for_operator(&self, requester: Requester) -> Self {
         Self {
             enabled: AtomicBool::new(true),
             tokens: Tokens::Operator(OnceLock::new(), requester),
@@ -184,7 +183,7 @@ impl Identities {
     }
 
     /// Called under the write lock, like [`Self::follow`].
-    pub(crate) fn set_open(&self, is_open: bool) {
+    pub fn set_open(&self, is_open: bool) {
         if self.is_open() != is_open {
             self.is_open.store(is_open, Ordering::Relaxed);
         }
@@ -216,15 +215,27 @@ impl Identities {
 
     /// Updates the flag from the applied state. Called before the write lock of that state is
     /// released.
-    pub(crate) fn follow(&self, auth: &Auth) {
+    pub fn follow(&self, auth: &Auth) {
         // Every request reads this flag, so avoid invalidating its cache line needlessly.
         if self.is_enabled() != auth.is_enabled() {
             self.enabled.store(auth.is_enabled(), Ordering::Relaxed);
         }
     }
 
+    /// A token for a user who was authenticated at this auth revision; `None` if this member issues
+    /// no tokens.
+    pub fn new_token(&self, name: &str, revision: u64) -> Option<NewToken> {
+        match &self.tokens {
+            Tokens::None | Tokens::Operator(..) => None,
+            Tokens::Jwt(jwt) => {
+                jwt.make(name, revision, (self.tenant, self.instance)).map(NewToken::Signed)
+            }
+            Tokens::Simple(_) => Some(NewToken::Simple(tokens::random())),
+        }
+    }
+
     /// Stores the token of an applied login. Another member may have processed the login.
-    pub(crate) fn logged_in(&self, login: &Login) {
+    pub fn logged_in(&self, login: &Login) {
         if let Tokens::Simple(tokens) = &self.tokens {
             tokens.add(login);
         }
