@@ -1,6 +1,6 @@
 //! Logs security events: failed logins, changes of users, roles and members, snapshots, and changes
 //! in the console. All APIs use the same fields. An event can also get a line in the audit log
-//! ([`quorate_node::audit`]), which is not rate-limited.
+//! ([`quorate_audit`]), which is not rate-limited.
 //!
 //! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
 //!     client disconnects before the outcome is known. It never has a value or a password.
@@ -15,9 +15,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use quorate_audit::{Client, Verdict};
 use quorate_net::CONNECTION;
 use quorate_node::StoreHandle;
-use quorate_node::audit::{Client, Verdict};
 use quorate_store::Requester;
 
 use limiter::{Decision, Limiter, WINDOW};

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use quorate_audit::AuditConfig;
 pub use quorate_auth::{JwtKeys, LoginConfig, TokenKind};
 use quorate_backup_io::Location;
 use quorate_member::AutoCompaction;
@@ -78,17 +79,6 @@ pub struct Config {
     pub backup: Option<BackupConfig>,
     /// The audit log; `None`: disabled.
     pub audit: Option<AuditConfig>,
-}
-
-/// The settings of the audit log.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct AuditConfig {
-    /// The file.
-    pub path: PathBuf,
-    /// Only writes to keys with one of these prefixes are logged. Empty: all writes.
-    pub prefixes: Vec<String>,
-    /// Size at which the file is rotated. `None`: never.
-    pub max_bytes: Option<u64>,
 }
 
 /// The settings of continuous backups.

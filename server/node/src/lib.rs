@@ -22,7 +22,6 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod activity;
-pub mod audit;
 mod backup;
 mod base;
 mod budget;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use quorate_audit::AuditLog;
 use quorate_member::handshake::{OUTDATED_MARKER, Startup, is_outdated, mark_outdated};
 use quorate_net::tls::Tls;
 use quorate_store::Requester;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::audit::AuditLog;
 use crate::backup::thread::BackupThread;
 use crate::config::{AuditConfig, Config};
 use crate::data_dir::WipeAdvice;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use quorate_audit::AuditLog;
 use quorate_log::Identity;
 use quorate_member::{Monotonic, Now};
 use quorate_store::{StorageId, UnixMs};
 
-use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::metrics::{DiskTimes, Metrics};
 use crate::trace::Tracer;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use quorate_accounts::{Decision, LaneId, Weight};
+use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_auth::Identities;
 use quorate_member::admission::{NoRoom, Pools, SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
@@ -17,7 +18,6 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use crate::audit::{Client, LeaseKeys, PendingWrite};
 use crate::base::Base;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Queue;
@@ -82,9 +82,21 @@ impl Drop for Audited {
         {
             runtime.spawn(async move {
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
-                pending.finish(result.as_ref().map(|(outcome, _)| outcome));
+                log_result(&mut pending, result.as_ref().map(|(outcome, _)| outcome));
             });
         }
+    }
+}
+
+/// Adds the line of a write to the audit log.
+fn log_result(pending: &mut PendingWrite, result: Result<&Outcome, &Unavailable>) {
+    match result {
+        Ok(outcome) => pending.finish(outcome),
+        // The entry may already be in the log, so the write can still take effect.
+        Err(error @ (Unavailable::TimedOut(_) | Unavailable::Stopped)) => {
+            pending.fail(Verdict::Unknown(&error.to_string()));
+        }
+        Err(error) => pending.fail(Verdict::Refused(&error.to_string())),
     }
 }
 
@@ -154,13 +166,12 @@ impl Proposer {
         };
         let pending = audited.pending.as_mut().expect("it was set above");
         // Collect the keys now: after the revocation, the lease is gone.
-        if let Operation::LeaseRevoke { id } = pending.write.operation {
-            pending.write.lease_keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
+        if let Operation::LeaseRevoke { id } = *pending.operation() {
+            pending.set_lease_keys(self.reader.view(|store| LeaseKeys::of(store, id)).await);
         }
         // It is dropped with this future, when the client disconnects (RETRY-3).
         let client = Arc::new(());
-        let submitted =
-            self.submit(requester, &pending.write.operation, Some(Arc::downgrade(&client)));
+        let submitted = self.submit(requester, pending.operation(), Some(Arc::downgrade(&client)));
         let result = match submitted.await {
             Ok(Submitted::Queued(receiver, deadline)) => {
                 // Await the receiver inside `audited`, so that its `Drop` can take over on
@@ -172,7 +183,7 @@ impl Proposer {
             Ok(Submitted::Refused(outcome)) => Ok(outcome),
             Err(error) => Err(error),
         };
-        pending.finish(result.as_ref());
+        log_result(pending, result.as_ref());
         self.count_refusal(requester, &result);
         result
     }

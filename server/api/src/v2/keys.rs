@@ -161,7 +161,7 @@ async fn perform(node: &StoreHandle, request: KeysRequest) -> Result<KeysRespons
     if let Err(error) = admit_write(node, &by, &request, params.recursive).await {
         // The proposer normally writes the audit line, but it never sees this request.
         if let Some(log) = node.process().audit_log() {
-            let client = quorate_node::audit::Client::new(Source::V2.name(), &by.requester);
+            let client = quorate_audit::Client::new(Source::V2.name(), &by.requester);
             log.refuse(client, Operation::Tree(request), &reason(&error));
         }
         return Err(error);

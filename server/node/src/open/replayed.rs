@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorate_audit::AuditLog;
 use quorate_auth::Identities;
 use quorate_backup::Backlog;
 use quorate_driver::Driver;
@@ -19,7 +20,6 @@ use tokio::sync::watch;
 
 use super::error::OpenError;
 use super::force;
-use crate::audit::AuditLog;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::base::Base;
 use crate::budget::MemoryBudget;

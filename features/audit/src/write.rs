@@ -14,13 +14,14 @@ const MAX_LEASE_KEYS: usize = 1_000;
 
 /// The keys that the revocation of a lease will delete.
 #[derive(Default)]
-pub(crate) struct LeaseKeys {
+pub struct LeaseKeys {
     first: Vec<Key>,
     count: usize,
 }
 
 impl LeaseKeys {
-    pub(crate) fn of(store: &Store, id: i64) -> Self {
+    /// The keys of the lease with this id; none if it does not exist.
+    pub fn of(store: &Store, id: i64) -> Self {
         let lease = store.leases().get(&id);
         lease.map_or_else(Self::default, |lease| Self {
             first: lease.keys.iter().take(MAX_LEASE_KEYS).cloned().collect(),

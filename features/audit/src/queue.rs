@@ -4,13 +4,12 @@
 //! would cost more than a put.
 
 use std::io;
-use std::sync::{Condvar, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_metrics::Counter;
 
 use super::line::Line;
-use crate::mutex::Mutex;
 
 /// Maximum size of the waiting lines: about 80,000 puts.
 const MAX_WAITING_BYTES: usize = 16 << 20;
@@ -52,7 +51,7 @@ struct Batch {
 impl Queue {
     /// Adds a line, or counts it as lost. Never waits for the file (AUDITLOG-2).
     pub(super) fn push(&self, line: &[u8]) {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.waiting();
         let Waiting { batch, is_closed } = &mut *waiting;
         // After the first dropped line, shorter ones are dropped too, so that there is one gap.
         let is_full = batch.dropped_lines > 0 || batch.bytes.len() + line.len() > MAX_WAITING_BYTES;
@@ -73,7 +72,7 @@ impl Queue {
 
     /// Lets [`Self::drain`] return after the waiting lines.
     pub(super) fn close(&self) {
-        self.waiting.lock().is_closed = true;
+        self.waiting().is_closed = true;
         self.changed.notify_one();
     }
 
@@ -104,13 +103,17 @@ impl Queue {
         }
     }
 
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Waits for the next batch, and exchanges it for `batch`. Returns whether it is the last one.
     fn take(&self, batch: &mut Batch) -> bool {
         batch.bytes.clear();
         batch.bytes.shrink_to(RETAINED_BYTES);
         (batch.lines, batch.dropped_lines) = (0, 0);
         let is_idle = |state: &mut Waiting| state.batch.lines == 0 && !state.is_closed;
-        let waiting = self.changed.wait_while(self.waiting.lock(), is_idle);
+        let waiting = self.changed.wait_while(self.waiting(), is_idle);
         let waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         // Let more lines accumulate, so that one system call writes them all.
         let waited =

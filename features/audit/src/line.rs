@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// Marks the client as the operator, who acts in a tenant.
-    pub(crate) fn in_tenant(self, tenant: &str, user: Option<&Arc<str>>) -> Self {
+    pub fn in_tenant(self, tenant: &str, user: Option<&Arc<str>>) -> Self {
         Self { user: user.cloned(), operated_tenant: Some(tenant.into()), ..self }
     }
 

@@ -1,8 +1,8 @@
 //! The audit log: one line of JSON for each write and each administrative call of a client.
 //!
-//! The task that serves a request formats its line ([`mod@line`], [`mod@write`]) and appends it to
-//! a buffer ([`queue`]). A thread moves the buffer to the file ([`mod@file`]). Writes get their
-//! line in [`crate::Proposer::propose_for_client`], all other calls in `quorate_api`.
+//! The task that serves a request formats its line (`line`, `write`) and appends it to a buffer
+//! (`queue`). A thread moves the buffer to the file (`file`). Writes get their line in
+//! `quorate_node::Proposer::propose_for_client`, all other calls in `quorate_api`.
 //!
 //! AUDITLOG-1: a line never has a value or a password, and its length is bounded.
 //! AUDITLOG-2: no request waits for the file. A line that cannot be written is counted, and the
@@ -14,12 +14,15 @@
 //!
 //! Format: docs/logging.md.
 
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 mod file;
 mod line;
 mod queue;
 mod write;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,17 +30,26 @@ use quorate_store::{Operation, Outcome, Revision};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::config::AuditConfig;
-use crate::error::Unavailable;
 use file::RotatedFile;
 use line::Line;
 pub use line::{Client, Verdict};
 use queue::Queue;
-pub(crate) use write::LeaseKeys;
+pub use write::LeaseKeys;
 use write::Write;
 
 /// Timeout for writing the last lines when the member stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings of the audit log.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct AuditConfig {
+    /// The file.
+    pub path: PathBuf,
+    /// Only writes to keys with one of these prefixes are logged. Empty: all writes.
+    pub prefixes: Vec<String>,
+    /// Size at which the file is rotated. `None`: never.
+    pub max_bytes: Option<u64>,
+}
 
 /// Accepts lines for the audit log.
 pub struct AuditLog {
@@ -49,7 +61,10 @@ pub struct AuditLog {
 
 impl AuditLog {
     /// Opens the file, and starts the thread that writes it.
-    pub(crate) fn open(config: &AuditConfig) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// If the file cannot be opened, or the thread cannot be started.
+    pub fn open(config: &AuditConfig) -> io::Result<Self> {
         // Open the file on this thread, so that a bad path fails the startup.
         let mut file = RotatedFile::open(config.path.clone(), config.max_bytes)?;
         let queue = Arc::<Queue>::default();
@@ -120,40 +135,49 @@ impl Drop for AuditLog {
 }
 
 /// A write whose outcome is not known yet. Dropping it logs an unknown outcome.
-pub(crate) struct PendingWrite {
+pub struct PendingWrite {
     log: Arc<AuditLog>,
-    pub(crate) write: Write,
+    write: Write,
     is_finished: bool,
 }
 
 impl PendingWrite {
-    pub(crate) fn new(log: Arc<AuditLog>, client: Client, operation: Operation) -> Self {
+    /// A write of `client` that is about to be proposed.
+    pub fn new(log: Arc<AuditLog>, client: Client, operation: Operation) -> Self {
         Self { log, write: Write::new(client, operation), is_finished: false }
     }
 
-    /// Logs the write.
-    pub(crate) fn finish(&mut self, result: Result<&Outcome, &Unavailable>) {
+    /// The write's operation.
+    pub fn operation(&self) -> &Operation {
+        &self.write.operation
+    }
+
+    /// Sets the keys that the line of a lease's revocation lists.
+    pub fn set_lease_keys(&mut self, keys: LeaseKeys) {
+        self.write.lease_keys = keys;
+    }
+
+    /// Logs the write with its outcome in the store.
+    pub fn finish(&mut self, outcome: &Outcome) {
         self.is_finished = true;
         let (log, write) = (&self.log, &self.write);
-        match result {
-            Ok(outcome) => match &outcome.result {
-                Ok(_) => log.push(write, Some(outcome), Verdict::Done),
-                Err(refusal) => log.push(write, None, Verdict::Refused(&refusal.to_string())),
-            },
-            // The entry may already be in the log, so the write can still take effect.
-            Err(error @ (Unavailable::TimedOut(_) | Unavailable::Stopped)) => {
-                log.push(write, None, Verdict::Unknown(&error.to_string()));
-            }
-            Err(error) => log.push(write, None, Verdict::Refused(&error.to_string())),
+        match &outcome.result {
+            Ok(_) => log.push(write, Some(outcome), Verdict::Done),
+            Err(refusal) => log.push(write, None, Verdict::Refused(&refusal.to_string())),
         }
+    }
+
+    /// Logs a write that has no outcome.
+    pub fn fail(&mut self, verdict: Verdict<'_>) {
+        self.is_finished = true;
+        self.log.push(&self.write, None, verdict);
     }
 }
 
 impl Drop for PendingWrite {
     fn drop(&mut self) {
         if !self.is_finished {
-            let verdict = Verdict::Unknown("the request was cancelled");
-            self.log.push(&self.write, None, verdict);
+            self.fail(Verdict::Unknown("the request was cancelled"));
         }
     }
 }
