@@ -1,14 +1,10 @@
 //! Records what this member sees and how busy it is, and collects the same from the other members.
 //!
-//! One task looks at the member a few times a second, so requests do no work for this. `events` and
-//! `samples` decide what to record; they have no I/O. Nothing is written to the disk: after a
-//! restart, only the other members know what happened before.
+//! One task looks at the member a few times a second, so requests do no work for this.
+//! [`quorate_activity`] decides what to record. Nothing is written to the disk: after a restart,
+//! only the other members know what happened before.
 //!
 //! The messages between members are those of the API, so different versions can read them.
-
-mod events;
-mod merge;
-mod samples;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message as _;
+use quorate_activity::{EventLog, Observation, Samples, Totals, name_of, take_events};
 use quorate_member::StateMachine;
 use quorate_proto::inspect::{ActivityRequest, ActivityResponse, MemberActivity};
 use quorate_proto::list::limit;
@@ -30,8 +27,7 @@ use crate::links::RequestKind;
 use crate::metrics::buckets;
 use crate::mutex::Mutex;
 use crate::process::wall_clock;
-use events::{EventLog, Observation, name_of};
-use samples::{Samples, Totals};
+use crate::quarantine::describe;
 
 /// The time between two observations. A state that is shorter may cause no event.
 const OBSERVATION_INTERVAL: Duration = Duration::from_millis(250);
@@ -89,7 +85,7 @@ impl Activity {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         ActivityResponse {
             header: None,
-            events: merge::take_events(&mut members, request.events as usize),
+            events: take_events(&mut members, request.events as usize),
             members,
             clock: wall_clock().0,
         }
@@ -206,7 +202,7 @@ impl Activity {
             members: state.members().clone(),
             alarms: state.default_store().alarms().keys().copied().collect(),
             links: links.map(|link| (link.member, link.is_up)).collect(),
-            quarantine: self.base.state.quarantine(),
+            quarantine: self.base.state.quarantine().map(describe),
             values_repaired: metrics.values_repaired.get(),
             states_received: self.base.state.state_number(),
             disk_stalls: metrics.disk_stalls.get(),

@@ -7,11 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_member::Quarantine;
 use quorate_proto::inspect::{BackupStatus, ClusterEvent};
 use quorate_store::{Alarm, AlarmKind, MemberInfo, Role, StorageId, UnixMs};
-
-use crate::quarantine::describe;
 
 const MAX_EVENTS: usize = 1_000;
 /// Longer texts are cut: they may contain URLs, and the errors of an object store.
@@ -19,23 +16,33 @@ const MAX_TEXT_BYTES: usize = 500;
 
 /// What a member sees at one time.
 #[derive(Clone, Default)]
-pub(super) struct Observation {
-    pub(super) at: UnixMs,
+pub struct Observation {
+    /// By its wall clock.
+    pub at: UnixMs,
     /// The id of this member.
-    pub(super) member: u64,
-    pub(super) storage: StorageId,
+    pub member: u64,
+    /// Its directory and incarnation.
+    pub storage: StorageId,
     /// The leader and its term.
-    pub(super) leader: Option<(u64, u64)>,
-    pub(super) is_leader_lost: bool,
-    pub(super) members: BTreeMap<u64, MemberInfo>,
-    pub(super) alarms: BTreeSet<Alarm>,
+    pub leader: Option<(u64, u64)>,
+    /// Whether it has had no leader for several election timeouts.
+    pub is_leader_lost: bool,
+    /// The members in its state, by id.
+    pub members: BTreeMap<u64, MemberInfo>,
+    /// The alarms of the default store.
+    pub alarms: BTreeSet<Alarm>,
     /// Whether the link to each peer is up.
-    pub(super) links: BTreeMap<u64, bool>,
-    pub(super) quarantine: Option<Quarantine>,
-    pub(super) values_repaired: u64,
-    pub(super) states_received: u64,
-    pub(super) disk_stalls: u64,
-    pub(super) backup: BackupStatus,
+    pub links: BTreeMap<u64, bool>,
+    /// Why it is in quarantine, as a text for operators.
+    pub quarantine: Option<String>,
+    /// Corrupt values that it has replaced since its start.
+    pub values_repaired: u64,
+    /// How often another member has replaced its state since its start.
+    pub states_received: u64,
+    /// Stalled disk syncs since its start.
+    pub disk_stalls: u64,
+    /// The backup as it last wrote it; the default if backups are disabled.
+    pub backup: BackupStatus,
 }
 
 impl Observation {
@@ -46,9 +53,9 @@ impl Observation {
     }
 }
 
-/// The newest [`MAX_EVENTS`] events.
+/// The newest events, up to `MAX_EVENTS`.
 #[derive(Default)]
-pub(crate) struct EventLog {
+pub struct EventLog {
     events: VecDeque<ClusterEvent>,
     last: Observation,
     /// Peers whose link was up, and is down now.
@@ -57,7 +64,7 @@ pub(crate) struct EventLog {
 
 impl EventLog {
     /// Records what has changed since the last call.
-    pub(super) fn observe(&mut self, mut now: Observation) {
+    pub fn observe(&mut self, mut now: Observation) {
         let last = std::mem::take(&mut self.last);
         // A member that leads again may find a copy that it has reported already.
         if now.backup.copied_at == 0 {
@@ -93,7 +100,7 @@ impl EventLog {
     }
 
     /// The newest `count` events, the oldest first.
-    pub(super) fn newest(&self, count: usize) -> Vec<ClusterEvent> {
+    pub fn newest(&self, count: usize) -> Vec<ClusterEvent> {
         let skipped = self.events.len().saturating_sub(count);
         self.events.range(skipped..).cloned().collect()
     }
@@ -115,7 +122,7 @@ impl EventLog {
 }
 
 /// The name of a member, or its id until it has one.
-pub(super) fn name_of(member: &MemberInfo) -> String {
+pub fn name_of(member: &MemberInfo) -> String {
     match &member.name[..] {
         "" => format!("{:x}", member.id),
         name => name.to_owned(),
@@ -217,8 +224,8 @@ fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 
 fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let (local_id, mut found) = (now.member, Vec::new());
-    if let (None, Some(reason)) = (last.quarantine, now.quarantine) {
-        let text = format!("stopped serving clients: {}", describe(reason));
+    if let (None, Some(reason)) = (&last.quarantine, &now.quarantine) {
+        let text = format!("stopped serving clients: {reason}");
         found.push(problem("repair", local_id, &text));
     }
     if now.states_received > last.states_received {
@@ -354,9 +361,9 @@ mod tests {
         observer.expect(|now| now.disk_stalls = 1, &expected);
         let expected = ["m1 repaired 3 corrupt values using data from another member!"];
         observer.expect(|now| now.values_repaired = 3, &expected);
-        let reason = Quarantine::Differs { index: 9 };
-        let text = format!("m1 stopped serving clients: {}!", describe(reason));
-        observer.expect(|now| now.quarantine = Some(reason), &[&text]);
+        let reason = "its state at entry 9 differs from the majority's";
+        let text = format!("m1 stopped serving clients: {reason}!");
+        observer.expect(|now| now.quarantine = Some(reason.into()), &[&text]);
         let expected =
             ["m1 received a state snapshot from another member", "m1 resumed serving clients"];
         let rebuild = |now: &mut Observation| (now.quarantine, now.states_received) = (None, 1);

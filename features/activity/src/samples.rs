@@ -12,17 +12,22 @@ const MAX_SAMPLES: usize = 720;
 
 /// The counters of a member since its start.
 #[derive(Default)]
-pub(super) struct Totals {
-    pub(super) uptime: Duration,
-    pub(super) requests: u64,
-    /// Empty before the first request.
-    pub(super) request_times: Vec<Bucket>,
-    pub(super) sync_times: Vec<Bucket>,
-    pub(super) watches: usize,
+pub struct Totals {
+    /// When they were read.
+    pub uptime: Duration,
+    /// Requests of both APIs.
+    pub requests: u64,
+    /// The histogram of key-value requests; empty before the first one.
+    pub request_times: Vec<Bucket>,
+    /// The histogram of the log's syncs.
+    pub sync_times: Vec<Bucket>,
+    /// The watches that are open now.
+    pub watches: usize,
 }
 
 impl Totals {
-    pub(super) fn add_request_times(&mut self, times: &[Bucket]) {
+    /// Adds the histogram of one method.
+    pub fn add_request_times(&mut self, times: &[Bucket]) {
         self.request_times.resize(times.len(), Bucket::default());
         for (sum, bucket) in self.request_times.iter_mut().zip(times) {
             sum.bound_us = bucket.bound_us;
@@ -31,22 +36,22 @@ impl Totals {
     }
 }
 
-/// The newest [`MAX_SAMPLES`] samples.
+/// The samples of the last hour.
 #[derive(Default)]
-pub(crate) struct Samples {
+pub struct Samples {
     samples: VecDeque<Sample>,
     last: Totals,
 }
 
 impl Samples {
     /// Whether a new interval has begun. Intervals count from the start, so delays do not add up.
-    pub(super) fn is_due(&self, uptime: Duration) -> bool {
+    pub fn is_due(&self, uptime: Duration) -> bool {
         let number = |uptime: Duration| uptime.as_secs() / INTERVAL.as_secs();
         number(uptime) > number(self.last.uptime)
     }
 
     /// Adds a sample for the time since the last one.
-    pub(super) fn add(&mut self, at: UnixMs, totals: Totals) {
+    pub fn add(&mut self, at: UnixMs, totals: Totals) {
         let last = &self.last;
         let duration_ms = (totals.uptime - last.uptime).as_millis();
         if self.samples.len() == MAX_SAMPLES {
@@ -64,7 +69,7 @@ impl Samples {
     }
 
     /// The newest `count` samples, the oldest first.
-    pub(super) fn newest(&self, count: usize) -> Vec<Sample> {
+    pub fn newest(&self, count: usize) -> Vec<Sample> {
         let skipped = self.samples.len().saturating_sub(count);
         self.samples.range(skipped..).copied().collect()
     }
