@@ -1,8 +1,22 @@
-//! Runs a member with threads, files and sockets, for the handlers of both API versions.
+//! Runs one member on threads, files and sockets.
 //!
-//! `quorate_driver` makes the decisions. This crate is its host, and owns the locks around it.
-//! It knows nothing of the APIs' wire formats. It has parts with one job each; a part refers only
-//! to parts in lower rows:
+//! `quorate_member` decides what a member does, and `quorate_driver` in which order. Neither has
+//! any I/O, so the simulator can run them too. This crate is their host in a real process:
+//!
+//! - **Threads.** One task runs the driver's turns (`driver`). The log, each background job and the
+//!   backup have a thread of their own. Requests run on the threads of their connections, and reach
+//!   the driver through its queue (`inbox`). `unlocked` gives the order of the locks between them.
+//! - **Files.** [`data_dir`] finds and checks the data directory, and [`disk`] writes, syncs and
+//!   maps its files.
+//! - **Sockets.** [`peer`] has the connections to other members. Those of clients belong to
+//!   `quorate_net`, and their wire formats to `quorate_api`.
+//!
+//! Code that needs no running member belongs elsewhere, as in `quorate_auth`, `quorate_audit`,
+//! `quorate_activity` and `quorate_scheduler`.
+//!
+//! [`Running::start`] creates the parts of a member, and [`Node`] hands them out. Requests get only
+//! those of one store, in a [`StoreHandle`]. A part refers only to parts in lower rows, and shares
+//! those below the line through one `Base`:
 //!
 //! ```text
 //! driver                              the event loop; runs the driver's turns and jobs
@@ -11,13 +25,11 @@
 //! Logins   Leases   Backups  Clients
 //! Proposer                            writes
 //! Reader                              reads
+//! ----------------------------------
 //! State    Cluster   Links            the stores; the `Member`; queues for other members
 //! Scope                               the watchers, logins and limits of one store
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
-//!
-//! [`Running::start`] creates them, and [`Node`] hands them out. Requests get only those of
-//! one store, in a [`StoreHandle`].
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
