@@ -16,7 +16,7 @@ use quorate_net::redact;
 use quorate_node::MemoryBudget;
 use quorate_proto::inspect::{BackupSearch, Gap};
 use quorate_recorder::{Batch, Moment, Search, Source, Write, backup_flags};
-use quorate_store::{Position, Requester, Store, ValueError, Values};
+use quorate_store::{Position, Requester, Store, Values};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
@@ -82,7 +82,7 @@ impl BackupAccess {
         let location = node.config().backup.as_ref()?.location.clone();
         let is_root =
             |store: &Store| (store.auth().rights(requester)).is_ok_and(|rights| rights.is_root());
-        api.view(is_root).await.then(|| Self {
+        api.view(is_root).await.ok()?.then(|| Self {
             location,
             cluster_id: node.cluster_id(),
             // It borrows from the memory that is reserved for a state transfer.
@@ -162,11 +162,12 @@ impl BackupFeed {
         let (Some(access), scan) = (access, search.scan()) else {
             return Ok(Self::default());
         };
-        let is_compacted = api.node.reader().read(|store, values: &dyn Values| {
-            Ok::<_, ValueError>(scan.is_compacted(Source::of(store, values)))
-        });
+        let is_compacted = api
+            .node
+            .reader()
+            .read(|store, values: &dyn Values| Ok(scan.is_compacted(Source::of(store, values))));
         // Avoid the object store if the local history covers the whole search.
-        if !is_compacted.await.map_err(status::value)? {
+        if !is_compacted.await.map_err(status::read)? {
             return Ok(Self::default());
         }
         let messages = access.spawn(move |reader, emit| {
@@ -212,7 +213,7 @@ impl BackupFeed {
         // thread.
         let mut messages = self.messages.take()?;
         // Read each time, because the store may compact during a long search.
-        let oldest = api.view(Store::oldest).await;
+        let oldest = api.view(Store::oldest).await.ok()?;
         if self.next.is_some_and(|next| next.revision > oldest) {
             return None;
         }

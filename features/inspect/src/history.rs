@@ -86,7 +86,7 @@ impl InspectApi<'_> {
             }
             Ok((store.revision(), versions, more))
         });
-        let (revision, versions, more) = read.await.map_err(status::value)?;
+        let (revision, versions, more) = read.await.map_err(status::read)?;
         Ok(HistoryResponse {
             header: Some(self.api.header(revision)),
             versions,

@@ -48,7 +48,8 @@ impl InspectApi<'_> {
                 let is_readable = !store.is_incomplete() || request.allow_incomplete;
                 is_readable.then(|| add_names(store, &groups, &mut rest, max_names, &mut names))
             });
-            more = step.await.ok_or_else(|| status::unavailable(Unavailable::Incomplete))?;
+            let step = step.await.map_err(status::closed)?;
+            more = step.ok_or_else(|| status::unavailable(Unavailable::Incomplete))?;
             bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
         }
         Ok(framed(&NamesResponse {

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use quorate_api::grpc::{self, framed};
+use quorate_api::grpc::{self, framed, status};
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
 use quorate_node::Pace;
 use quorate_node::list::{Largest, truncate_list};
@@ -318,7 +318,7 @@ impl InspectApi<'_> {
                 };
                 store.retained_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
             });
-            let more = step.await;
+            let more = step.await.map_err(status::closed)?;
             // Group the keys outside the store's lock: searching long keys takes time.
             let mut pace = Pace::default();
             for (key, quota_bytes, value_bytes) in piece {
@@ -348,12 +348,12 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &range).await?;
         let since = request.since_revision;
         let bounds = |store: &Store| (first_counted(store, since), store.revision());
-        let (first, latest) = self.api.view(bounds).await;
+        let (first, latest) = self.api.view(bounds).await?;
         let mut counted = Counted::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
             let step = self.api.node.reader().view_in_turn(|store| changes(store, at));
-            let (piece, rest) = step.await;
+            let (piece, rest) = step.await.map_err(status::closed)?;
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
                 pace.wait(&key).await;

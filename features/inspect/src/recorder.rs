@@ -65,9 +65,10 @@ impl InspectApi<'_> {
         }
         let mut has_more = !changes.is_full() && !feed.has_ended;
         while has_more {
-            let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
+            let read =
+                |store: &Store, values: &dyn Values| Ok(changes.read(Source::of(store, values))?);
             let batch = self.api.node.reader().read_in_turn(read).await;
-            let batch = batch.map_err(status::value)?;
+            let batch = batch.map_err(status::read)?;
             (has_more, changes) = permit.run(move || (changes.add(batch), changes)).await?;
         }
         let header = self.api.latest_header();
@@ -96,17 +97,17 @@ impl InspectApi<'_> {
         let mut has_more = Ok(true);
         while has_more.map_err(too_large)? {
             let read =
-                |store: &Store, values: &dyn Values| deletions.read(Source::of(store, values));
+                |store: &Store, values: &dyn Values| Ok(deletions.read(Source::of(store, values))?);
             // Oldest first: the compacted history from the backup, then the store's.
             let batch = match feed.next(self.api).await {
                 Some(batch) => batch,
-                None => (self.api.node.reader().read_in_turn(read).await).map_err(status::value)?,
+                None => (self.api.node.reader().read_in_turn(read).await).map_err(status::read)?,
             };
             (has_more, deletions) = permit.run(move || (deletions.add(batch), deletions)).await?;
         }
         let is_failing = self.backup.as_ref().is_some_and(|backup| backup.is_failing);
         if is_failing || (feed.report.as_ref()).is_some_and(|report| !report.problems.is_empty()) {
-            deletions.avoid_backup_after(self.api.view(Store::oldest).await);
+            deletions.avoid_backup_after(self.api.view(Store::oldest).await?);
         }
         // The commands name the backup, because the history may be compacted before they run. But
         // one that is unreachable would not help.
@@ -173,7 +174,7 @@ impl InspectApi<'_> {
             // `None` sorts before every revision, so a time before the history counts as compacted.
             Ok(Source::of(store, values).revision_at(at) < Some(store.oldest()))
         });
-        read.await.map_err(status::value)
+        read.await.map_err(status::read)
     }
 
     /// Also returns the revision that was read.

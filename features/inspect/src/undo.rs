@@ -87,7 +87,7 @@ impl InspectApi<'_> {
                 Reply::Txn(reply) if reply.succeeded => {}
                 Reply::Txn(_) => {
                     let changed = self.api.view(|store| changed_meanwhile(store, &differences));
-                    return Err(changed.await);
+                    return Err(changed.await?);
                 }
                 other => return Err(status::mismatch(&other)),
             }

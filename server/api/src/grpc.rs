@@ -182,8 +182,8 @@ impl StoreApi {
     }
 
     /// See [`quorate_node::Reader::view`].
-    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        self.node.reader().view(look).await
+    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, Status> {
+        self.node.reader().view(look).await.map_err(status::closed)
     }
 
     /// Waits until this member has applied every write acknowledged by any member before this call.

@@ -185,11 +185,12 @@ async fn reset(
 }
 
 async fn stored_hash(node: &Node) -> Option<String> {
-    node.reader().view(|store| store.auth().users().get(ROOT)?.password.clone()).await
+    node.view_cluster(|state| state.default_store().auth().users().get(ROOT)?.password.clone())
+        .await
 }
 
 async fn next_step(node: &Node) -> Option<MissingCommand> {
-    node.reader().view(|store| step_after(store.auth())).await
+    node.view_cluster(|state| step_after(state.default_store().auth())).await
 }
 
 fn step_after(auth: &Auth) -> Option<MissingCommand> {

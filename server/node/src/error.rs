@@ -1,6 +1,7 @@
 //! Why a member cannot process a request now.
 
 use quorate_member::NotDone;
+use quorate_store::ReadError;
 use quorate_store::tenant::{Limit, Refusal};
 
 /// A timeout whose likely cause has not been determined yet.
@@ -71,6 +72,30 @@ pub enum Unavailable {
     /// The member is stopping; the request may have taken effect.
     #[error("server stopped")]
     Stopped,
+}
+
+/// The error of a read whose store no longer exists, or whose tenant is not active. The default
+/// store is never closed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{}", Refusal::Closed)]
+pub struct StoreClosed;
+
+impl From<StoreClosed> for Unavailable {
+    fn from(_: StoreClosed) -> Self {
+        Self::TenantClosed
+    }
+}
+
+impl From<StoreClosed> for quorate_store::Refusal {
+    fn from(_: StoreClosed) -> Self {
+        Self::Tenant(Refusal::Closed)
+    }
+}
+
+impl From<StoreClosed> for ReadError {
+    fn from(closed: StoreClosed) -> Self {
+        Self::Refused(closed.into())
+    }
 }
 
 /// The likely cause of a timeout.

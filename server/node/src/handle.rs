@@ -13,6 +13,7 @@ use quorate_stream::Hubs;
 
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::error::StoreClosed;
 use crate::inspect::Inspector;
 use crate::leases::Leases;
 use crate::login::Logins;
@@ -220,16 +221,16 @@ impl StoreHandle {
         self.scope().tenant_id().is_none() && count.await > 0
     }
 
-    /// Copies what has no versions in the store. Like a read, it never ends if that is closed.
-    pub async fn head(&self) -> Head {
+    /// Copies what has no versions in the store.
+    ///
+    /// # Errors
+    /// [`StoreClosed`].
+    pub async fn head(&self) -> Result<Head, StoreClosed> {
         let head = self.reader().base.state.view(|state_machine| {
             let store = self.reader().store_in(state_machine)?;
             Some(state_machine.state().head_of(store))
         });
-        match head.await {
-            Some(head) => head,
-            None => std::future::pending().await,
-        }
+        head.await.ok_or(StoreClosed)
     }
 
     /// An index of the log for a client. It counts the writes of all stores, so a tenant gets its

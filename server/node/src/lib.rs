@@ -82,7 +82,7 @@ pub use budget::MemoryBudget;
 pub use clients::Clients;
 pub use cluster::{Cluster, Handover};
 pub use config::Config;
-pub use error::{TimeoutCause, Unavailable};
+pub use error::{StoreClosed, TimeoutCause, Unavailable};
 pub use handle::{Access, StoreHandle};
 pub use inbox::MAX_WAITING;
 pub use inspect::{Background, Inspector, PeerStatus, VERSION};

@@ -10,7 +10,7 @@ use quorate_store::auth::{Change, Login, Refusal, Reply};
 use quorate_store::{Operation, Requester};
 
 use crate::base::Base;
-use crate::error::Unavailable;
+use crate::error::{StoreClosed, Unavailable};
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 
@@ -21,6 +21,12 @@ pub enum IdentifyError {
     Token,
     /// The member cannot decide at the moment, for example because there is no leader.
     Unavailable(Unavailable),
+}
+
+impl From<StoreClosed> for IdentifyError {
+    fn from(closed: StoreClosed) -> Self {
+        Self::Unavailable(closed.into())
+    }
 }
 
 /// Why a login failed.
@@ -68,12 +74,12 @@ impl Logins {
             // own state decides.
             let _ = self.reader.read_index().await;
         }
-        let requester = match known().await {
+        let requester = match known().await? {
             // Another member may have processed the login just now.
             None => {
                 let caught_up = self.reader.read_index().await;
                 caught_up.map_err(IdentifyError::Unavailable)?;
-                known().await.ok_or(IdentifyError::Token)?
+                known().await?.ok_or(IdentifyError::Token)?
             }
             Some(requester) => requester,
         };
@@ -99,7 +105,7 @@ impl Logins {
                 let user = auth.users().get(name);
                 (user.and_then(|user| user.password.clone()), auth.revision())
             });
-            let (hash, revision) = found.await;
+            let (hash, revision) = found.await?;
             // Catching up did not change the hash, so the password really is wrong.
             if refused.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
@@ -139,7 +145,7 @@ impl Logins {
             }
             Ok(())
         });
-        checked.await?;
+        checked.await.map_err(|closed| LoginError::Unavailable(closed.into()))??;
         let failed = LoginError::Refused(Refusal::LoginFailed);
         let (name, revision) = match self.authenticate(name, password).await {
             Ok(Requester::User { name, revision }) => (name, revision),

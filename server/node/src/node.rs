@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use quorate_backup::Backlog;
 use quorate_member::handshake::Handshake;
-use quorate_store::{ReplicatedState, StoreId};
+use quorate_store::{CostLimits, ReplicatedState, StoreId};
+use tokio::sync::Semaphore;
 
 use crate::activity::Activity;
 use crate::backup::Backups;
@@ -19,6 +20,7 @@ use crate::members::Members;
 use crate::peer::{Admission, Peers};
 use crate::proposer::Proposer;
 use crate::reader::Reader;
+use crate::repair::Repairer;
 use crate::slow::SlowRequests;
 use crate::state::State;
 
@@ -41,7 +43,7 @@ struct Parts {
 impl Node {
     /// Creates the parts, each from those below it.
     pub(crate) fn new(base: Arc<Base>, backlog: Backlog, handshake: Handshake) -> Self {
-        let proposer = Proposer::new(Reader::new(&base));
+        let proposer = Proposer::new(default_reader(&base));
         let backups = Backups::new(&proposer, backlog);
         let inspector = Inspector::new(&base, &backups);
         let activity = Activity::new(&base, &backups);
@@ -116,6 +118,20 @@ impl Node {
     pub async fn halted(&self) -> String {
         self.0.base.inbox.halted().await
     }
+}
+
+/// The reader of the default store, from which those of the other stores are derived.
+fn default_reader(base: &Arc<Base>) -> Arc<Reader> {
+    let scope = base.state.scopes.default.clone();
+    Arc::new(Reader {
+        base: base.clone(),
+        repairer: Repairer::new(base),
+        identities: scope.identities.clone(),
+        scope,
+        is_operator: false,
+        limits: CostLimits::WIDE,
+        scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+    })
 }
 
 impl Deref for Node {

@@ -167,7 +167,9 @@ impl Proposer {
         let pending = audited.pending.as_mut().expect("it was set above");
         // Collect the keys now: after the revocation, the lease is gone.
         if let Operation::LeaseRevoke { id } = *pending.operation() {
-            pending.set_lease_keys(self.reader.view(|store| LeaseKeys::of(store, id)).await);
+            let keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
+            let keys = keys.inspect_err(|closed| log_result(pending, Err(&(*closed).into())))?;
+            pending.set_lease_keys(keys);
         }
         // It is dropped with this future, when the client disconnects (RETRY-3).
         let client = Arc::new(());

@@ -13,8 +13,9 @@
 //! | one revision in several steps | [`Reader::pin`] |
 //! | all versions of all keys | [`Reader::scan_history`], [`Reader::hold`] |
 //!
-//! A reader belongs to one store. Once that is closed, its reads never complete: there is nothing
-//! that they could return. The caller drops them when [`crate::StoreHandle::closed`] resolves.
+//! A reader belongs to one store. Once that is closed, its reads fail with [`crate::StoreClosed`].
+//! A request that waits for anything else, such as a change, ends when
+//! [`crate::StoreHandle::closed`] resolves.
 //!
 //! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
 //!
@@ -32,7 +33,7 @@
 //! # use quorate_node::Reader;
 //! async fn in_a_task(reader: &Reader) -> bool {
 //!     let oldest = reader.view(|store| store.oldest()).await;
-//!     reader.view(|store| store.revision() == oldest).await
+//!     reader.view(|store| Ok(store.revision()) == oldest).await == Ok(true)
 //! }
 //!
 //! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
@@ -46,7 +47,9 @@
 //! ```compile_fail,E0728
 //! # use quorate_node::Reader;
 //! async fn in_a_task(reader: &Reader) -> bool {
-//!     reader.view(|store| store.revision() == reader.view(|store| store.oldest()).await).await
+//!     reader.view(|store| {
+//!         Ok(store.revision()) == reader.view(|store| store.oldest()).await
+//!     }).await == Ok(true)
 //! }
 //! ```
 //!

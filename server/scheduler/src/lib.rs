@@ -7,7 +7,7 @@
 //!
 //! | what is shared | call | effect |
 //! |---|---|---|
-//! | a thread, by connections | [`in_slices`] | measures each poll; a busy tenant waits for a turn |
+//! | a thread, by connections | [`in_slices`] | each poll is measured; a busy tenant waits |
 //! | a thread, by long reads | [`long_read_turn`] | other tasks run between two steps of a read |
 //! | other threads | [`charged`] | their CPU time counts for the tenant |
 //! | buffers | [`MemoryCharge`] | a request is refused, or the largest connections are closed |

@@ -77,7 +77,7 @@ async fn health_error(node: &StoreHandle, is_local: bool) -> Result<(), String> 
 
 /// Checks that the store can be read, and has all keys.
 async fn local_read(node: &StoreHandle) -> Result<(), String> {
-    if node.reader().view(Store::is_incomplete).await {
+    if node.reader().view(Store::is_incomplete).await.map_err(|closed| closed.to_string())? {
         Err(Unavailable::Incomplete.to_string())
     } else {
         Ok(())
@@ -127,7 +127,7 @@ pub(super) async fn probe(
             continue;
         }
         // An incomplete copy is not ready, but a restart would not help it.
-        let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await;
+        let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await == Ok(true);
         let found = if is_alive { Ok(()) } else { run(node, check).await };
         node.metrics().probed(at, found.is_ok());
         is_well &= found.is_ok();

@@ -165,7 +165,7 @@ impl StoreApi {
             entry.set_requester(&requester, store.auth().rights(&requester).is_ok());
             Some(())
         };
-        self.view(identify).await.is_some()
+        matches!(self.view(identify).await, Ok(Some(())))
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn keys(
     revision: i64,
 ) -> Result<KeysHash, Status> {
     let recent = || recent.0.lock().unwrap_or_else(PoisonError::into_inner);
-    if reader.view(|store| store.compacted()).await == revision
+    if reader.view(|store| store.compacted()).await.map_err(status::closed)? == revision
         && let Some(known) = recent().iter().find(|hash| hash.revision.to_wire() == revision)
     {
         return Ok(*known);
@@ -69,7 +69,7 @@ pub(super) async fn keys(
 pub(super) async fn state(node: &StoreHandle) -> Result<u32, Status> {
     let (mut digest, _) = digest(node.reader(), 0).await?;
     // The head has everything but keys: leases, members, alarms.
-    node.head().await.rows(&mut |row| digest.update(row));
+    node.head().await.map_err(status::closed)?.rows(&mut |row| digest.update(row));
     Ok(sum(&digest))
 }
 

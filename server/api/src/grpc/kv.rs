@@ -51,7 +51,7 @@ impl StoreApi {
                 // As in etcd, a physical compaction responds only after the old versions are
                 // removed.
                 if awaits_purge {
-                    self.node.reader().purged().await;
+                    self.node.reader().purged().await.map_err(status::closed)?;
                 }
                 let header = Some(header);
                 framed(&CompactionResponse { header })

@@ -133,7 +133,7 @@ impl StoreApi {
                 is_complete.then(|| Ok((store.revision(), keys.collect())))
             };
             let (revision, keys) = loop {
-                if let Some(attached) = self.view(attached).await {
+                if let Some(attached) = self.view(attached).await? {
                     break attached.map_err(status::unavailable)?;
                 }
                 self.linearize().await?;
@@ -235,7 +235,9 @@ impl StoreApi {
         may: fn(&Rights, &Lease) -> bool,
     ) -> Result<(), (usize, Status)> {
         let is_root = |store: &Store| store.auth().rights(requester).is_ok_and(Rights::is_root);
-        if !self.node.logins().identities().is_enabled() || self.view(is_root).await {
+        if !self.node.logins().identities().is_enabled()
+            || self.view(is_root).await.map_err(|status| (0, status))?
+        {
             return Ok(());
         }
         // Even without leases, the user must exist.
@@ -260,7 +262,7 @@ impl StoreApi {
 
     /// Refuses a request about leases: their time does not run in a mirror.
     async fn refuse_in_mirror(&self) -> Result<(), Status> {
-        if self.view(|store| store.mirror().is_some()).await {
+        if self.view(|store| store.mirror().is_some()).await? {
             return Err(status::refused(mirror::Refusal::ReadOnly.into()));
         }
         Ok(())

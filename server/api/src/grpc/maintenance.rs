@@ -39,7 +39,7 @@ impl Api {
         let maintenance = MaintenanceApi { api: self };
         Ok(match method {
             MaintenanceMethod::Alarm => maintenance.alarm(requester, decode(message)?).await?,
-            MaintenanceMethod::Status => framed(&maintenance.status().await),
+            MaintenanceMethod::Status => framed(&maintenance.status().await?),
             // Space is reclaimed automatically.
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
@@ -80,7 +80,7 @@ pub(super) struct MaintenanceApi<'a> {
 }
 
 impl MaintenanceApi<'_> {
-    async fn status(&self) -> StatusResponse {
+    async fn status(&self) -> Result<StatusResponse, Status> {
         let node = &self.api.node;
         let (alarms, is_learner) = (node.alarms().await, !node.is_voter().await);
         self.api.view(|store| self.status_in(store, &alarms, is_learner)).await

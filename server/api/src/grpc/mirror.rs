@@ -48,7 +48,7 @@ impl MirrorApi<'_> {
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
                 self.api.linearize().await?;
-                return Ok(self.mirror_status(with_leases).await);
+                return self.mirror_status(with_leases).await;
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
@@ -58,7 +58,7 @@ impl MirrorApi<'_> {
             |store: &Store| store.revision() == Revision::FIRST && store.mirror().is_none();
         if method == MirrorMethod::Begin
             && self.api.node.has_tenants().await
-            && self.api.view(is_unused).await
+            && self.api.view(is_unused).await?
         {
             return Err(Status::failed_precondition(
                 "this cluster has tenants, and migrating into its default store would make every \
@@ -70,7 +70,7 @@ impl MirrorApi<'_> {
         }
         // A size of 0 bypasses `--max-request-bytes`: the policy sets this service's limit.
         self.api.propose(&requester, 0, Operation::Mirror(change)).await?;
-        Ok(self.mirror_status(false).await)
+        self.mirror_status(false).await
     }
 
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still
@@ -83,9 +83,9 @@ impl MirrorApi<'_> {
         self.api.resources.mirror_proposed.send_replace(batch.revision);
     }
 
-    async fn mirror_status(&self, with_leases: bool) -> Bytes {
+    async fn mirror_status(&self, with_leases: bool) -> Result<Bytes, Status> {
         let header = self.api.header(Revision::ZERO);
         let status = self.api.view(|store| convert::status(store, header, with_leases));
-        framed(&status.await)
+        Ok(framed(&status.await?))
     }
 }

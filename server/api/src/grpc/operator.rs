@@ -136,7 +136,7 @@ impl Api {
         };
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
-            if !self.view(is_root).await {
+            if !matches!(self.view(is_root).await, Ok(true)) {
                 return status::auth(Refusal::Denied);
             }
         }

@@ -40,7 +40,7 @@ use super::status::without_code;
 use super::unary::{decode, framed};
 use super::{StoreApi, status};
 use quorate_auth::Caller;
-use quorate_node::Unavailable;
+use quorate_node::{StoreClosed, Unavailable};
 use quorate_stream::Inbox;
 
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
@@ -368,6 +368,8 @@ impl RecipeApi {
         match read.await {
             Ok(mut found) => Ok(found.kvs.pop().map(Row::from)),
             Err(ReadError::Refused(Refusal::Compacted { .. })) => Ok(None),
+            // With its code, as when the store is closed while an observer waits.
+            Err(error) if error == StoreClosed.into() => Err(status::read(error)),
             Err(error) => Err(without_code(status::read(error))),
         }
     }
@@ -400,7 +402,7 @@ impl RecipeApi {
                     None => ControlFlow::Continue(last < store.revision()),
                 }
             });
-            match searched.await {
+            match searched.await? {
                 ControlFlow::Break(found) => return Ok(found),
                 // More history is left: let other tasks run, then keep searching.
                 ControlFlow::Continue(true) => {

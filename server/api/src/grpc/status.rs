@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use quorate_net::body::BodyError;
 use quorate_node::IdentifyError;
-use quorate_node::Unavailable;
+use quorate_node::{StoreClosed, Unavailable};
 use quorate_proto::Reason;
 use quorate_proto::method::Method;
 
@@ -221,6 +221,11 @@ pub fn unavailable(error: Unavailable) -> Status {
     of_etcd(code, error)
 }
 
+/// Status of a request whose store was closed before it could be read.
+pub fn closed(closed: StoreClosed) -> Status {
+    unavailable(closed.into())
+}
+
 /// Whether [`unavailable`] has refused a promotion because the learner has not caught up.
 pub(crate) fn is_learner_not_ready(status: &Status) -> bool {
     let source = std::error::Error::source(status);
@@ -262,7 +267,7 @@ pub fn value(error: ValueError) -> Status {
 }
 
 /// Status of a read that failed.
-pub(crate) fn read(error: ReadError) -> Status {
+pub fn read(error: ReadError) -> Status {
     match error {
         ReadError::Refused(refusal) => refused(refusal),
         ReadError::Value(error) => value(error),

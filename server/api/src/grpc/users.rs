@@ -155,7 +155,7 @@ impl AuthApi<'_> {
             enabled: store.auth().is_enabled(),
             auth_revision: store.auth().revision(),
         });
-        Ok(framed(&status.await))
+        Ok(framed(&status.await?))
     }
 
     /// Lists the users or the roles. Both responses have the same fields.
@@ -167,7 +167,7 @@ impl AuthApi<'_> {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
-        let users = names.await;
+        let users = names.await?;
         Ok(framed(&AuthUserListResponse { header, users }))
     }
 
@@ -181,7 +181,7 @@ impl AuthApi<'_> {
             let user = store.auth().users().get(&name)?;
             Some(store.auth().present_roles(user).cloned().collect())
         });
-        let roles = roles.await;
+        let roles = roles.await?;
         let roles = roles.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
         Ok(framed(&AuthUserGetResponse { header, roles }))
     }
@@ -199,7 +199,7 @@ impl AuthApi<'_> {
             .await?;
         let header = self.api.latest_header();
         let role = self.api.view(|store| store.auth().roles().get(&name).cloned());
-        let Some(role) = role.await else {
+        let Some(role) = role.await? else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
         // The root role needs no stored permissions. Like etcd, report access to all keys.

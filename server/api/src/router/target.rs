@@ -347,8 +347,8 @@ impl Selector {
     }
 }
 
-/// Starts the task that drains this task's connection once `node`'s store is closed, whose reads
-/// then never complete. Dropping the result ends it.
+/// Starts the task that drains this task's connection once `node`'s store is closed, which also
+/// ends the requests that wait for a change. Dropping the result ends the task.
 fn drainer(node: &StoreHandle) -> Option<JoinSet<()>> {
     let open = quorate_net::CONNECTION.try_with(Arc::clone).ok()?;
     // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.

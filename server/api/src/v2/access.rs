@@ -77,7 +77,7 @@ pub(super) async fn may_read_back(node: &StoreHandle, requester: &Requester, pat
         let rights = store.auth().rights(requester);
         rights.is_ok_and(|rights| rights.may_read(&point(path)))
     };
-    !node.logins().identities().is_enabled() || node.reader().view(may_read).await
+    !node.logins().identities().is_enabled() || node.reader().view(may_read).await == Ok(true)
 }
 
 /// Removes the values that the caller has not sent from the response to a write.

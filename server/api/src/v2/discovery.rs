@@ -61,7 +61,7 @@ pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Resp
         Ok(size) => size,
         Err(reason) => return text_response(StatusCode::BAD_REQUEST, reason),
     };
-    if !node.reader().view(has_room).await {
+    if node.reader().view(has_room).await == Ok(false) {
         let text = format!(
             "too many discovery tokens: the limit is {MAX_TOKENS}, and tokens expire after a \
              week\n"

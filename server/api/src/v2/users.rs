@@ -60,6 +60,7 @@ pub(super) async fn handle(
         }
         let found = |store: &Store| get(node, store.auth(), kind, name);
         let found = node.reader().view(found).await;
+        let found = found.unwrap_or_else(|closed| Err(V2Error(503, closed.to_string())));
         return Some(found.unwrap_or_else(|error| error.into_response(node)));
     }
     let call = match (kind, method == Method::PUT) {

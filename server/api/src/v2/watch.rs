@@ -8,7 +8,7 @@ use http::StatusCode;
 use quorate_net::connection_id;
 use quorate_node::StoreHandle;
 use quorate_store::tree::{Event, Path};
-use quorate_store::{Requester, Store, ValueError, Values};
+use quorate_store::{ReadError, Requester, Store, Values};
 use quorate_stream::{
     Next, TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch, WatchLimits,
 };
@@ -56,7 +56,7 @@ pub(super) async fn begin(
         let watch = watch.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;
         Ok::<_, Error>((watch, store.revision()))
     };
-    let (watch, accepted) = node.reader().view(accept).await?;
+    let (watch, accepted) = node.reader().view(accept).await??;
     let lines =
         Lines { mode, path: by.path.to_vec(), recursive: params.recursive, buffer: Vec::new() };
     let body = WatchBody { node: node.clone(), watch, lines };
@@ -152,11 +152,11 @@ impl WatchBody {
     }
 
     /// A watch that `is_behind` reads the history in turns with other long reads.
-    async fn step(&mut self, is_behind: bool) -> Result<Next, ValueError> {
+    async fn step(&mut self, is_behind: bool) -> Result<Next, ReadError> {
         let step = |store: &Store, values: &dyn Values| {
             // An earlier attempt may have failed after some events.
             self.lines.buffer.clear();
-            self.watch.step(store, values, &mut self.lines)
+            self.watch.step(store, values, &mut self.lines).map_err(ReadError::from)
         };
         let next = if is_behind {
             self.node.reader().read_in_turn(step).await?

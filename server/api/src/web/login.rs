@@ -17,7 +17,7 @@ use super::response::{V2Error, json_message};
 use crate::audit::{AuditEntry, Outcome, Source};
 use quorate_net::tls::ClientCertificate;
 use quorate_node::IdentifyError;
-use quorate_node::{StoreHandle, Unavailable};
+use quorate_node::{StoreClosed, StoreHandle, Unavailable};
 
 /// Request extension: the connection proves no right to use its store.
 #[derive(Clone, Copy)]
@@ -117,7 +117,7 @@ async fn claimed(
     }
     // The certificate is only a fallback: a wrong password fails even with a valid one.
     let Some(header) = header else {
-        if let Some(user) = of_certificate(node, credentials).await {
+        if let Some(user) = of_certificate(node, credentials).await? {
             return Ok(user);
         }
         if !is_local {
@@ -125,7 +125,7 @@ async fn claimed(
             let caught_up = node.reader().read_index().await;
             caught_up.map_err(IdentifyError::Unavailable)?;
         }
-        return Ok(node.reader().view(|store| store.auth().v2_anonymous()).await);
+        return Ok(node.reader().view(|store| store.auth().v2_anonymous()).await?);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.logins().authenticate(&name, &password).await
@@ -133,9 +133,14 @@ async fn claimed(
 
 /// Returns the user that the client certificate names, if that user exists and `--client-cert-auth`
 /// is set.
-async fn of_certificate(node: &StoreHandle, credentials: &Credentials) -> Option<Requester> {
-    let certificate = credentials.certificate.as_ref()?;
-    let name = node.logins().identities().user_of(certificate)?.clone();
+async fn of_certificate(
+    node: &StoreHandle,
+    credentials: &Credentials,
+) -> Result<Option<Requester>, StoreClosed> {
+    let user_of = |certificate| node.logins().identities().user_of(certificate);
+    let Some(name) = credentials.certificate.as_ref().and_then(user_of).cloned() else {
+        return Ok(None);
+    };
     let user = node.reader().view(|store| {
         let revision = store.auth().revision();
         let is_user = store.auth().users().contains_key(&*name);

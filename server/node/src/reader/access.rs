@@ -1,6 +1,6 @@
 //! Reads the state for clients, for other members and for snapshots.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::values::Waits;
 use crate::base::Base;
-use crate::error::{TIMED_OUT, Unavailable};
+use crate::error::{StoreClosed, TIMED_OUT, Unavailable};
 use crate::repair::Repairer;
 use crate::scope::Scope;
 use crate::unlocked::Unlocked;
@@ -53,20 +53,6 @@ pub(crate) fn check_cost(cost: &Cost, limits: &CostLimits) -> Result<(), Unavail
 }
 
 impl Reader {
-    /// The reader of the default store.
-    pub(crate) fn new(base: &Arc<Base>) -> Arc<Self> {
-        let scope = base.state.scopes.default.clone();
-        Arc::new(Self {
-            base: base.clone(),
-            repairer: Repairer::new(base),
-            identities: scope.identities.clone(),
-            scope,
-            is_operator: false,
-            limits: CostLimits::WIDE,
-            scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-        })
-    }
-
     /// The latest revision. It is set before watchers are woken, so a watcher that was registered
     /// before this call learns of all later changes, but perhaps not yet of this one.
     pub fn revision(&self) -> Revision {
@@ -121,14 +107,12 @@ impl Reader {
     }
 
     /// Looks at the store, without its values. Does not wait, not even during a quarantine.
-    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        if let Some(result) =
-            self.base.state.view(|state_machine| self.store_in(state_machine).map(look)).await
-        {
-            return result;
-        }
-        // The store is closed. The caller drops this future when it notices that.
-        pending().await
+    ///
+    /// # Errors
+    /// [`StoreClosed`].
+    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, StoreClosed> {
+        let seen = self.base.state.view(|state_machine| self.store_in(state_machine).map(look));
+        seen.await.ok_or(StoreClosed)
     }
 
     /// Looks at the members, the jobs and all stores. Not public (HANDLE-1).
@@ -155,20 +139,28 @@ impl Reader {
     }
 
     /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
-    pub async fn purged(&self) {
+    ///
+    /// # Errors
+    /// [`StoreClosed`].
+    pub async fn purged(&self) -> Result<(), StoreClosed> {
         // The global flag covers all stores. With tenants, poll this store instead, so that another
         // tenant's snapshot cannot delay the response.
         if !self.view_cluster(ReplicatedState::has_had_tenants).await {
-            return self.base.state.purged().await;
+            self.base.state.purged().await;
+            return Ok(());
         }
         let _awaited = self.scope.long_reads.await_purge();
-        while !self.view(Store::is_purged).await {
+        while !self.view(Store::is_purged).await? {
             tokio::time::sleep(PURGE_POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// [`Self::view`], after the other long reads of this thread have had a turn.
-    pub async fn view_in_turn<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+    ///
+    /// # Errors
+    /// [`StoreClosed`].
+    pub async fn view_in_turn<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, StoreClosed> {
         long_read_turn().await;
         self.view(look).await
     }
@@ -229,12 +221,12 @@ impl Reader {
         &self,
         may: impl Fn(&Store) -> Result<(), Refusal>,
     ) -> Result<Result<(), Refusal>, Unavailable> {
-        if !self.identities.is_enabled() || self.view(&may).await.is_ok() {
+        if !self.identities.is_enabled() || self.view(&may).await?.is_ok() {
             return Ok(Ok(()));
         }
         // The permission may have just been granted through another member.
         self.read_index().await?;
-        Ok(self.view(&may).await)
+        Ok(self.view(&may).await?)
     }
 
     /// Reads the store and its values. Waits while the state is quarantined.
@@ -244,8 +236,8 @@ impl Reader {
     /// repaired from other members first (P6).
     ///
     /// # Errors
-    /// Those of `attempt`. A value that is not in memory is no error.
-    pub async fn read<T, E>(
+    /// [`StoreClosed`], and those of `attempt`. A value that is not in memory is no error.
+    pub async fn read<T, E: From<StoreClosed>>(
         &self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -262,7 +254,7 @@ impl Reader {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn read_in_turn<T, E>(
+    pub async fn read_in_turn<T, E: From<StoreClosed>>(
         &self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -287,18 +279,15 @@ impl Reader {
     }
 
     /// [`Self::read`] for a task that keeps its state between polls.
-    pub fn poll_read<T, E>(
+    pub fn poll_read<T, E: From<StoreClosed>>(
         &self,
         context: &mut Context<'_>,
         waits: &mut Waits,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
-        let read = self.poll_machine(context, waits, |state_machine, values| {
-            let store = self.store_in(state_machine);
-            store.map(|store| attempt(store, values)).transpose()
-        });
-        // A closed store stays pending, with no waker, until the caller drops the read.
-        ready!(read).transpose().map_or(Poll::Pending, Poll::Ready)
+        self.poll_machine(context, waits, |state_machine, values| {
+            attempt(self.store_in(state_machine).ok_or(StoreClosed)?, values)
+        })
     }
 
     fn poll_machine<T, E>(

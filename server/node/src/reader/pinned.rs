@@ -29,7 +29,7 @@ impl Reader {
             let pinned = self.pin_in(store, store.resolve_revision(revision)?);
             Ok((pinned, store.revision()))
         };
-        self.view(pin).await
+        self.view(pin).await?
     }
 
     /// Pins a revision from within a read, which has found it to be readable in its store.

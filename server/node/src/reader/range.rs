@@ -87,7 +87,7 @@ impl Reader {
         encoder: E,
     ) -> Result<Pages<E>, ReadError> {
         let permit = |store: &Store| store.permit_read(requester, &range.range);
-        self.view(permit).await?;
+        self.view(permit).await??;
         long_read_turn().await;
         Pages::begin(self, range, encoder).await
     }

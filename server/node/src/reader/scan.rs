@@ -2,16 +2,15 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_store::{ReadError, Refusal, Revision, Store, Values, tenant};
+use quorate_store::{ReadError, Refusal, Revision, Store, Values};
 
 use super::access::Reader;
 use super::pinned::Pinned;
+use crate::error::StoreClosed;
 use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Approximate number of value bytes that one step reads.
 const STEP_BYTES: usize = 256 << 10;
-
-const CLOSED: Refusal = Refusal::Tenant(tenant::Refusal::Closed);
 
 /// A read in several steps, on a thread that may block.
 pub struct Scan<'a> {
@@ -32,7 +31,7 @@ impl Scan<'_> {
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         self.reader.read_blocking(self.thread, |state_machine, values| {
-            let store = self.reader.store_in(state_machine).ok_or(CLOSED)?;
+            let store = self.reader.store_in(state_machine).ok_or(StoreClosed)?;
             // Nobody receives this error.
             if self.caller.has_left() {
                 return Err(store.refuse_compacted(0).into());
@@ -91,7 +90,7 @@ impl Reader {
             loop {
                 let begin = |store: &Store| (store.resolve_revision(revision), version(store));
                 let begun = reader.store_in(&reader.base.state.read(thread)).map(begin);
-                let (last, first_version) = begun.ok_or(CLOSED)?;
+                let (last, first_version) = begun.ok_or(StoreClosed)?;
                 let last = last?;
                 let check = |store: &Store| {
                     if version(store) == first_version {

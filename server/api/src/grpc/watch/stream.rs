@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_scheduler::MemoryCharge;
-use quorate_store::{KeyRange, Revision};
+use quorate_store::{KeyRange, ReadError, Revision};
 use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
@@ -173,12 +173,15 @@ impl WatchBody {
         let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
         let (reader, waker) = (self.api.node.reader(), self.waker.get(context));
         let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
-            self.stream.step(store, values, waker, &mut encoder)
+            Ok(self.stream.step(store, values, waker, &mut encoder)?)
         });
         self.watcher_charge.set(self.stream.memory_bytes() as u64);
         self.out.check()?;
         match stepped {
-            Poll::Ready(next) => next.map_err(status::value),
+            Poll::Ready(Ok(next)) => Ok(next),
+            Poll::Ready(Err(ReadError::Value(error))) => Err(status::value(error)),
+            // The store is closed. `over` ends the stream, after a last progress notification.
+            Poll::Ready(Err(ReadError::Refused(_))) => Ok(Next::Wait),
             // The reader wakes the task when a value is loaded, or a quarantine has ended.
             Poll::Pending => Ok(Next::Wait),
         }

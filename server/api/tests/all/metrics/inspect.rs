@@ -235,7 +235,7 @@ fn space_and_writes_are_summed_by_prefix() {
         ];
         assert_eq!(response.groups, expected);
         let total = response.total.expect("a total");
-        let quota_bytes = member.node.reader().view(|store| store.live_bytes()).await;
+        let quota_bytes = member.node.reader().view(|store| store.live_bytes()).await.unwrap();
         assert_eq!((total.keys, total.total_bytes as u64), (3_002, quota_bytes));
 
         let request = UsageRequest { prefix: "/many/".into(), limit: 7, ..UsageRequest::default() };

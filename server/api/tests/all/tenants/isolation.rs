@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use quorate_api::grpc::{Policy, Tenancy};
 use quorate_daemon::config::{JwtKeys, TokenKind};
 use quorate_embedded::block_on;
-use quorate_node::Access;
+use quorate_node::{Access, StoreClosed, StoreHandle};
 use quorate_proto::method::Method;
-use quorate_store::Store;
 use quorate_store::tenant::Change;
+use quorate_store::{ReadError, Refusal, Store, tenant};
 use quorate_testkit::base64;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use super::client::{Client, assert_refused, change, create, start, start_with};
+use super::client::{Client, assert_refused, change, create, set, start, start_with};
 
 const OPERATOR_ONLY: &str = "only the cluster operator";
 
@@ -253,6 +254,33 @@ fn a_tenant_cannot_occupy_the_snapshots_or_the_password_checks_of_a_member() {
 }
 
 #[test]
+fn reads_of_a_closed_store_fail_at_once() {
+    block_on(async {
+        let member = start().await;
+        let store = member.node.view_cluster(|all| all.find_by_id(0xa)).await.unwrap();
+        let handle = |access| member.node.for_tenant(store, access).unwrap();
+        let (client, operator) = (handle(Access::Client), handle(Access::Operator));
+        let assert_closed = |handle: &StoreHandle| {
+            let reader = handle.reader();
+            assert_eq!(reader.view(|_| ()).now_or_never(), Some(Err(StoreClosed)));
+            assert_eq!(reader.purged().now_or_never(), Some(Err(StoreClosed)));
+            assert!(matches!(handle.head().now_or_never(), Some(Err(StoreClosed))));
+            let refused = ReadError::Refused(Refusal::Tenant(tenant::Refusal::Closed));
+            assert_eq!(reader.read(|_, _| Ok(())).now_or_never(), Some(Err(refused)));
+        };
+        set(&member.node, 0xa, None, Some(true)).await;
+        assert_closed(&client);
+        assert_eq!(operator.reader().view(|_| ()).await, Ok(()));
+        set(&member.node, 0xa, None, Some(false)).await;
+        assert_eq!(client.reader().view(|_| ()).await, Ok(()));
+        change(&member.node, Change::Delete { id: 0xa }).await;
+        assert_closed(&client);
+        assert_closed(&operator);
+        member.stop().await;
+    });
+}
+
+#[test]
 fn a_snapshot_waits_until_an_earlier_one_no_longer_keeps_compacted_versions() {
     block_on(async {
         let member = start().await;
@@ -273,14 +301,14 @@ fn a_snapshot_waits_until_an_earlier_one_no_longer_keeps_compacted_versions() {
         a.ok("KV/Compact", json!({"revision": revision})).await;
         let second = async {
             a.ok("Maintenance/Snapshot", json!({})).await;
-            assert!(reader.view(Store::is_purged).await);
+            assert!(reader.view(Store::is_purged).await.unwrap());
         };
         let finish_first = async {
             // Each takes a turn of the member, in which it could purge or start the snapshot.
             for _ in 0..100 {
                 a.get().await.unwrap();
             }
-            assert!(!reader.view(Store::is_purged).await);
+            assert!(!reader.view(Store::is_purged).await.unwrap());
             finish.send(()).unwrap();
         };
         tokio::join!(second, finish_first);

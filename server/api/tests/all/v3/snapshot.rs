@@ -7,9 +7,9 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, PutRequest, RangeRequest, SnapshotRequest,
 };
-use quorate_util::{Restore, SnapshotCommand, UtilCommand};
 use quorate_testkit::grpc;
 use quorate_testkit::http::fetch;
+use quorate_util::{Restore, SnapshotCommand, UtilCommand};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
