@@ -222,39 +222,6 @@ impl Ledger {
             if id == StoreId::DEFAULT {
                 check_jobs(model, state);
             }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
             check_state(model, store, &member.values, rng);
         } else if store.revision().get() > 0
             && !store.is_incomplete()
