@@ -31,8 +31,8 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 use quorate_member::{Committed, Halt, Input};
-use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Command, MemberChange, Outcome, Requester, StoreId};
+use quorate_store::command::{Operation, RequestId};
+use quorate_store::{MemberChange, Outcome, Requester, StoreId};
 
 pub use alarms::{
     hung_checkpoint_on_small_disk, newcomer_with_small_disk, orphaned_alarm,
@@ -66,8 +66,8 @@ use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};
 use crate::member::{Bootstrap, MemberEvent, SimMember, StopReason, first_member};
 use crate::network::{Network, PendingDial};
-use crate::node::SimNode;
-use crate::requests::{ReadKey, Requests, WaitingWrite};
+use crate::node::{ReadKey, SimNode};
+use crate::requests::{Requests, WaitingWrite};
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
@@ -297,8 +297,7 @@ impl Cluster {
     /// # Panics
     /// If the member is down.
     pub(crate) fn running(&mut self, id: u64) -> &mut SimMember {
-        let member = self.node(id).member.as_mut();
-        member.expect("a running member")
+        self.node(id).running_mut()
     }
 
     /// The member, if it is running.
@@ -367,9 +366,8 @@ impl Cluster {
         if entry.index > self.ledger.last_index() && !self.trace.is_silent() {
             self.note(format_args!("{id} applies {}", describe(entry)));
         }
-        let (now_ms, requests) = (self.now_ms, &mut self.requests);
-        let sent_ms = |command: &Command| requests.committed(command, entry.index, now_ms);
-        if let Some(new) = self.ledger.applied(id, entry, outcome, now_ms, sent_ms) {
+        if let Some(new) = self.ledger.applied(id, entry, outcome, self.now_ms, &mut self.requests)
+        {
             self.committed(&new);
         }
     }
@@ -441,17 +439,13 @@ impl Cluster {
     }
 
     fn see(&mut self, id: u64, happened: MemberEvent) {
-        let member = self.member(id).expect("a running member");
-        let start = (id, member.incarnation());
+        let start = (id, self.running(id).incarnation());
         match happened {
-            MemberEvent::Applied { entries, outcomes, has_diverged } => {
-                let mut outcomes = outcomes.into_iter();
-                for entry in &entries {
-                    let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
-                    let outcome = outcome.map(|outcome| outcome.expect("one for each command"));
+            MemberEvent::Applied { entries, has_diverged } => {
+                for (entry, outcome) in entries {
                     // The results of a diverged member are not compared.
                     let found = outcome.as_ref().map(|(_, outcome)| outcome);
-                    self.check_applied(id, entry, found.filter(|_| !has_diverged));
+                    self.check_applied(id, &entry, found.filter(|_| !has_diverged));
                     if let Some((request, _)) = outcome
                         && (request.member, request.incarnation) == start
                     {
@@ -599,16 +593,8 @@ impl Cluster {
         store: StoreId,
         operation: &Operation,
     ) -> Option<RequestId> {
-        let now_ms = self.now_ms;
-        let node = self.nodes.get_mut(&id)?;
-        let wall = node.now(now_ms).wall;
-        let member = node.member.as_mut().filter(|member| !member.is_quarantined())?;
-        node.counter += 1;
-        let request = member.request_id(node.counter);
-        let proposal = || Proposal::for_store(store, requester, request, wall, operation);
-        self.requests.record(request, proposal(), now_ms);
-        member.propose(proposal());
-        Some(request)
+        let node = self.nodes.get_mut(&id).filter(|node| node.is_serving())?;
+        Some(self.requests.send(node, (requester, store), operation, self.now_ms))
     }
 
     /// The result that a client has received.

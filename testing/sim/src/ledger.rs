@@ -23,6 +23,7 @@ use quorate_store::{
 
 use crate::compare::{check_jobs, check_revision, check_state, is_paused, rows};
 use crate::member::SimMember;
+use crate::requests::Requests;
 use crate::rng::Rng;
 use quorate_model::{Model, Times};
 
@@ -102,20 +103,19 @@ impl Ledger {
         Some(outcome)
     }
 
-    /// Checks an applied entry. Returns its command if it is new; `sent_ms` returns the time of the
-    /// request.
+    /// Checks an applied entry. Returns its command if it is new.
     pub(crate) fn applied(
         &mut self,
         member_id: u64,
         entry: &Committed,
         outcome: Option<&Outcome>,
         now_ms: u64,
-        sent_ms: impl FnOnce(&Command) -> u64,
+        requests: &mut Requests,
     ) -> Option<NewCommand> {
         let index = entry.index;
         let (known, new) = match self.entry(index).cloned() {
             Some(known) => (known, None),
-            None => self.append(entry, now_ms, sent_ms),
+            None => self.append(entry, now_ms, requests),
         };
         let of = |entry: &Committed| (entry.index, entry.term, entry.data.clone());
         let (found, expected) = (of(entry), of(&known.entry));
@@ -130,7 +130,7 @@ impl Ledger {
         &mut self,
         entry: &Committed,
         now_ms: u64,
-        sent_ms: impl FnOnce(&Command) -> u64,
+        requests: &mut Requests,
     ) -> (Arc<Entry>, Option<NewCommand>) {
         let index = entry.index;
         assert_eq!(index, self.last_index() + 1, "P1: a gap in the log");
@@ -139,7 +139,7 @@ impl Ledger {
         // An empty entry has no command.
         let command = (!entry.data.is_empty()).then(|| Command::decode(&entry.data));
         let command = command.map(|command| command.expect("a committed entry is a command"));
-        let sent = command.as_ref().map_or(0, sent_ms);
+        let sent = command.as_ref().map_or(0, |command| requests.committed(command, index, now_ms));
         let is_internal = (command.as_ref()).is_none_or(|command| command.id.counter == 0);
         let known = |outcome, state: &ReplicatedState| {
             Arc::new(Entry {

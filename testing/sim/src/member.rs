@@ -58,8 +58,8 @@ pub(crate) enum StopReason {
 #[derive(Debug)]
 pub(crate) enum MemberEvent {
     Applied {
-        entries: Vec<Committed>,
-        outcomes: Vec<(RequestId, Outcome)>,
+        /// Each with the result of its command. An empty entry has none.
+        entries: Vec<(Committed, Option<(RequestId, Outcome)>)>,
         /// The state may have diverged.
         has_diverged: bool,
     },
@@ -148,11 +148,6 @@ pub(crate) struct SimMember {
 }
 
 impl SimMember {
-    /// The id of request number `counter` since this start.
-    pub(crate) fn request_id(&self, counter: u64) -> RequestId {
-        RequestId { member: self.id, incarnation: self.incarnation, counter }
-    }
-
     pub(crate) fn incarnation(&self) -> u64 {
         self.incarnation
     }

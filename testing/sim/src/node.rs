@@ -5,6 +5,7 @@ use quorate_log::DiskErrorKind;
 use quorate_member::{Monotonic, Now};
 use quorate_planted::planted;
 use quorate_store::UnixMs;
+use quorate_store::command::RequestId;
 
 use crate::disk::{Crash, SimDisk};
 use crate::member::{
@@ -19,6 +20,9 @@ pub(crate) const THREAD_INTERVAL_MS: u64 = 50;
 const IDLE_MS: u64 = 100;
 /// What a correct wall clock shows when a run begins.
 const WALL_START: u64 = 1_700_000_000_000;
+
+/// Member, incarnation, and request number.
+pub(crate) type ReadKey = (u64, u64, u64);
 
 #[derive(Default)]
 pub(crate) struct SimNode {
@@ -102,6 +106,16 @@ impl SimNode {
         self.member.is_some() && self.paused_ms <= now_ms
     }
 
+    /// Whether its process is running and not quarantined.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| !member.is_quarantined())
+    }
+
+    /// Whether it serves, and its state and all its values are correct.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.is_serving() && !self.may_diverge() && !self.is_corrupt
+    }
+
     pub(crate) fn start(
         &mut self,
         now_ms: u64,
@@ -125,6 +139,30 @@ impl SimNode {
         member.is_corrupt = self.is_corrupt;
         self.member = Some(member);
         Ok(found)
+    }
+
+    /// # Panics
+    /// If the member is down.
+    pub(crate) fn running(&self) -> &SimMember {
+        self.member.as_ref().expect("a running member")
+    }
+
+    pub(crate) fn running_mut(&mut self) -> &mut SimMember {
+        self.member.as_mut().expect("a running member")
+    }
+
+    /// The id for the next request to its running member.
+    pub(crate) fn next_request(&mut self) -> RequestId {
+        self.counter += 1;
+        let (member, incarnation) = (self.running().id, self.running().incarnation());
+        RequestId { member, incarnation, counter: self.counter }
+    }
+
+    /// Starts a linearizable read at its running member.
+    pub(crate) fn read(&mut self) -> ReadKey {
+        let RequestId { member, incarnation, counter } = self.next_request();
+        self.running_mut().read(counter);
+        (member, incarnation, counter)
     }
 
     /// Whether its state has diverged or soon will.
@@ -189,9 +227,8 @@ impl SimNode {
             self.next_tick_ms = now_ms + TICK_MS;
         }
         let now = self.now(now_ms);
-        let member = self.member.as_mut().expect("a member that turns");
-        member.turn(now, ticked, out)?;
-        self.applied = self.applied.max(member.state_machine.applied().0);
+        self.running_mut().turn(now, ticked, out)?;
+        self.applied = self.applied.max(self.running().state_machine.applied().0);
         Ok(())
     }
 
@@ -201,7 +238,7 @@ impl SimNode {
             self.run_disk(now_ms)?;
         }
         let (prepare, walk) = (rng.one_in(4), rng.below(3));
-        let member = self.member.as_mut().expect("a member that beats");
+        let member = self.running_mut();
         if prepare {
             member.work_on_files();
         }
@@ -213,12 +250,11 @@ impl SimNode {
     /// Runs one iteration of the disk thread.
     pub(crate) fn run_disk(&mut self, now_ms: u64) -> Result<(), StopReason> {
         self.last_disk_ms = now_ms;
-        let member = self.member.as_mut().expect("a member with a disk");
-        if !member.log_is_idle() {
+        if !self.running().log_is_idle() {
             self.last_busy_ms = now_ms;
         } else if now_ms - self.last_busy_ms < IDLE_MS {
             return Ok(());
         }
-        member.run_log()
+        self.running_mut().run_log()
     }
 }

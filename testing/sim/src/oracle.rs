@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::Committed;
-use quorate_store::{Command, KeyRange, Outcome};
+use quorate_store::{KeyRange, Outcome};
 
 use crate::compare::everything;
 use crate::ledger::{Ledger, NewCommand};
 use crate::member::{ALONE, RecoveredState, SimMember, first_member};
 use crate::requests::Requests;
-use crate::watchers::{TreeWatcher, Watcher};
+use crate::watchers::{self, Watcher};
 use crate::workload::PAIR;
 
 #[derive(Clone, Debug)]
@@ -23,21 +23,17 @@ pub(crate) struct Oracle {
     /// The position of every committed entry in the member's log.
     positions: BTreeMap<u64, EntryAt>,
     pub(crate) requests: Requests,
-    watchers: Vec<Watcher>,
-    tree_watchers: Vec<TreeWatcher>,
+    pub(crate) watchers: Vec<Watcher>,
 }
 
 impl Default for Oracle {
     fn default() -> Self {
         let ledger = Ledger::new(vec![first_member(ALONE)]);
         let one = KeyRange::point(Bytes::from_static(PAIR[0].as_bytes()));
-        Self {
-            watchers: vec![Watcher::new(everything(), 1), Watcher::new(one, 1)],
-            tree_watchers: ["/t", "/t/d", "/t/d/in"].map(|path| TreeWatcher::new(path, 1)).into(),
-            ledger,
-            positions: BTreeMap::new(),
-            requests: Requests::default(),
-        }
+        let keys = [everything(), one].map(|range| Watcher::of_keys(range, 1));
+        let trees = ["/t", "/t/d", "/t/d/in"].map(|path| Watcher::of_tree(path, 1));
+        let watchers = keys.into_iter().chain(trees).collect();
+        Self { ledger, positions: BTreeMap::new(), requests: Requests::default(), watchers }
     }
 }
 
@@ -52,9 +48,7 @@ impl Oracle {
         let (index, place) = (entry.index, entry.location.expect("it commits alone"));
         let known = *self.positions.entry(index).or_insert(place);
         assert_eq!(place, known, "P1: entry {index} has moved");
-        let requests = &mut self.requests;
-        let sent_ms = |command: &Command| requests.committed(command, index, now_ms);
-        self.ledger.applied(ALONE, entry, outcome, now_ms, sent_ms)
+        self.ledger.applied(ALONE, entry, outcome, now_ms, &mut self.requests)
     }
 
     /// Checks what a member recovered from its disk, and records entries that were committed
@@ -93,34 +87,18 @@ impl Oracle {
         lease.expect("only what exists is renewed").renewed(now_ms);
     }
 
-    /// Resumes the watchers after a restart. A non-zero `skip` makes them miss that many revisions.
-    pub(crate) fn resume_watchers(&mut self, skip: u64) {
-        for watcher in &mut self.watchers {
-            watcher.next += skip;
-        }
-        for watcher in &mut self.tree_watchers {
-            watcher.skip = skip;
-        }
-    }
-
     /// Delivers the events of up to `max` changes to each watcher.
     pub(crate) fn poll_watchers(&mut self, member: &SimMember, max: usize) -> usize {
         let (store, values, model) =
             (member.state_machine.default_store(), &member.values, &self.ledger.model);
-        let keys = self.watchers.iter_mut();
-        let keys = keys.map(|watcher| watcher.poll(store, values, model, max));
-        let trees = self.tree_watchers.iter_mut();
-        let trees = trees.map(|watcher| watcher.poll(store, values, model, max));
-        keys.chain(trees).sum()
+        self.watchers.iter_mut().map(|watcher| watcher.poll(store, values, model, max)).sum()
     }
 
     /// Compares the complete retained history with the model, and the state with the ledger's.
     pub(crate) fn check_all(&mut self, member: &SimMember) {
         let (model, values) = (&self.ledger.model, &member.values);
         let store = member.state_machine.default_store();
-        let from = model.oldest().max(1);
-        Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
-        TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
+        watchers::replay(store, values, model, model.oldest().max(1));
         self.ledger.check_full_state(member);
         let state = member.state_machine.state();
         let values = member.logged().into_iter();

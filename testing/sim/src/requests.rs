@@ -12,10 +12,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use quorate_member::admission::SpaceCheck;
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{ClusterTime, Command, StoreId};
+use quorate_store::{ClusterTime, Command, Requester, StoreId};
 
-/// Member, incarnation, and request number.
-pub(crate) type ReadKey = (u64, u64, u64);
+use crate::node::{ReadKey, SimNode};
 
 /// A write that is not admitted yet.
 #[derive(Debug)]
@@ -67,9 +66,19 @@ enum Response {
 }
 
 impl Requests {
-    pub(crate) fn record(&mut self, id: RequestId, proposal: Proposal, at_ms: u64) {
+    /// Sends a command to a running member.
+    pub(crate) fn send(
+        &mut self,
+        node: &mut SimNode,
+        (requester, store): (&Requester, StoreId),
+        operation: &Operation,
+        at_ms: u64,
+    ) -> RequestId {
+        let (id, wall) = (node.next_request(), node.now(at_ms).wall);
+        let proposal = || Proposal::for_store(store, requester, id, wall, operation);
+        node.running_mut().propose(proposal());
         let request = SentRequest {
-            entry: proposal.stamp(ClusterTime(0)),
+            entry: proposal().stamp(ClusterTime(0)),
             at_ms,
             floor: self.seen_to,
             response: Response::Nothing,
@@ -78,6 +87,7 @@ impl Requests {
         let before = self.sent.insert(id, request);
         // IDENTITY-2: the incarnation is a part of the id.
         assert!(before.is_none(), "ids are used once");
+        id
     }
 
     /// Checks a command that was committed for the first time. Returns the time of the request.

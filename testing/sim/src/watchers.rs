@@ -8,6 +8,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use quorate_model::{Model, is_below};
+use quorate_planted::planted;
 use quorate_store::tree::{self, Path, Watch};
 use quorate_store::{Action, Auth, KeyRange, Requester, Store, ValueError, Values};
 use quorate_stream::{
@@ -15,12 +16,63 @@ use quorate_stream::{
     TreeRequest, TreeWatch, WatchLimits, WatchStream,
 };
 
+use crate::compare::everything;
+
+/// A client of either API.
+#[derive(Clone, Debug)]
+pub(crate) enum Watcher {
+    Keys(KeyWatcher),
+    Tree(TreeWatcher),
+}
+
+impl Watcher {
+    /// A v3 client that begins at the revision `next`.
+    pub(crate) fn of_keys(range: KeyRange, next: u64) -> Self {
+        Self::Keys(KeyWatcher { range, next })
+    }
+
+    /// A v2 client that begins at the index `next`.
+    pub(crate) fn of_tree(path: &'static str, next: u64) -> Self {
+        let path = Path::parse(path.as_bytes().into()).expect("scripts use clean paths");
+        Self::Tree(TreeWatcher { path, next, skip: 0 })
+    }
+
+    /// Connects to another member, or to a new process.
+    pub(crate) fn reconnect(&mut self) {
+        let skip = u64::from(planted!(SkipsRevision));
+        match self {
+            Self::Keys(watcher) => watcher.next += skip,
+            Self::Tree(watcher) => watcher.skip = skip,
+        }
+    }
+
+    /// Receives the events of about `max` changes, and returns their number.
+    pub(crate) fn poll(
+        &mut self,
+        store: &Store,
+        values: &dyn Values,
+        model: &Model,
+        max: usize,
+    ) -> usize {
+        match self {
+            Self::Keys(watcher) => watcher.poll(store, values, model, max),
+            Self::Tree(watcher) => watcher.poll(store, values, model, max),
+        }
+    }
+}
+
+/// Receives all events from the revision `first` on with both APIs, and returns their number.
+pub(crate) fn replay(store: &Store, values: &dyn Values, model: &Model, first: u64) -> usize {
+    let mut watchers = [Watcher::of_keys(everything(), first), Watcher::of_tree("/t", first)];
+    watchers.iter_mut().map(|watcher| watcher.poll(store, values, model, usize::MAX)).sum()
+}
+
 /// A v3 client.
 #[derive(Clone, Debug)]
-pub(crate) struct Watcher {
+pub(crate) struct KeyWatcher {
     range: KeyRange,
     /// The first revision not delivered yet.
-    pub(crate) next: u64,
+    next: u64,
 }
 
 /// The events that a v3 client has received, and the revision in the last header with events.
@@ -30,19 +82,9 @@ struct Received {
     header: u64,
 }
 
-impl Watcher {
-    pub(crate) fn new(range: KeyRange, next: u64) -> Self {
-        Self { range, next }
-    }
-
+impl KeyWatcher {
     /// Receives one response, of about `max` changes, and returns the number of its events.
-    pub(crate) fn poll(
-        &mut self,
-        store: &Store,
-        values: &dyn Values,
-        model: &Model,
-        max: usize,
-    ) -> usize {
+    fn poll(&mut self, store: &Store, values: &dyn Values, model: &Model, max: usize) -> usize {
         // If its next revision is compacted, the client restarts at the oldest one retained.
         self.next = self.next.max(model.oldest());
         if self.next > store.revision().get() {
@@ -110,7 +152,7 @@ pub(crate) struct TreeWatcher {
     /// The first index not delivered completely.
     next: u64,
     /// Number of indexes that it skips by mistake when it next connects.
-    pub(crate) skip: u64,
+    skip: u64,
 }
 
 /// The events that a v2 client has received.
@@ -118,19 +160,8 @@ pub(crate) struct TreeWatcher {
 struct TreeEvents(Vec<tree::Event>);
 
 impl TreeWatcher {
-    pub(crate) fn new(path: &'static str, next: u64) -> Self {
-        let path = Path::parse(path.as_bytes().into()).expect("scripts use clean paths");
-        Self { path, next, skip: 0 }
-    }
-
     /// Receives the events of about `max` changes, and returns their number.
-    pub(crate) fn poll(
-        &mut self,
-        store: &Store,
-        values: &dyn Values,
-        model: &Model,
-        max: usize,
-    ) -> usize {
+    fn poll(&mut self, store: &Store, values: &dyn Values, model: &Model, max: usize) -> usize {
         // After v2's error 401, the client restarts at the oldest index that it can get.
         let first = self.next.max(model.oldest() + 1);
         let request = TreeRequest {

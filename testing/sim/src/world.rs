@@ -8,9 +8,9 @@ mod script;
 use quorate_log::{Disk as _, DiskErrorKind, LogError};
 use quorate_member::OpenError;
 use quorate_planted::planted;
-use quorate_store::command::{Operation, Proposal};
+use quorate_store::command::Operation;
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, StorageId, StoreId,
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, Requester, StorageId, StoreId,
 };
 
 use crate::compare::READS;
@@ -23,6 +23,7 @@ use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
+use crate::watchers::Watcher;
 use crate::workload;
 
 /// Maximum delay before an active leader expires a lease or TTL (P5), in milliseconds.
@@ -218,8 +219,7 @@ impl World {
         if planted!(LyingDisk) {
             self.node.disk.lie_about_syncs();
         }
-        let skip = u64::from(planted!(SkipsRevision));
-        self.oracle.resume_watchers(skip);
+        self.oracle.watchers.iter_mut().for_each(Watcher::reconnect);
         let change = MemberChange::Publish {
             name: format!("start {}", found.start),
             client_urls: vec!["http://127.0.0.1:2379".to_owned()],
@@ -238,7 +238,7 @@ impl World {
                 self.propose(&operation);
             }
             14..=16 => self.renew(),
-            17..=18 => self.start_read(),
+            17..=18 => self.reads.push((self.node.read().2, self.oracle.ledger.last_index())),
             19..=20 => {
                 let max = 1 + self.rng.below(6) as usize;
                 self.poll_watchers(max);
@@ -294,13 +294,17 @@ impl World {
 
     fn see(&mut self, happened: MemberEvent) {
         match happened {
-            MemberEvent::Applied { entries, outcomes, .. } => {
-                let mut outcomes = outcomes.into_iter();
-                for entry in &entries {
-                    self.trace.note(format_args!("{}: applies {}", self.now_ms, describe(entry)));
-                    let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
-                    let outcome = outcome.map(|outcome| outcome.expect("one for each command").1);
-                    let new = self.oracle.committed(entry, outcome.as_ref(), self.now_ms);
+            MemberEvent::Applied { entries, .. } => {
+                for (entry, outcome) in &entries {
+                    if !self.trace.is_silent() {
+                        self.trace.note(format_args!(
+                            "{}: applies {}",
+                            self.now_ms,
+                            describe(entry)
+                        ));
+                    }
+                    let outcome = outcome.as_ref().map(|(_, outcome)| outcome);
+                    let new = self.oracle.committed(entry, outcome, self.now_ms);
                     self.stats.applied += u64::from(new.is_some());
                 }
             }
@@ -376,26 +380,12 @@ impl World {
     }
 
     fn propose(&mut self, operation: &Operation) {
-        let is_low_on_space = self.node.member.as_ref().is_some_and(SimMember::is_low_on_space);
-        if is_low_on_space && operation.growth_bytes().is_some() {
+        if self.node.running().is_low_on_space() && operation.growth_bytes().is_some() {
             // The server rejects it before it reaches the log.
             return;
         }
-        let now_ms = self.now_ms;
-        let wall = self.node.now(now_ms).wall;
-        let member = self.node.member.as_mut().expect("a member that is asked");
-        self.node.counter += 1;
-        let id = member.request_id(self.node.counter);
-        let proposal = || Proposal::new(id, wall, operation);
-        self.oracle.requests.record(id, proposal(), now_ms);
-        member.propose(proposal());
-    }
-
-    fn start_read(&mut self) {
-        self.node.counter += 1;
-        self.reads.push((self.node.counter, self.oracle.ledger.last_index()));
-        let member = self.node.member.as_mut().expect("a member that is asked");
-        member.read(self.node.counter);
+        let client = (&Requester::Anonymous, StoreId::DEFAULT);
+        self.oracle.requests.send(&mut self.node, client, operation, self.now_ms);
     }
 
     /// Checks the remaining TTL of a lease, and sometimes renews it.
@@ -403,7 +393,7 @@ impl World {
         let now_ms = self.now_ms;
         let now = self.node.now(now_ms);
         let id = 1 + self.rng.below(5) as i64;
-        let member = self.node.member.as_mut().expect("a member that is asked");
+        let member = self.node.running();
         if !member.leads() {
             return;
         }
@@ -420,7 +410,7 @@ impl World {
     }
 
     fn check_reads(&mut self) {
-        let member = self.node.member.as_ref().expect("a member that is read from");
+        let member = self.node.running();
         if self.oracle.is_caught_up(member) {
             self.oracle.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
             self.stats.tally.operations += READS;
@@ -428,7 +418,7 @@ impl World {
     }
 
     fn poll_watchers(&mut self, max: usize) {
-        let member = self.node.member.as_ref().expect("a member that is watched");
+        let member = self.node.running();
         if !self.oracle.is_caught_up(member) {
             return;
         }
@@ -443,7 +433,7 @@ impl World {
             if self.node.disk.is_without_power() {
                 return Ok(());
             }
-            let member = self.node.member.as_ref().expect("a member that settles");
+            let member = self.node.running();
             if member.leads() && member.is_quiet() && member.unfinished().is_none() {
                 break;
             }
@@ -452,7 +442,7 @@ impl World {
             assert!(rounds < 10_000, "P10: the member does not come to rest: {state:?}");
         }
         assert!(self.reads.is_empty(), "every read is answered");
-        let member = self.node.member.as_ref().expect("a member that settles");
+        let member = self.node.running();
         assert!(self.oracle.is_caught_up(member), "P1: a leader has applied everything");
         self.stats.watched += self.oracle.poll_watchers(member, usize::MAX) as u64;
         self.oracle.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);

@@ -173,15 +173,14 @@ impl Site {
             self.count("refuses for a full queue");
             return self.finish(write, Response::Unavailable);
         }
-        host.node.counter += 1;
-        let (counter, wall) = (host.node.counter, host.node.now(self.now_ms).wall);
-        let command = Proposal::new(host.member().request_id(counter), wall, &write.operation);
+        let (id, wall) = (host.node.next_request(), host.node.now(self.now_ms).wall);
+        let command = Proposal::new(id, wall, &write.operation);
         let admitted = AdmittedWrite {
             ticket: write.ticket,
             bytes: command.len(),
             deadline_ms: self.now_ms + REQUEST_TIMEOUT_MS,
         };
-        host.process_mut().proposals.insert(counter, admitted);
+        host.process_mut().proposals.insert(id.counter, admitted);
         host.member_mut().propose(command);
         None
     }
@@ -196,7 +195,7 @@ impl Site {
     pub(super) fn respond(
         &mut self,
         index: usize,
-        outcomes: Vec<(RequestId, Outcome)>,
+        outcomes: impl Iterator<Item = (RequestId, Outcome)>,
         last_index: u64,
     ) {
         let (history, process) = (self.hosts[index].history, self.hosts[index].process_mut());

@@ -161,11 +161,11 @@ pub(super) enum Response {
 
 impl Host {
     pub(super) fn member(&self) -> &SimMember {
-        self.node.member.as_ref().expect("the host is up")
+        self.node.running()
     }
 
     pub(super) fn member_mut(&mut self) -> &mut SimMember {
-        self.node.member.as_mut().expect("the host is up")
+        self.node.running_mut()
     }
 
     pub(super) fn state(&self) -> &ReplicatedState {
@@ -197,7 +197,7 @@ impl Host {
     }
 
     pub(super) fn handshake(&mut self, now_ms: u64) -> (&mut Handshake, MemberView<'_>) {
-        let member = self.node.member.as_ref().expect("the host is up");
+        let member = self.node.running();
         let view = MemberView {
             state_machine: &member.state_machine,
             consensus: member.consensus(),
@@ -209,9 +209,6 @@ impl Host {
 
     /// Starts a linearizable read, and returns its id.
     pub(super) fn read(&mut self) -> u64 {
-        self.node.counter += 1;
-        let id = self.node.counter;
-        self.member_mut().read(id);
-        id
+        self.node.read().2
     }
 }

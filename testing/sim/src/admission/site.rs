@@ -367,16 +367,20 @@ impl Site {
     fn handle(&mut self, index: usize, event: MemberEvent) {
         let process = self.hosts[index].process_mut();
         match event {
-            MemberEvent::Applied { entries, outcomes, .. } => {
+            MemberEvent::Applied { entries, .. } => {
                 process.are_links_stale = true;
-                self.check_entries(index, &entries);
+                entries.iter().for_each(|(entry, _)| self.check_entry(index, entry));
                 if self.hosts[index].server.is_some() {
                     self.deployment
                         .removed
                         .extend(self.hosts[index].state().membership().removed());
                 }
-                let last_index = entries.last().map_or(0, |entry| entry.index);
-                self.respond(index, outcomes, last_index);
+                let last_index = entries.last().map_or(0, |(entry, _)| entry.index);
+                self.respond(
+                    index,
+                    entries.into_iter().filter_map(|(_, outcome)| outcome),
+                    last_index,
+                );
             }
             MemberEvent::Installed(_) => {
                 process.are_links_stale = true;
@@ -402,18 +406,16 @@ impl Site {
     }
 
     /// P1: the members of one history apply the same entry at each index.
-    fn check_entries(&mut self, index: usize, entries: &[Committed]) {
+    fn check_entry(&mut self, index: usize, entry: &Committed) {
         let host = &self.hosts[index];
         // After a crash, a forced start is repeated, and replaces its own entries.
         if host.member().is_forced && !host.is_ready() {
             return;
         }
-        for entry in entries {
-            let content = (entry.term, entry.data.clone());
-            let slot = self.entries.entry((host.history, entry.index));
-            let first = slot.or_insert_with(|| content.clone());
-            assert!(*first == content, "P1: host {index} has another entry {}", entry.index);
-        }
+        let content = (entry.term, entry.data.clone());
+        let slot = self.entries.entry((host.history, entry.index));
+        let first = slot.or_insert_with(|| content.clone());
+        assert!(*first == content, "P1: host {index} has another entry {}", entry.index);
     }
 
     pub(super) fn describe(&self) -> String {

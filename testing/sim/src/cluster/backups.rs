@@ -5,8 +5,7 @@ use quorate_store::{Requester, StoreId};
 
 use super::{Cluster, ClusterStats};
 use crate::ledger::Ledger;
-use crate::node::SimNode;
-use crate::requests::ReadKey;
+use crate::node::{ReadKey, SimNode};
 
 /// A request after which a member has applied all entries that were committed before.
 #[derive(Clone, Copy, Debug)]

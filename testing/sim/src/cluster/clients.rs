@@ -8,7 +8,7 @@ use super::Cluster;
 use super::RenewalRequest;
 use crate::compare::READS;
 use crate::member::SimMember;
-use crate::requests::ReadKey;
+use crate::node::ReadKey;
 use crate::tally::Fault;
 use crate::workload;
 
@@ -64,13 +64,9 @@ impl Cluster {
             10 if self.rng.one_in(3) || self.plan.hunts_leader => {
                 self.start_renewal(StoreId::DEFAULT)
             }
-            12 => {
-                let node = &self.nodes[&id];
-                let member = node.member.as_ref().expect("it is awake");
-                if !node.may_diverge() && !node.is_corrupt && !member.is_quarantined() {
-                    self.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
-                    self.stats.tally.operations += READS;
-                }
+            12 if self.nodes[&id].is_sound() => {
+                self.ledger.check_reads(self.nodes[&id].running(), StoreId::DEFAULT, &mut self.rng);
+                self.stats.tally.operations += READS;
             }
             13 if self.rng.one_in(self.plan.change_every) => self.change_members(id),
             15..=17 => self.send_to_watcher(),
@@ -96,7 +92,7 @@ impl Cluster {
                 continue;
             }
             node.publishes_ms = Some(now_ms + PUBLISH_EVERY_MS);
-            let member = node.member.as_ref().expect("it is awake");
+            let member = node.running();
             if member.state_machine.membership().members().is_empty() || member.is_quarantined() {
                 // It does not know the cluster yet, or is quarantined.
                 node.publishes_ms = Some(now_ms + 100);
@@ -128,11 +124,7 @@ impl Cluster {
     }
 
     pub(super) fn start_read(&mut self, id: u64) -> Option<ReadKey> {
-        let node = self.nodes.get_mut(&id)?;
-        let member = node.member.as_mut().filter(|member| !member.is_quarantined())?;
-        node.counter += 1;
-        let key = (id, member.incarnation(), node.counter);
-        member.read(node.counter);
+        let key = self.nodes.get_mut(&id).filter(|node| node.is_serving())?.read();
         self.requests.start_read(key);
         Some(key)
     }

@@ -13,7 +13,7 @@ use quorate_store::StoreId;
 use quorate_store::command::RequestId;
 
 use super::Cluster;
-use crate::requests::ReadKey;
+use crate::node::ReadKey;
 use crate::tally::Fault;
 
 /// The server's request timeout, in milliseconds.

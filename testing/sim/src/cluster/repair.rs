@@ -171,8 +171,7 @@ impl Cluster {
     /// Corrupts a value, unless the member could not restart by itself afterwards.
     fn corrupt_value_of(&mut self, id: u64) -> bool {
         let node = self.nodes.get_mut(&id).expect("a member");
-        let member = node.member.as_mut().expect("it runs");
-        let Some((file, before)) = member.corrupt_value(&mut self.rng) else {
+        let Some((file, before)) = node.running_mut().corrupt_value(&mut self.rng) else {
             return false;
         };
         (node.is_corrupt, node.was_corrupt) = (true, true);

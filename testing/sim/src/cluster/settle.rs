@@ -54,8 +54,7 @@ impl Cluster {
         });
         let ids: Vec<u64> = self.ledger.state().members().keys().copied().collect();
         for id in ids {
-            let node = self.nodes.get(&id).expect("a member");
-            let member = node.member.as_ref().expect("it came to rest");
+            let member = self.nodes[&id].running();
             for (store, _) in self.ledger.model.stores() {
                 self.ledger.check_reads(member, store, &mut self.rng);
             }

@@ -11,11 +11,10 @@ use quorate_store::tenant::{Change, Limit, Phase, Refusal, Tenant};
 use quorate_store::{MemberChange, Requester, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
-use crate::compare::{READS, everything, is_paused};
+use crate::compare::{READS, is_paused};
 use crate::ledger::NewCommand;
 use crate::trace::Trace;
-use crate::watchers::{TreeWatcher, Watcher};
-use crate::workload;
+use crate::{watchers, workload};
 
 /// Suspends and resumes tenants in quick succession, while the leader's disk is slow. So its lease
 /// clocks still run when the resumption arrives.
@@ -67,7 +66,7 @@ impl Cluster {
                 self.submit(id, store, operation);
             }
             10 => self.start_renewal(store),
-            11 => self.check_tenant(id, store),
+            11 if self.nodes[&id].is_sound() => self.check_tenant(id, store),
             12 if self.rng.one_in(3) => self.change_users(id, store),
             13 if self.rng.one_in(16) => self.act_as_operator(id, store),
             14 if self.rng.one_in(4) => self.take_snapshot(id, Some(store)),
@@ -78,12 +77,10 @@ impl Cluster {
     /// Ends the member's snapshot, and may begin the next one.
     fn take_snapshot(&mut self, id: u64, next: Option<StoreId>) {
         let has_faults = self.now_ms < self.plan.faults_ms && self.plan.calm > 0;
-        let node = self.node(id);
-        let is_sound = !node.may_diverge() && !node.is_corrupt;
-        let Some(member) = node.member.as_mut() else {
+        let is_sound = self.nodes[&id].is_sound();
+        let Some(member) = self.node(id).member.as_mut() else {
             return;
         };
-        let is_sound = is_sound && !member.is_quarantined();
         let is_outdated = member.end_snapshot(is_sound);
         if let Some(store) = next.filter(|_| is_sound && has_faults) {
             member.begin_snapshot(store);
@@ -117,11 +114,7 @@ impl Cluster {
 
     /// Reads the keys and some of the latest events of a store from a member.
     fn check_tenant(&mut self, id: u64, store_id: StoreId) {
-        let node = &self.nodes[&id];
-        let member = node.member.as_ref().expect("it is awake");
-        if node.may_diverge() || node.is_corrupt || member.is_quarantined() {
-            return;
-        }
+        let member = self.nodes[&id].running();
         self.ledger.check_reads(member, store_id, &mut self.rng);
         self.stats.tally.operations += READS;
         let (state, values) = (member.state_machine.state(), &member.values);
@@ -130,9 +123,7 @@ impl Cluster {
         if let Some((store, model)) = store.zip(self.ledger.model.get(store_id)) {
             let from = store.revision().get().saturating_sub(self.rng.below(20));
             let from = from.max(model.oldest()).max(1);
-            let keys = Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
-            let nodes = TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
-            self.stats.watched += (keys + nodes) as u64;
+            self.stats.watched += watchers::replay(store, values, model, from) as u64;
         }
     }
 

@@ -30,7 +30,13 @@ impl SimMember {
         let result = apply_batch(&mut applying);
         let (entries, outcomes) = (applying.entries, applying.outcomes);
         if let Some(outcomes) = outcomes.filter(|_| !entries.is_empty()) {
-            out.push(MemberEvent::Applied { entries, outcomes, has_diverged: self.has_diverged });
+            let mut outcomes = outcomes.into_iter();
+            let entries = entries.into_iter().map(|entry| {
+                let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
+                (entry, outcome.map(|outcome| outcome.expect("one for each command")))
+            });
+            let (entries, has_diverged) = (entries.collect(), self.has_diverged);
+            out.push(MemberEvent::Applied { entries, has_diverged });
         }
         result
     }

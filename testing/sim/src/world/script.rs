@@ -61,8 +61,7 @@ impl World {
     /// # Panics
     /// If the member is down.
     pub fn state_machine(&self) -> &StateMachine {
-        let member = self.node.member.as_ref();
-        &member.expect("a member that is looked at").state_machine
+        &self.node.running().state_machine
     }
 
     /// Renews a lease, through the log if necessary. Returns false if the lease does not exist.
@@ -71,8 +70,7 @@ impl World {
     /// If the member is down.
     pub fn keep_alive(&mut self, lease: i64) -> bool {
         let now = self.node.now(self.now_ms);
-        let member = self.node.member.as_mut().expect("a member that is asked");
-        let renewal = member.renew(now, StoreId::DEFAULT, lease);
+        let renewal = self.node.running_mut().renew(now, StoreId::DEFAULT, lease);
         self.trace.note(format_args!("{}: renewed {lease}: {renewal:?}", self.now_ms));
         match renewal {
             Renewal::Done { .. } => self.oracle.renewed(lease, self.now_ms),

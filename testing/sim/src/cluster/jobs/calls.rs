@@ -19,7 +19,7 @@ use super::data::Reader;
 use crate::cluster::Cluster;
 use crate::member::SimMember;
 use crate::migration::{error, names, permanent};
-use crate::requests::ReadKey;
+use crate::node::ReadKey;
 
 /// Time after which a member fails a call, in milliseconds, as in the server.
 const TIMEOUT_MS: u64 = 7_000;
