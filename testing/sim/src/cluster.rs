@@ -67,8 +67,9 @@ use crate::ledger::{Ledger, NewCommand, describe};
 use crate::member::{Bootstrap, MemberEvent, SimMember, StopReason, first_member};
 use crate::network::{Network, PendingDial};
 use crate::node::{ReadKey, SimNode};
-use crate::requests::{Requests, WaitingWrite};
+use crate::requests::Requests;
 use crate::rng::Rng;
+use crate::space::WaitingWrite;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
 use watches::Watching;
@@ -167,8 +168,9 @@ pub struct Cluster {
     renewals: BTreeMap<ReadKey, RenewalRequest>,
     /// The entry that last granted each lease.
     granted: BTreeMap<(StoreId, i64), u64>,
-    /// Writes of tenants that wait for their admission.
-    writes: Vec<WaitingWrite>,
+    /// Writes of tenants that wait for their admission, each with its member and the number of
+    /// that process.
+    writes: Vec<((u64, u64), WaitingWrite)>,
     watching: Vec<Watching>,
     /// Reads answered in this turn.
     confirmed: Vec<ReadKey>,
@@ -303,6 +305,11 @@ impl Cluster {
     /// The member, if it is running.
     fn member(&self, id: u64) -> Option<&SimMember> {
         self.nodes.get(&id)?.member.as_ref()
+    }
+
+    /// Whether the process with this number still runs.
+    fn is_running(&self, (id, life): (u64, u64)) -> bool {
+        self.member(id).is_some() && self.nodes[&id].life == life
     }
 
     fn ids(&self) -> Vec<u64> {

@@ -26,6 +26,7 @@ mod requests;
 mod rng;
 mod runs;
 mod scenario;
+mod space;
 mod tally;
 mod trace;
 mod watch;

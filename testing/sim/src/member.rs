@@ -231,6 +231,11 @@ impl SimMember {
         self.new_reads.push(id);
     }
 
+    /// Whether a read has no response yet.
+    pub(crate) fn is_reading(&self, id: ReadId) -> bool {
+        self.new_reads.contains(&id) || self.reads.contains(&id) || self.ready_reads.contains(&id)
+    }
+
     /// Lets the threads that serve clients run: before each turn, batch and event, because they run
     /// beside the driver. Each may pause before it looks at
     /// `reads_at_once`, and before it reads the state.

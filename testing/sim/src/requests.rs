@@ -10,30 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use quorate_member::admission::SpaceCheck;
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, Requester, StoreId};
 
 use crate::node::{ReadKey, SimNode};
-
-/// A write that is not admitted yet.
-#[derive(Debug)]
-pub(crate) struct WaitingWrite {
-    /// The member, and the number of its process.
-    pub(crate) at: (u64, u64),
-    pub(crate) store: StoreId,
-    pub(crate) operation: Operation,
-    pub(crate) check: SpaceCheck,
-    /// What it waits for, and until when.
-    pub(crate) wait: Option<(Wait, u64)>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Wait {
-    Read(ReadKey),
-    Purge,
-    Alarm,
-}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {

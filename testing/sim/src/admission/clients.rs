@@ -1,11 +1,11 @@
-//! The way of a write through a member: the waits of `node::space`, and the queue of proposals.
+//! The way of a write through a member: its admission (`crate::space`), and the queue of proposals.
 
-use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
-use quorate_store::{AlarmKind, Outcome};
+use quorate_store::{AlarmKind, Outcome, StoreId};
 
-use super::host::{AdmittedWrite, Response, Wait, Write};
+use super::host::{AdmittedWrite, Response, Write};
 use super::site::Site;
+use crate::space::{Admission, Wait, WaitingWrite};
 use crate::workload;
 
 /// How long a request waits for its result, in milliseconds.
@@ -27,14 +27,9 @@ impl Site {
     /// Sends a write to a running host. Returns the key of its response in `self.responses`.
     pub(super) fn submit(&mut self, index: usize, operation: Operation) -> u64 {
         let (ticket, history) = (self.next_number(), self.hosts[index].history);
-        let write = Write {
-            ticket,
-            check: SpaceCheck::of(&operation),
-            operation,
-            wait: None,
-            min_index: self.acknowledged.get(&history).copied().unwrap_or(0),
-        };
-        self.hosts[index].process_mut().writes.push(write);
+        let waiting = WaitingWrite::new(StoreId::DEFAULT, operation);
+        let min_index = self.acknowledged.get(&history).copied().unwrap_or(0);
+        self.hosts[index].process_mut().writes.push(Write { ticket, waiting, min_index });
         ticket
     }
 
@@ -64,9 +59,15 @@ impl Site {
     pub(super) fn run_clients(&mut self, index: usize) {
         let now_ms = self.now_ms;
         self.fail_proposals(index, |_, admitted| admitted.deadline_ms <= now_ms);
-        for write in std::mem::take(&mut self.hosts[index].process_mut().writes) {
-            let write = self.advance_write(index, write);
-            self.hosts[index].process_mut().writes.extend(write);
+        for mut write in std::mem::take(&mut self.hosts[index].process_mut().writes) {
+            match write.waiting.advance(&mut self.hosts[index].node, now_ms) {
+                Admission::Admitted => self.propose(index, &write),
+                Admission::Refused => self.refuse(index, &write),
+                Admission::Unavailable => self.finish(&write, Response::Unavailable),
+                Admission::Reading(_) | Admission::Waiting => {
+                    self.hosts[index].process_mut().writes.push(write);
+                }
+            }
         }
         if !self.hosts[index].is_ready() {
             self.run_startup(index);
@@ -99,49 +100,7 @@ impl Site {
         }
     }
 
-    /// Returns the write if it must wait.
-    fn advance_write(&mut self, index: usize, mut write: Write) -> Option<Write> {
-        if let Some((wait, deadline_ms)) = write.wait {
-            match (self.is_over(index, wait), deadline_ms <= self.now_ms, wait) {
-                (false, false, _) => return Some(write),
-                (false, true, Wait::Read(_)) => return self.finish(&write, Response::Unavailable),
-                _ => {}
-            }
-        }
-        let (host, now_ms) = (&mut self.hosts[index], self.now_ms);
-        let member = host.member_mut();
-        let step = write.check.as_mut().map_or(SpaceStep::Admit, |check| {
-            check.advance(
-                member.id,
-                &member.limits,
-                (member.state_machine.state(), member.state_machine.default_store()),
-                member.is_low_on_space(),
-            )
-        });
-        let (wait, timeout_ms) = match step {
-            SpaceStep::Admit => return self.propose(index, &write),
-            SpaceStep::Refuse => return self.refuse(index, &write),
-            SpaceStep::AwaitReadIndex => (Wait::Read(host.read()), REQUEST_TIMEOUT_MS),
-            SpaceStep::AwaitPurge(timeout) => (Wait::Purge, timeout.as_millis() as u64),
-            SpaceStep::AwaitAlarm(refusal, timeout) => {
-                member.refusals.merge(refusal);
-                (Wait::Alarm, timeout.as_millis() as u64)
-            }
-        };
-        write.wait = Some((wait, now_ms + timeout_ms));
-        Some(write)
-    }
-
-    fn is_over(&self, index: usize, wait: Wait) -> bool {
-        let host = &self.hosts[index];
-        match wait {
-            Wait::Read(id) => host.process().confirmed_reads.contains(&id),
-            Wait::Purge => host.member().is_purged(),
-            Wait::Alarm => host.state().default_store().is_raised(AlarmKind::NoSpace),
-        }
-    }
-
-    fn refuse(&mut self, index: usize, write: &Write) -> Option<Write> {
+    fn refuse(&mut self, index: usize, write: &Write) {
         let member = self.hosts[index].member();
         let (applied, min_index) = (member.state_machine.applied().0, write.min_index);
         assert!(
@@ -149,16 +108,16 @@ impl Site {
             "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
         );
         let has_alarm = member.state_machine.default_store().is_raised(AlarmKind::NoSpace);
-        let growth_bytes = write.operation.growth_bytes().expect("ADMISSION-2");
+        let growth_bytes = write.waiting.operation.growth_bytes().expect("ADMISSION-2");
         let is_oversized = member.limits.quota_bytes.is_some_and(|quota| growth_bytes > quota);
         assert!(has_alarm || is_oversized, "ADMISSION-4: refused without an alarm");
         let is_disk_low = member.is_low_on_space();
         self.count(if is_disk_low { "refuses for the disk" } else { "refuses for space" });
-        self.finish(write, Response::NoSpace)
+        self.finish(write, Response::NoSpace);
     }
 
-    fn propose(&mut self, index: usize, write: &Write) -> Option<Write> {
-        match write.wait {
+    fn propose(&mut self, index: usize, write: &Write) {
+        match write.waiting.wait {
             Some((Wait::Read(_), _)) => self.count("admits after catching up"),
             Some((Wait::Purge, _)) => self.count("admits after a purge"),
             Some((Wait::Alarm, _)) | None => {}
@@ -167,14 +126,14 @@ impl Site {
         let proposals = &host.process().proposals;
         let bytes = proposals.values().map(|admitted| admitted.bytes).sum();
         let peers = host.state().members().len().saturating_sub(1);
-        if !self.queue.admits(&write.operation, proposals.len(), bytes, peers) {
-            let is_alarm = matches!(write.operation, Operation::Alarm { .. });
+        if !self.queue.admits(&write.waiting.operation, proposals.len(), bytes, peers) {
+            let is_alarm = matches!(write.waiting.operation, Operation::Alarm { .. });
             assert!(!is_alarm, "ADMISSION-2: an alarm is refused for a full queue");
             self.count("refuses for a full queue");
             return self.finish(write, Response::Unavailable);
         }
         let (id, wall) = (host.node.next_request(), host.node.now(self.now_ms).wall);
-        let command = Proposal::new(id, wall, &write.operation);
+        let command = Proposal::new(id, wall, &write.waiting.operation);
         let admitted = AdmittedWrite {
             ticket: write.ticket,
             bytes: command.len(),
@@ -182,13 +141,11 @@ impl Site {
         };
         host.process_mut().proposals.insert(id.counter, admitted);
         host.member_mut().propose(command);
-        None
     }
 
-    fn finish(&mut self, write: &Write, response: Response) -> Option<Write> {
+    fn finish(&mut self, write: &Write, response: Response) {
         self.stats.tally.operations += 1;
         self.responses.insert(write.ticket, response);
-        None
     }
 
     /// Responds to the host's own commands of a batch that ends at `last_index`.

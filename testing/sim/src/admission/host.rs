@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_log::Identity;
-use quorate_member::admission::SpaceCheck;
 use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
 use quorate_member::join::{Application, Joiner, Probe, ServerStatus};
-use quorate_store::{Operation, Outcome, ReplicatedState};
+use quorate_store::{Outcome, ReplicatedState};
 
 use crate::member::SimMember;
 use crate::network;
 use crate::node::SimNode;
+use crate::space::WaitingWrite;
 
 /// The start time of a host that stays down.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -129,19 +129,9 @@ pub(super) enum CallStage {
 /// A write that is not admitted yet.
 pub(super) struct Write {
     pub(super) ticket: u64,
-    pub(super) operation: Operation,
-    pub(super) check: Option<SpaceCheck>,
-    /// What it waits for, and until when.
-    pub(super) wait: Option<(Wait, u64)>,
+    pub(super) waiting: WaitingWrite,
     /// The highest index that any client had seen when it was sent.
     pub(super) min_index: u64,
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Wait {
-    Read(u64),
-    Purge,
-    Alarm,
 }
 
 /// An admitted write that is not applied yet.

@@ -330,9 +330,3 @@ impl Links {
         responses
     }
 }
-
-impl Cluster {
-    fn is_running(&self, (id, life): (u64, u64)) -> bool {
-        self.member(id).is_some() && self.nodes[&id].life == life
-    }
-}

@@ -1,21 +1,18 @@
-//! The writes of tenants pass the production `SpaceCheck`, with the waits of `node::space`. A full
-//! quota stops only its tenant (TENANT-1), and a full disk stops all.
+//! The writes of tenants pass the production `SpaceCheck` (`crate::space`). A full quota stops only
+//! its tenant (TENANT-1), and a full disk stops all.
 
-use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::tenant::Limit;
 use quorate_store::{AlarmBy, AlarmKind, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::compare::everything;
-use crate::requests::{Wait, WaitingWrite};
+use crate::space::{Admission, WaitingWrite};
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
 
 const QUOTA_BYTES: u64 = 4 << 10;
-/// How long a write waits for the read index, in milliseconds.
-const READ_TIMEOUT_MS: u64 = 3_000;
 
 /// One of two tenants fills its quota, and the member that raised the alarm may stop. Then the
 /// tenant frees space, or the operator raises the quota, also during a suspension.
@@ -112,92 +109,50 @@ pub fn full_disks(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
 impl Cluster {
     /// Sends a request for a store to a running member.
     pub(super) fn submit(&mut self, id: u64, store: StoreId, operation: Operation) {
-        let Some(check) = SpaceCheck::of(&operation) else {
-            self.propose_for(id, store, &operation);
-            return;
-        };
-        self.writes.push(WaitingWrite {
-            at: (id, self.nodes[&id].life),
-            store,
-            operation,
-            check,
-            wait: None,
-        });
+        let write = WaitingWrite::new(store, operation);
+        if write.check.is_some() {
+            self.writes.push(((id, self.nodes[&id].life), write));
+        } else {
+            self.propose_for(id, store, &write.operation);
+        }
     }
 
     pub(super) fn admit_writes(&mut self) {
-        for mut write in std::mem::take(&mut self.writes) {
-            let (id, life) = write.at;
-            let node = &self.nodes[&id];
-            let is_lost = node.member.is_none() || node.life != life;
-            if !is_lost && (!node.is_awake(self.now_ms) || self.advance_write(&mut write)) {
-                self.writes.push(write);
-            }
-        }
+        let mut writes = std::mem::take(&mut self.writes);
+        writes.retain_mut(|&mut ((id, life), ref mut write)| {
+            self.is_running((id, life))
+                && (!self.nodes[&id].is_awake(self.now_ms) || self.advance_write(id, write))
+        });
+        self.writes = writes;
     }
 
     /// Returns whether the write must wait.
-    fn advance_write(&mut self, write: &mut WaitingWrite) -> bool {
-        let (id, _) = write.at;
-        let member = self.member(id).expect("it is awake");
+    fn advance_write(&mut self, id: u64, write: &mut WaitingWrite) -> bool {
+        let (now_ms, member) = (self.now_ms, self.nodes[&id].running());
         let state = member.state_machine.state();
         // This member has not applied its creation yet, or has applied its deletion.
-        let Some(store) = state.get(write.store) else {
+        if state.get(write.store).is_none() {
             self.propose_for(id, write.store, &write.operation);
             return false;
-        };
-        let has_alarm = state.is_raised_for_cluster(AlarmKind::NoSpace);
-        if let Some((wait, deadline_ms)) = write.wait {
-            let is_over = match wait {
-                Wait::Read(key) => !self.requests.is_reading(&key),
-                Wait::Purge => store.is_purged(),
-                Wait::Alarm => has_alarm || store.is_raised(AlarmKind::NoSpace),
-            };
-            let is_in_time = self.now_ms < deadline_ms;
-            if !is_over && (is_in_time || matches!(wait, Wait::Read(_))) {
-                return is_in_time;
-            }
         }
-        let is_disk_low = member.is_low_on_space();
-        let is_cluster_full =
-            is_disk_low || (has_alarm && !state.default_store().is_raised(AlarmKind::Corrupt));
-        let step = (write.check).advance(id, &member.limits, (state, store), is_disk_low);
-        let wait = self.perform_step(step, write, is_cluster_full);
-        write.wait = wait.map(|(wait, timeout_ms)| (wait, self.now_ms + timeout_ms));
-        wait.is_some()
-    }
-
-    /// Returns what the write waits for next, and for how many milliseconds.
-    fn perform_step(
-        &mut self,
-        step: SpaceStep,
-        write: &WaitingWrite,
-        is_cluster_full: bool,
-    ) -> Option<(Wait, u64)> {
-        let (id, _) = write.at;
-        match step {
-            SpaceStep::Admit => {
+        let has_alarm = state.is_raised_for_cluster(AlarmKind::NoSpace);
+        let is_cluster_full = member.is_low_on_space()
+            || (has_alarm && !state.default_store().is_raised(AlarmKind::Corrupt));
+        match write.advance(self.node(id), now_ms) {
+            Admission::Admitted => {
                 assert!(!is_cluster_full, "ADMISSION-1: admitted for {:?}", write.store);
                 self.propose_for(id, write.store, &write.operation);
-                None
             }
-            SpaceStep::Refuse => {
-                self.stats.tenants.stopped_by_cluster += u64::from(is_cluster_full);
-                self.stats.tenants.over_quota += u64::from(!is_cluster_full);
-                None
+            Admission::Refused if is_cluster_full => self.stats.tenants.stopped_by_cluster += 1,
+            Admission::Refused => self.stats.tenants.over_quota += 1,
+            Admission::Unavailable => {}
+            Admission::Reading(key) => {
+                self.requests.start_read(key);
+                return true;
             }
-            SpaceStep::AwaitReadIndex => Some((Wait::Read(self.start_read(id)?), READ_TIMEOUT_MS)),
-            SpaceStep::AwaitPurge(timeout) => Some((Wait::Purge, timeout.as_millis() as u64)),
-            SpaceStep::AwaitAlarm(mut refusal, timeout) => {
-                // A full disk concerns the default store.
-                let bytes = std::mem::take(&mut refusal.refused_for_quota);
-                let member = self.running(id);
-                member.refusals.merge(refusal);
-                let largest = member.tenant_refusals.entry(write.store).or_default();
-                *largest = bytes.max(*largest);
-                Some((Wait::Alarm, timeout.as_millis() as u64))
-            }
+            Admission::Waiting => return true,
         }
+        false
     }
 
     /// Sends a put to any member until it is written or refused. Returns whether it was written.
