@@ -29,8 +29,10 @@ mod scenario;
 mod space;
 mod tally;
 mod trace;
+mod wake_flag;
 mod watch;
 mod watchers;
+mod worker;
 mod workload;
 mod world;
 

@@ -5,12 +5,11 @@
 //! than the deadline, and then the command is repeated (`operator`). Clients write all the time.
 //!
 //! A worker is a future that `operator` polls in virtual time, and drops to kill it. `process` is
-//! its host and its client library, and `calls` is the API of a member. The ledger of each cluster
-//! compares every command with the model. `checks` has what no single command shows.
+//! its host and carries its requests, and `calls` is the API of a member. The ledger of each
+//! cluster compares every command with the model. `checks` has what no single command shows.
 
 mod calls;
 mod checks;
-mod data;
 mod operator;
 mod plan;
 mod process;

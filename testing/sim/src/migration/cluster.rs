@@ -5,25 +5,23 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_migrate::{Request, RequestError, Response};
-use quorate_proto::Reason;
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_proto::inspect::TenantsResponse;
-use quorate_proto::inspect::{NamesRequest, NamesResponse};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::command::Range;
-use quorate_store::mirror::Change;
 use quorate_store::tree::View;
 use quorate_store::{
-    BytesError, Command, KeyKind, LogPosition, Operation, ReadError, Refusal, Reply, Store,
-    ValueAt, Values,
+    BytesError, Command, LogPosition, Operation, ReadError, Refusal, Reply, Store, ValueAt, Values,
 };
 use serde_json::json;
 
-use super::etcd::{command, error, permanent};
-use super::history::{History, deletion, key_value};
+use super::etcd::command;
+use super::history::History;
 use super::v2::{Listing, V2Entry, respond};
 use crate::compare::everything;
+use crate::worker::api::{error, hash_kv, mirror_operation, names};
+use crate::worker::data::{Reader, key_value};
 
 /// The new cluster.
 #[derive(Default)]
@@ -94,22 +92,11 @@ impl NewCluster {
             self.lease_ends.clear();
         }
         self.has_client_writes |= !is_mirror && self.store().revision() > before;
-        self.record_history(before.next());
-        result
-    }
-
-    fn record_history(&mut self, from: quorate_store::Revision) {
-        let store = &self.store;
-        for change in store.changes(from).filter(|change| change.kind == KeyKind::Key) {
-            let version = store.version_written_at(&change.key, change.revision);
-            let kv = match version.filter(|version| version.count > 0) {
-                Some(version) => {
-                    key_value(&Store::key_value(&change.key, version, &NoLog).expect("inline"))
-                }
-                None => deletion(&change.key, change.revision.get()),
-            };
-            self.history.push(kv, change.sub);
+        let reader = Reader { store: &self.store, values: &NoLog };
+        for write in reader.changes(before.next()).expect("inline") {
+            self.history.push(write.kv.expect("each change has one"), write.sub);
         }
+        result
     }
 
     /// Ends the leases and v2 TTLs that are due, and not paused.
@@ -135,30 +122,27 @@ impl NewCluster {
 
     /// Answers a gRPC request.
     pub(super) fn respond(&mut self, request: Request, now: u64) -> Result<Response, RequestError> {
-        let change = match request {
-            Request::MirrorStatus(request) => return Ok(self.status(request.with_leases)),
-            Request::HashKv(request) => return Ok(Box::new(self.hash(request.revision)?)),
-            Request::Range(request) => return Ok(Box::new(self.range(request)?)),
-            Request::Tenants(_) => return Ok(Box::new(TenantsResponse::default())),
-            Request::Names(request) => return Ok(Box::new(names(self.store(), &request))),
+        Ok(match request {
+            Request::MirrorStatus(request) => self.status(request.with_leases),
+            Request::HashKv(request) => {
+                let hash_at = |revision| Ok(self.history.hash(self.store.compacted(), revision));
+                Box::new(hash_kv(&self.store, request.revision, hash_at)?)
+            }
+            Request::Range(request) => Box::new(self.range(request)?),
+            Request::Tenants(_) => Box::new(TenantsResponse::default()),
+            Request::Names(request) => Box::new(names(self.store(), &request)),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
                 self.apply(Operation::Compact { revision }, now).map_err(error)?;
-                return Ok(Box::new(pb::CompactionResponse::default()));
+                Box::new(pb::CompactionResponse::default())
             }
-            Request::Begin(request) => convert::begin(&request),
-            Request::Write(request) => convert::write(request),
-            Request::WriteV2(request) => convert::write_v2(request),
-            Request::SetLeases(request) => Ok(convert::leases(&request)),
-            Request::SetUsers(request) => Ok(convert::users(request)),
-            Request::End(request) => convert::end(request),
-            Request::Freeze(_) => Ok(Change::Freeze),
-            Request::ResumeExpiry(_) => Ok(Change::ResumeExpiry),
-            request => panic!("the new cluster gets {request:?}"),
-        };
-        let change = change.and_then(|change| change.check().map(|()| change));
-        let change = change.map_err(|refusal| error(refusal.into()))?;
-        self.apply(Operation::Mirror(change), now).map_err(error)?;
-        Ok(self.status(false))
+            request => {
+                let operation = mirror_operation(request.clone()).map_err(error)?;
+                let operation =
+                    operation.unwrap_or_else(|| panic!("the new cluster gets {request:?}"));
+                self.apply(operation, now).map_err(error)?;
+                self.status(false)
+            }
+        })
     }
 
     fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
@@ -177,30 +161,6 @@ impl NewCluster {
 
     fn status(&self, with_leases: bool) -> Response {
         Box::new(convert::status(self.store(), ResponseHeader::default(), with_leases))
-    }
-
-    /// Refuses to read an incomplete copy.
-    pub(super) fn check_complete(&self) -> Result<(), RequestError> {
-        let refusal =
-            self.store().incomplete_until().map(quorate_store::mirror::Refusal::Incomplete);
-        refusal.map_or(Ok(()), |refusal| Err(error(refusal.into())))
-    }
-
-    pub(super) fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, RequestError> {
-        self.check_complete()?;
-        let compacted = self.store().compacted();
-        let revision = match revision {
-            0 => self.revision(),
-            _ if revision > self.revision() => return Err(permanent(Reason::FutureRevision)),
-            _ if revision <= compacted => return Err(permanent(Reason::Compacted)),
-            _ => revision,
-        };
-        Ok(pb::HashKvResponse {
-            header: None,
-            hash: self.history.hash(compacted, revision),
-            compact_revision: compacted,
-            hash_revision: revision,
-        })
     }
 
     /// Answers a request of the v2 API.
@@ -231,17 +191,5 @@ impl NewCluster {
             (String::from_utf8_lossy(path).into_owned(), entry)
         });
         Listing { index: revision.get(), entries: entries.collect() }
-    }
-}
-
-/// A page of the names of all keys.
-pub(crate) fn names(store: &Store, request: &NamesRequest) -> NamesResponse {
-    let rows = store.scan(&everything(), store.revision());
-    let names = rows.map(|row| Bytes::copy_from_slice(row.key));
-    let mut names = names.filter(|name| *name >= request.from);
-    NamesResponse {
-        header: None,
-        names: names.by_ref().take(request.limit as usize).collect(),
-        next: names.next().unwrap_or_default(),
     }
 }

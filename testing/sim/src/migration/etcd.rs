@@ -11,13 +11,13 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_store::command::RequestId;
-use quorate_store::{
-    ClusterTime, Command, Operation, Refusal, Reply, Requester, StoreId, UnixMs, mirror, tenant,
-};
+use quorate_store::{ClusterTime, Command, Operation, Refusal, Reply, Requester, StoreId, UnixMs};
 use serde_json::json;
 
-use super::history::{History, deletion, key_value};
+use super::history::History;
 use super::v2::{CLUSTER_ID, Listing, V2Entry, respond};
+use crate::worker::api::{error, permanent};
+use crate::worker::data::{deletion, key_value};
 
 /// The size that etcd reports for its database.
 pub(super) const DATABASE_BYTES: u64 = 30_000;
@@ -275,36 +275,4 @@ pub(super) fn command(operation: Operation, now: u64) -> Command {
 
 fn times(now: u64) -> Times {
     Times { now, ..Times::default() }
-}
-
-pub(crate) fn permanent(reason: Reason) -> RequestError {
-    RequestError { text: reason.name().to_owned(), reason: Some(reason), is_temporary: false }
-}
-
-/// The error that either cluster sends for a refusal.
-pub(crate) fn error(refusal: Refusal) -> RequestError {
-    use mirror::Refusal::{Incomplete, Invalid, LeaseMissing, OtherRevision};
-    match refusal {
-        Refusal::Compacted { .. } => permanent(Reason::Compacted),
-        Refusal::Future { .. } => permanent(Reason::FutureRevision),
-        Refusal::LeaseNotFound { .. } => permanent(Reason::LeaseNotFound),
-        Refusal::LeaseExists { .. } => permanent(Reason::LeaseExists),
-        Refusal::Mirror(Invalid(part)) => panic!("migrate sends an invalid {part}"),
-        Refusal::Mirror(refusal) => RequestError {
-            is_temporary: matches!(refusal, Incomplete(_) | LeaseMissing(_) | OtherRevision(_)),
-            reason: Reason::of_mirror(&refusal),
-            text: refusal.to_string(),
-        },
-        Refusal::Tenant(refusal) => RequestError {
-            is_temporary: refusal == tenant::Refusal::Closed,
-            reason: Reason::of_tenant(&refusal),
-            text: refusal.to_string(),
-        },
-        Refusal::Job(refusal) => RequestError {
-            is_temporary: false,
-            reason: Reason::of_job(&refusal),
-            text: refusal.to_string(),
-        },
-        refusal => RequestError { is_temporary: false, reason: None, text: refusal.to_string() },
-    }
 }

@@ -1,16 +1,12 @@
 //! All versions that a cluster has written, and what compaction leaves of them.
 
 use std::collections::BTreeMap;
-use std::future::ready;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
-use futures_util::stream;
-use quorate_migrate::{Chunk, Snapshot};
 use quorate_proto::mirrorpb::Write;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_store::Auth;
+
+use crate::worker::data::{self, SnapshotFile};
 
 /// Versions in the order of writing, with their positions in their revisions. Never compacted.
 #[derive(Default)]
@@ -56,10 +52,8 @@ impl History {
         versions.map(write).collect()
     }
 
-    /// Replaces HashKV, and depends on the same data.
     pub(super) fn hash(&self, compacted: i64, revision: i64) -> u32 {
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        hasher.hash_one(self.versions(compacted, revision)) as u32
+        data::hash(&self.versions(compacted, revision))
     }
 
     pub(super) fn events(&self, revisions: RangeInclusive<i64>) -> Vec<Event> {
@@ -72,45 +66,14 @@ impl History {
     /// `keeps_deletes`: it has the deletions at exactly the compacted revision.
     pub(super) fn snapshot(
         &self,
-        (compacted, revision): (i64, i64),
+        compacted: i64,
+        revision: i64,
         keeps_deletes: bool,
-        chunk_versions: usize,
-    ) -> Snapshot {
-        let versions = self.retained(compacted, revision, keeps_deletes);
-        let read = move || {
-            let chunks = versions.chunks(chunk_versions).map(|writes| (writes.to_vec(), 0));
-            let chunks = chunks.chain([(Vec::new(), revision)]);
-            let chunks: Vec<_> =
-                chunks.map(|(writes, latest)| Ok(Chunk { writes, latest })).collect();
-            futures_util::StreamExt::boxed_local(stream::iter(chunks))
-        };
-        Snapshot {
-            revision,
+    ) -> SnapshotFile {
+        SnapshotFile::of_keys(
             compacted,
-            auth: Auth::default(),
-            leases: Vec::new(),
-            read_v2: Box::new(|| Box::pin(ready(Ok(Vec::new())))),
-            read: Box::new(read),
-        }
-    }
-}
-
-/// The message for a version that exists.
-pub(crate) fn key_value(kv: &quorate_store::KeyValue) -> KeyValue {
-    KeyValue {
-        key: Bytes::copy_from_slice(&kv.key),
-        create_revision: kv.create.to_wire(),
-        mod_revision: kv.modified.to_wire(),
-        version: kv.version.cast_signed(),
-        value: kv.value.clone(),
-        lease: kv.lease,
-    }
-}
-
-pub(crate) fn deletion(key: &[u8], revision: u64) -> KeyValue {
-    KeyValue {
-        key: Bytes::copy_from_slice(key),
-        mod_revision: revision.cast_signed(),
-        ..KeyValue::default()
+            revision,
+            self.retained(compacted, revision, keeps_deletes),
+        )
     }
 }

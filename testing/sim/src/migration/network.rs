@@ -8,30 +8,22 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::Waker;
 
-use quorate_migrate::{Request, RequestError, Response, Side};
+use quorate_migrate::{Request, RequestError, Side};
 use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde_json::json;
 
 use super::checks::{self, Before};
-use super::etcd::permanent;
 use super::plan::Data;
 use super::v2::respond;
 use super::verify;
 use super::world::{Action, Observations, World};
 use crate::tally::Fault;
+use crate::worker::api::{check_readable, permanent};
+use crate::worker::client::{Call, CallResult, ResponseSlot};
 
 /// Time that the new cluster lets a batch wait for the one before it, in milliseconds.
 const ORDER_TIMEOUT_MS: u64 = 5_000;
-
-/// Any request of the command.
-#[derive(Clone, Debug)]
-pub(super) enum Call {
-    Grpc(Request),
-    Http(http::Request<String>),
-    Snapshot,
-    Renew(Vec<i64>),
-}
 
 impl Call {
     fn is_read(&self) -> bool {
@@ -79,9 +71,6 @@ impl Call {
         }
     }
 }
-
-/// Receives the response to a request.
-pub(super) type ResponseSlot = Rc<RefCell<Option<Result<Response, RequestError>>>>;
 
 /// What the sender of a request sees.
 pub(super) enum Delivery {
@@ -339,7 +328,7 @@ fn execute(world: &mut World, Message { side, call, slot, .. }: Message) {
     slot.replace(Some(result));
 }
 
-fn respond_to(world: &mut World, side: Side, call: Call) -> Result<Response, RequestError> {
+fn respond_to(world: &mut World, side: Side, call: Call) -> CallResult {
     let (now, plan) = (world.now, world.plan);
     let is_etcd_2 = plan.data == Data::Etcd2;
     match (side, call) {
@@ -356,15 +345,11 @@ fn respond_to(world: &mut World, side: Side, call: Call) -> Result<Response, Req
         (Side::Target, Call::Renew(_)) => panic!("only clients renew leases in the new cluster"),
         (_, Call::Snapshot) => {
             if side == Side::Target {
-                world.new.check_complete()?;
+                check_readable(world.new.store(), 0)?;
             }
             let (history, compacted, revision) = world.history(side);
-            let keeps_deletes = plan.keeps_deletes_at_compaction;
-            Ok(Box::new(history.snapshot(
-                (compacted, revision),
-                keeps_deletes,
-                plan.chunk_versions,
-            )))
+            let file = history.snapshot(compacted, revision, plan.keeps_deletes_at_compaction);
+            Ok(Box::new(file.open(plan.chunk_versions)))
         }
     }
 }

@@ -5,39 +5,24 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use quorate_migrate::{
-    Cluster, Host, Migrate, Request, RequestError, Response, Side, Snapshot, Stop, Watch, migrate,
-};
-use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, ResponseHeader, WatchResponse};
+use quorate_migrate::{Cluster, Host, Migrate, RequestError, Side, Watch, migrate};
+use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 
 use super::checks;
-use super::network::{Call, Delivery, Network};
+use super::network::{Delivery, Network};
 use crate::tally::Fault;
-
-/// The client library's timeout for a request with all its attempts, in milliseconds.
-const REQUEST_TIMEOUT_MS: u64 = 30_000;
+use crate::wake_flag::WakeFlag;
+use crate::worker::client::{Call, CallResult, Connection, Header, REQUEST_TIMEOUT_MS, Transport};
 
 /// The running command. Dropping it kills it.
 pub(super) struct Process {
     host: SimHost,
     future: LocalBoxFuture<'static, Result<(), String>>,
     is_woken: Arc<WakeFlag>,
-}
-
-#[derive(Default)]
-struct WakeFlag(AtomicBool);
-
-impl Wake for WakeFlag {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 impl Process {
@@ -59,11 +44,11 @@ impl Process {
         std::mem::take(&mut self.host.0.borrow_mut().wakers).into_iter().for_each(Waker::wake);
         let waker = Waker::from(self.is_woken.clone());
         loop {
-            self.is_woken.0.store(false, Relaxed);
+            self.is_woken.take();
             match self.future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 Poll::Ready(result) => return Some(result),
                 // A combinator has yielded.
-                Poll::Pending if self.is_woken.0.load(Relaxed) => {}
+                Poll::Pending if self.is_woken.is_set() => {}
                 Poll::Pending => return None,
             }
         }
@@ -130,109 +115,51 @@ impl Host for SimHost {
     }
 
     fn connect(&self, side: Side) -> LocalBoxFuture<'_, Result<Box<dyn Cluster>, String>> {
-        let (host, endpoints) = (self.clone(), [format!("{side:?}")]);
-        let connection: Box<dyn Cluster> = Box::new(Connection { host, side, endpoints });
-        Box::pin(std::future::ready(Ok(connection)))
+        let (transport, endpoints) = (Rc::new(self.clone()), vec![format!("{side:?}")]);
+        let connection = Connection { transport, side, header: Header::None, endpoints };
+        Box::pin(std::future::ready(connection.duplicate()))
     }
 }
 
-/// Behaves as the client library does.
-#[derive(Clone)]
-struct Connection {
-    host: SimHost,
-    side: Side,
-    endpoints: [String; 1],
-}
-
-impl Connection {
-    async fn call(&self, call: Call, is_repeatable: bool) -> Result<Response, RequestError> {
-        let deadline = self.host.now_ms() + REQUEST_TIMEOUT_MS;
-        loop {
-            let reachable_at = self.host.0.borrow().reachable_at(self.side);
-            self.host.sleep_until(reachable_at.min(deadline)).await;
-            if self.host.now_ms() >= deadline {
-                break;
-            }
-            let delivery = self.host.0.borrow_mut().send(self.side, call.clone());
-            match delivery {
-                Delivery::Response(slot) => return self.host.wait(|_| slot.take()).await,
-                Delivery::Broken(time) => self.host.sleep_until(time).await,
-            }
-            if !is_repeatable {
-                break;
-            }
-        }
-        Err(RequestError { text: "no response".to_owned(), reason: None, is_temporary: true })
-    }
-
-    async fn call_for<T: 'static>(&self, call: Call) -> Result<T, RequestError> {
-        let response = self.call(call, false).await?;
-        Ok(*response.downcast().expect("the type of the call"))
-    }
-}
-
-impl Cluster for Connection {
-    fn send(
+/// Each cluster has only one store, so headers have no effect.
+impl Transport for SimHost {
+    fn call(
         &self,
-        request: Request,
+        side: Side,
+        _: Header,
+        call: Call,
         is_repeatable: bool,
-    ) -> LocalBoxFuture<'_, Result<Response, RequestError>> {
-        Box::pin(self.call(Call::Grpc(request), is_repeatable))
+    ) -> LocalBoxFuture<'_, CallResult> {
+        Box::pin(async move {
+            let deadline = self.now_ms() + REQUEST_TIMEOUT_MS;
+            loop {
+                let reachable_at = self.0.borrow().reachable_at(side);
+                self.sleep_until(reachable_at.min(deadline)).await;
+                if self.now_ms() >= deadline {
+                    break;
+                }
+                let delivery = self.0.borrow_mut().send(side, call.clone());
+                match delivery {
+                    Delivery::Response(slot) => return self.wait(|_| slot.take()).await,
+                    Delivery::Broken(time) => self.sleep_until(time).await,
+                }
+                if !is_repeatable {
+                    break;
+                }
+            }
+            Err(RequestError { text: "no response".to_owned(), reason: None, is_temporary: true })
+        })
     }
 
-    fn http<'a>(
-        &'a self,
-        _: &'a str,
-        request: http::Request<String>,
-    ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
-        Box::pin(async { self.call_for(Call::Http(request)).await.map_err(|error| error.text) })
-    }
-
-    fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
+    fn watch(&self, side: Side, _: Header, start_revision: i64) -> Box<dyn Watch> {
         Box::new(SimWatch {
-            host: self.host.clone(),
-            side: self.side,
+            host: self.clone(),
+            side,
             start_revision,
             next_revision: start_revision,
             ready_at: None,
             wants_progress: false,
         })
-    }
-
-    fn snapshot<'a>(
-        &'a self,
-        on_progress: &'a dyn Fn(),
-    ) -> LocalBoxFuture<'a, Result<Snapshot, Stop>> {
-        Box::pin(async move {
-            let snapshot = self.call_for(Call::Snapshot).await?;
-            on_progress();
-            Ok(snapshot)
-        })
-    }
-
-    fn renew<'a>(
-        &'a self,
-        ids: &'a [i64],
-    ) -> LocalBoxFuture<'a, Option<Vec<LeaseKeepAliveResponse>>> {
-        Box::pin(async move { self.call_for(Call::Renew(ids.to_vec())).await.unwrap_or(None) })
-    }
-
-    fn disconnect(&self) {}
-
-    fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        Ok(Box::new(self.clone()))
-    }
-
-    fn select(&self, _: Option<u64>) -> Result<Box<dyn Cluster>, String> {
-        self.duplicate()
-    }
-
-    fn endpoints(&self) -> &[String] {
-        &self.endpoints
-    }
-
-    fn login(&self) -> Option<(&str, &str)> {
-        None
     }
 }
 

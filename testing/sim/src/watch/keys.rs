@@ -8,7 +8,8 @@ use quorate_store::KeyRange;
 use quorate_stream::{Create, Next, Request, WatchStream};
 
 use super::checker::{Checker, Connection};
-use super::state::{Loaded, MAX_RUNS, State, WakeFlag};
+use super::state::{Loaded, MAX_RUNS, State};
+use crate::wake_flag::WakeFlag;
 
 /// Single keys, prefixes, open and empty ranges.
 const RANGES: [(&str, &str); 12] = [

@@ -4,8 +4,6 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt::Arguments;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::Wake;
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
@@ -54,10 +52,6 @@ pub(super) struct LogValues<'a> {
 /// The values that were loaded for a task's next attempt to step.
 #[derive(Default)]
 pub(super) struct Loaded(BTreeSet<ValueAt>);
-
-/// Whether a task has been woken.
-#[derive(Default)]
-pub(super) struct WakeFlag(AtomicBool);
 
 impl State {
     pub(super) fn new(plan: WatchPlan, rng: Rng, mut trace: Trace) -> Self {
@@ -186,21 +180,5 @@ impl Loaded {
             Err(error) => panic!("P6: {error}"),
         }
         stepped.ok()
-    }
-}
-
-impl WakeFlag {
-    pub(super) fn is_set(&self) -> bool {
-        self.0.load(Relaxed)
-    }
-
-    pub(super) fn take(&self) -> bool {
-        self.0.swap(false, Relaxed)
-    }
-}
-
-impl Wake for WakeFlag {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Relaxed);
     }
 }

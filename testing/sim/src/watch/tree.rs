@@ -8,7 +8,8 @@ use quorate_store::tree::{Event, Path, Watch};
 use quorate_store::{KeyRange, Requester, Revision, Store};
 use quorate_stream::{TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch};
 
-use super::state::{Loaded, MAX_RUNS, State, WakeFlag};
+use super::state::{Loaded, MAX_RUNS, State};
+use crate::wake_flag::WakeFlag;
 use crate::watchers::is_reported;
 
 const PATHS: [&str; 6] = ["/t", "/t/a", "/t/d", "/t/d/x", "/t/d/in", "/t/e/z"];

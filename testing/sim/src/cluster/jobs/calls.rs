@@ -1,8 +1,5 @@
 //! The API of a member, for the calls of workers. It uses the server's conversions.
 
-use std::cell::RefCell;
-use std::rc::Rc;
-
 use quorate_migrate::{Request, RequestError, Response};
 use quorate_proto::Reason;
 use quorate_proto::convert::{job, mirror, tenant};
@@ -11,41 +8,24 @@ use quorate_proto::inspect;
 use quorate_proto::mvccpb::Event;
 use quorate_store::command::RequestId;
 use quorate_store::job::JobId;
-use quorate_store::{
-    Operation, Refusal, ReplicatedState, Requester, Revision, Store, StoreId, ValueError,
-};
+use quorate_store::{Operation, Refusal, ReplicatedState, Requester, Revision, Store, StoreId};
 
-use super::data::Reader;
 use crate::cluster::Cluster;
 use crate::member::SimMember;
-use crate::migration::{error, names, permanent};
 use crate::node::ReadKey;
+use crate::worker::api::{check_readable, error, hash_kv, mirror_operation, names, permanent};
+use crate::worker::client::{Call, Header, ResponseSlot};
+use crate::worker::data::Reader;
 
 /// Time after which a member fails a call, in milliseconds, as in the server.
 const TIMEOUT_MS: u64 = 7_000;
-
-/// The header with which the operator selects a store.
-#[derive(Clone, Debug)]
-pub(super) enum Header {
-    None,
-    Tenant(String),
-    Job(JobId),
-}
-
-#[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "nearly all messages are unary")]
-pub(super) enum Message {
-    Unary(Request),
-    Snapshot,
-}
-
-/// Receives the response to a call.
-pub(super) type ResponseSlot = Rc<RefCell<Option<Result<Response, RequestError>>>>;
+/// Versions in a chunk of a snapshot.
+pub(super) const CHUNK_VERSIONS: usize = 7;
 
 /// A call on its way to a cluster, or in one of its members.
-pub(super) struct Call {
+pub(super) struct PendingCall {
     header: Header,
-    message: Message,
+    call: Call,
     pub(super) arrives_ms: u64,
     /// The member that has it, and the number of that process.
     member: Option<(u64, u64)>,
@@ -76,16 +56,9 @@ impl Header {
     }
 }
 
-impl Call {
-    pub(super) fn new(header: Header, message: Message, arrives_ms: u64) -> Self {
-        Self {
-            header,
-            message,
-            arrives_ms,
-            member: None,
-            wait: None,
-            slot: ResponseSlot::default(),
-        }
+impl PendingCall {
+    pub(super) fn new(header: Header, call: Call, arrives_ms: u64) -> Self {
+        Self { header, call, arrives_ms, member: None, wait: None, slot: ResponseSlot::default() }
     }
 
     /// Returns whether the call has ended.
@@ -102,11 +75,9 @@ impl Call {
     fn poll(&mut self, cluster: &mut Cluster) -> Result<Option<Response>, RequestError> {
         self.member = self.member.or_else(|| cluster.pick_endpoint());
         let (id, life) = self.member.ok_or_else(no_response)?;
-        let node = &cluster.nodes[&id];
-        let is_lost = node.member.is_none() || node.life != life;
-        if is_lost || cluster.now_ms > self.arrives_ms + TIMEOUT_MS {
+        if !cluster.is_running((id, life)) || cluster.now_ms > self.arrives_ms + TIMEOUT_MS {
             return Err(no_response());
-        } else if !node.is_awake(cluster.now_ms) {
+        } else if !cluster.nodes[&id].is_awake(cluster.now_ms) {
             return Ok(None);
         }
         match self.wait {
@@ -145,22 +116,13 @@ impl Call {
 
     /// The command of a write; `None` for a read.
     fn operation(&self) -> Result<Option<Operation>, Refusal> {
-        let Message::Unary(request) = self.message.clone() else {
-            return Ok(None);
-        };
-        let change = match request {
-            Request::ChangeJob(request) => {
-                return Ok(Some(Operation::Tenant(job::change(request)?)));
+        match self.call.clone() {
+            Call::Grpc(Request::ChangeJob(request)) => {
+                Ok(Some(Operation::Tenant(job::change(request)?)))
             }
-            Request::Begin(request) => mirror::begin(&request)?,
-            Request::Write(request) => mirror::write(request)?,
-            Request::WriteV2(request) => mirror::write_v2(request)?,
-            Request::SetLeases(request) => mirror::leases(&request),
-            Request::SetUsers(request) => mirror::users(request),
-            _ => return Ok(None),
-        };
-        change.check()?;
-        Ok(Some(Operation::Mirror(change)))
+            Call::Grpc(request) => mirror_operation(request),
+            Call::Http(_) | Call::Snapshot | Call::Renew(_) => Ok(None),
+        }
     }
 
     /// The response to a read, or to a write that has succeeded.
@@ -169,10 +131,10 @@ impl Call {
         let store = state.get(id).ok_or_else(no_response)?;
         let values = &member.values;
         let reader = Reader { store, values };
-        let Message::Unary(request) = &self.message else {
+        let Call::Grpc(request) = &self.call else {
             check_readable(store, 0)?;
             let file = reader.snapshot(member.state_machine.time());
-            return Ok(Box::new(file.map_err(unreadable)?.open()));
+            return Ok(Box::new(file.map_err(|_| no_response())?.open(CHUNK_VERSIONS)));
         };
         let header = Some(header_of(store));
         Ok(match request {
@@ -196,7 +158,13 @@ impl Call {
                 check_readable(store, request.revision)?;
                 Box::new(pb::RangeResponse { header, ..Default::default() })
             }
-            Request::HashKv(request) => Box::new(hash(reader, request.revision)?),
+            Request::HashKv(request) => {
+                let hash_at = |revision| reader.hash(revision).map_err(|_| no_response());
+                Box::new(pb::HashKvResponse {
+                    header,
+                    ..hash_kv(store, request.revision, hash_at)?
+                })
+            }
             Request::Names(request) => Box::new(names(store, request)),
             Request::AuthStatus(_) => Box::new(pb::AuthStatusResponse {
                 header,
@@ -257,10 +225,6 @@ pub(super) fn no_response() -> RequestError {
     RequestError { is_temporary: true, ..permanent(Reason::TimedOut) }
 }
 
-fn unreadable(_: ValueError) -> RequestError {
-    no_response()
-}
-
 fn header_of(store: &Store) -> ResponseHeader {
     ResponseHeader {
         cluster_id: store.tenant().map_or(0, |tenant| tenant.id),
@@ -279,35 +243,5 @@ fn tenants(state: &ReplicatedState, name: &str) -> Result<inspect::TenantsRespon
     Ok(inspect::TenantsResponse {
         tenants: (tenants.filter_map(|store| tenant::describe(state, state.get(store)?))).collect(),
         ..Default::default()
-    })
-}
-
-/// A revision of 0 is the latest one.
-fn check_readable(store: &Store, revision: i64) -> Result<(), RequestError> {
-    if let Some(complete_at) = store.incomplete_until() {
-        let refusal = quorate_store::mirror::Refusal::Incomplete(complete_at);
-        Err(error(refusal.into()))
-    } else if revision > store.revision().to_wire() {
-        Err(permanent(Reason::FutureRevision))
-    } else if (1..store.compacted()).contains(&revision) {
-        Err(permanent(Reason::Compacted))
-    } else {
-        Ok(())
-    }
-}
-
-fn hash(reader: Reader<'_>, revision: i64) -> Result<pb::HashKvResponse, RequestError> {
-    let store = reader.store;
-    check_readable(store, revision)?;
-    let revision = match revision {
-        0 => store.revision().to_wire(),
-        _ if revision == store.compacted() => return Err(permanent(Reason::Compacted)),
-        _ => revision,
-    };
-    Ok(pb::HashKvResponse {
-        header: Some(header_of(store)),
-        hash: reader.hash(revision).map_err(unreadable)?,
-        compact_revision: store.compacted(),
-        hash_revision: revision,
     })
 }

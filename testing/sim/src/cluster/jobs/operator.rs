@@ -15,15 +15,16 @@ use quorate_store::job::{JobStep, Outcome};
 use quorate_store::tenant::{Change, Phase};
 use quorate_store::{StoreId, auth, tree};
 
-use super::calls::Header;
+use super::calls::CHUNK_VERSIONS;
 use super::checks::{CLONE, Checker, Content, TENANT};
-use super::data::{Reader, SnapshotFile};
 use super::plan::{Goal, Interruption, Step};
 use super::process::WorkerHost;
 use super::world::{EXPIRY_MS, JobStats, Process, World};
 use crate::cluster::Cluster;
 use crate::compare::is_paused;
 use crate::trace::Trace;
+use crate::worker::client::Header;
+use crate::worker::data::{Reader, SnapshotFile};
 use crate::workload;
 
 /// Time in which a command without random faults must end, in milliseconds.
@@ -267,7 +268,7 @@ impl Operator {
             process.snapshot = Some(content);
             Box::pin(async move {
                 let (cluster, snapshot) =
-                    (host.connection(Side::Target, Header::None), file.open());
+                    (host.connection(Side::Target, Header::None), file.open(CHUNK_VERSIONS));
                 let (world, host) = (host.world.clone(), Rc::new(host));
                 let result =
                     restore(host, limits, &cluster, &snapshot, &destination, shutdown).await;

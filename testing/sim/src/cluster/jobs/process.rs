@@ -1,4 +1,4 @@
-//! The clock, the terminal and the client library of a worker.
+//! The clock, the terminal and the connections of a worker.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -6,21 +6,16 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use quorate_migrate::{
-    Cluster, Host, Request, RequestError, Response, Side, Snapshot, Stop, Watch,
-};
-use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, WatchResponse};
-use quorate_store::job::JobId;
+use quorate_migrate::{Cluster, Host, RequestError, Side, Watch};
+use quorate_proto::etcdserverpb::WatchResponse;
 
-use super::calls::{Header, Message, no_response};
+use super::calls::no_response;
 use super::checks::TENANT;
 use super::world::World;
+use crate::worker::client::{Call, CallResult, Connection, Header, REQUEST_TIMEOUT_MS, Transport};
 
-/// The client library's timeout for a request with all its attempts, in milliseconds.
-const REQUEST_TIMEOUT_MS: u64 = 30_000;
-/// Its pause between two attempts.
+/// The client library's pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
@@ -30,15 +25,10 @@ pub(super) struct WorkerHost {
     pub(super) worker: usize,
 }
 
-#[derive(Clone)]
-pub(super) struct Connection {
+struct SimWatch {
     host: WorkerHost,
     side: Side,
     header: Header,
-}
-
-struct SimWatch<'a> {
-    connection: &'a Connection,
     next_revision: i64,
 }
 
@@ -59,8 +49,21 @@ impl WorkerHost {
     }
 
     pub(super) fn connection(&self, side: Side, header: Header) -> Connection {
-        let host = self.clone();
-        Connection { host, side, header }
+        Connection { transport: Rc::new(self.clone()), side, header, endpoints: Vec::new() }
+    }
+
+    async fn attempt(&self, side: Side, header: Header, call: Call) -> CallResult {
+        let worker = self.worker;
+        let delivery = self.world.borrow_mut().send(worker, side, header, call);
+        let response = self.wait(|world| {
+            let is_broken = world.now_ms() >= delivery.breaks_ms;
+            (is_broken.then(|| Err(no_response()))).or_else(|| delivery.slot.take())
+        });
+        let response = response.await;
+        if let Err(RequestError { text, .. }) = &response {
+            self.world.borrow_mut().note(format_args!("worker {worker} gets: {text}"));
+        }
+        response
     }
 }
 
@@ -94,104 +97,40 @@ impl Host for WorkerHost {
     }
 }
 
-impl Connection {
-    async fn call(&self, message: Message) -> Result<Response, RequestError> {
-        let (worker, header) = (self.host.worker, self.header.clone());
-        let delivery = (self.host.world.borrow_mut()).send(worker, self.side, header, message);
-        let response = self.host.wait(|world| {
-            let is_broken = world.now_ms() >= delivery.breaks_ms;
-            (is_broken.then(|| Err(no_response()))).or_else(|| delivery.slot.take())
-        });
-        let response = response.await;
-        if let Err(RequestError { text, .. }) = &response {
-            (self.host.world.borrow_mut()).note(format_args!("worker {worker} gets: {text}"));
-        }
-        response
-    }
-
-    async fn call_with_retries(&self, message: Message) -> Result<Response, RequestError> {
-        let deadline = self.host.now() + Duration::from_millis(REQUEST_TIMEOUT_MS);
-        loop {
-            match self.call(message.clone()).await {
-                Err(error)
-                    if error.reason == no_response().reason && self.host.now() < deadline =>
-                {
-                    self.host.sleep(RETRY_PAUSE).await;
-                }
-                result => return result,
-            }
-        }
-    }
-}
-
-impl Cluster for Connection {
-    fn send(
+impl Transport for WorkerHost {
+    fn call(
         &self,
-        request: Request,
+        side: Side,
+        header: Header,
+        call: Call,
         is_repeatable: bool,
-    ) -> LocalBoxFuture<'_, Result<Response, RequestError>> {
-        if is_repeatable {
-            return Box::pin(self.call_with_retries(Message::Unary(request)));
-        }
-        Box::pin(self.call(Message::Unary(request)))
-    }
-
-    fn http<'a>(
-        &'a self,
-        _: &'a str,
-        _: http::Request<String>,
-    ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
-        unreachable!("a job uses only gRPC")
-    }
-
-    fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
-        Box::new(SimWatch { connection: self, next_revision: start_revision })
-    }
-
-    fn snapshot<'a>(
-        &'a self,
-        on_progress: &'a dyn Fn(),
-    ) -> LocalBoxFuture<'a, Result<Snapshot, Stop>> {
+    ) -> LocalBoxFuture<'_, CallResult> {
         Box::pin(async move {
-            let response = self.call(Message::Snapshot).await?;
-            on_progress();
-            Ok(*response.downcast().expect("the type of the call"))
+            let deadline = self.now() + Duration::from_millis(REQUEST_TIMEOUT_MS);
+            loop {
+                let result = self.attempt(side, header.clone(), call.clone()).await;
+                let is_lost =
+                    result.as_ref().is_err_and(|error| error.reason == no_response().reason);
+                if !is_lost || !is_repeatable || self.now() >= deadline {
+                    return result;
+                }
+                self.sleep(RETRY_PAUSE).await;
+            }
         })
     }
 
-    fn renew<'a>(
-        &'a self,
-        _: &'a [i64],
-    ) -> LocalBoxFuture<'a, Option<Vec<LeaseKeepAliveResponse>>> {
-        unreachable!("a job renews no leases")
-    }
-
-    fn disconnect(&self) {}
-
-    fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        Ok(Box::new(self.clone()))
-    }
-
-    fn select(&self, job: Option<u64>) -> Result<Box<dyn Cluster>, String> {
-        let header = job.map_or(Header::None, |id| Header::Job(JobId(id)));
-        Ok(Box::new(self.host.connection(self.side, header)))
-    }
-
-    fn endpoints(&self) -> &[String] {
-        &[]
-    }
-
-    fn login(&self) -> Option<(&str, &str)> {
-        None
+    fn watch(&self, side: Side, header: Header, next_revision: i64) -> Box<dyn Watch> {
+        Box::new(SimWatch { host: self.clone(), side, header, next_revision })
     }
 }
 
-impl Watch for SimWatch<'_> {
+impl Watch for SimWatch {
     fn next(&mut self) -> LocalBoxFuture<'_, Result<WatchResponse, String>> {
-        let Connection { host, side, header } = self.connection;
+        let Self { host, side, header, next_revision } = self;
+        let host = &*host;
         Box::pin(host.wait(move |world| {
             let site = world.processes[host.worker].site(*side);
-            let response = world.clusters[site].poll_watch(header, &mut self.next_revision)?;
+            let response = world.clusters[site].poll_watch(header, next_revision)?;
             Some(response.map_err(|error| error.text))
         }))
     }

@@ -11,13 +11,14 @@ use quorate_store::job::{JobId, TTL_MS};
 use quorate_store::tenant::{Change, Limit};
 use quorate_store::{Operation, Requester, StoreId, auth};
 
-use super::calls::{Call, Header, Message, ResponseSlot};
+use super::calls::PendingCall;
 use super::checks::{CLONE, Checker, Content, TENANT};
 use super::plan::{Goal, Interruption, JobPlan, Step};
 use crate::cluster::Cluster;
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
+use crate::worker::client::{Call, Header, ResponseSlot};
 use crate::workload;
 
 /// Time by which a job without renewals has expired, in milliseconds: its TTL, an election, and the
@@ -71,7 +72,7 @@ pub(super) struct World {
     /// The plan's rival is due.
     pub(super) needs_rival: bool,
     /// With their clusters.
-    pub(super) calls: Vec<(usize, Call)>,
+    pub(super) calls: Vec<(usize, PendingCall)>,
     /// When the plan's crash is due, and in which cluster.
     crash: Option<(u64, usize)>,
     trace: Trace,
@@ -231,14 +232,16 @@ impl World {
         worker: usize,
         side: Side,
         header: Header,
-        message: Message,
+        call: Call,
     ) -> Delivery {
-        self.note(format_args!("worker {worker} to {side:?} {header:?}: {message:?}"));
+        self.note(format_args!("worker {worker} to {side:?} {header:?}: {call:?}"));
         let (now_ms, process) = (self.now_ms(), &mut self.processes[worker]);
         let site = process.site(side);
-        let step = match &message {
-            Message::Unary(request) => Step::of(request, side, process.has_held),
-            Message::Snapshot => (side == Side::Target).then_some(Step::Compare),
+        let step = match &call {
+            Call::Grpc(request) => Step::of(request, side, process.has_held),
+            Call::Snapshot => (side == Side::Target).then_some(Step::Compare),
+            Call::Http(_) => unreachable!("a job uses only gRPC"),
+            Call::Renew(_) => unreachable!("a job renews no leases"),
         };
         process.has_held |= step == Some(Step::Hold);
         let is_lost = process.has_ended;
@@ -259,7 +262,7 @@ impl World {
             delay_ms += self.deliver_late_requests(site);
         }
         let leaves_ms = self.processes[worker].paused_until_ms.max(now_ms);
-        let call = Call::new(header, message, leaves_ms + delay_ms);
+        let call = PendingCall::new(header, call, leaves_ms + delay_ms);
         let slot = call.slot.clone();
         if !is_lost {
             self.calls.push((site, call));
@@ -335,13 +338,13 @@ impl World {
     pub(super) fn cancel_jobs(&mut self) {
         for (site, cluster) in self.clusters.iter().enumerate() {
             for job in cluster.unfinished_jobs().filter(|job| job.is_running()) {
-                let message = Message::Unary(Request::ChangeJob(ChangeJobRequest {
+                let call = Call::Grpc(Request::ChangeJob(ChangeJobRequest {
                     action: Action::Cancel.into(),
                     id: job.id.0,
                     ..ChangeJobRequest::default()
                 }));
                 let arrives_ms = cluster.now_ms + self.rng.below(100);
-                let call = Call::new(Header::None, message, arrives_ms);
+                let call = PendingCall::new(Header::None, call, arrives_ms);
                 self.calls.push((site, call));
             }
         }

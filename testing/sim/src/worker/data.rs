@@ -8,27 +8,24 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_migrate::{Chunk, Snapshot};
 use quorate_proto::mirrorpb::{Lease, V2Node, V2Write, Write};
+use quorate_proto::mvccpb::KeyValue;
 use quorate_store::tree::View;
 use quorate_store::{
     Auth, ClusterTime, Deadline, Key, KeyKind, KeyVersion, Revision, Store, ValueError, Values,
 };
 
 use crate::compare::everything;
-use crate::migration::{deletion, key_value};
-
-/// Versions in a chunk of a snapshot.
-const CHUNK_VERSIONS: usize = 7;
 
 /// A store with the log that has its values. Reads fail if the disk has just failed.
 #[derive(Clone, Copy)]
-pub(super) struct Reader<'a> {
-    pub(super) store: &'a Store,
-    pub(super) values: &'a dyn Values,
+pub(crate) struct Reader<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) values: &'a dyn Values,
 }
 
 /// The content of a snapshot file.
-#[derive(Clone)]
-pub(super) struct SnapshotFile {
+#[derive(Clone, Default)]
+pub(crate) struct SnapshotFile {
     revision: i64,
     compacted: i64,
     versions: Vec<Write>,
@@ -39,19 +36,19 @@ pub(super) struct SnapshotFile {
 
 impl Reader<'_> {
     /// The versions that were written from the revision `first` on, in order.
-    pub(super) fn changes(self, first: Revision) -> Result<Vec<Write>, ValueError> {
+    pub(crate) fn changes(self, first: Revision) -> Result<Vec<Write>, ValueError> {
         let changes = self.store.changes(first);
         let keys = changes.filter(|change| change.kind == KeyKind::Key);
         keys.filter(|change| change.revision <= self.store.revision())
             .map(|change| {
                 let version = self.store.version_written_at(&change.key, change.revision);
-                match version.filter(|version| version.count > 0) {
-                    Some(version) => self.write(&change.key, version),
-                    None => Ok(Write {
-                        kv: Some(deletion(&change.key, change.revision.get())),
-                        sub: change.sub,
-                    }),
-                }
+                let kv = match version.filter(|version| version.count > 0) {
+                    Some(version) => {
+                        key_value(&Store::key_value(&change.key, version, self.values)?)
+                    }
+                    None => deletion(&change.key, change.revision.get()),
+                };
+                Ok(Write { kv: Some(kv), sub: change.sub })
             })
             .collect()
     }
@@ -76,14 +73,12 @@ impl Reader<'_> {
         })
     }
 
-    /// Replaces HashKV, and depends on the same data.
-    pub(super) fn hash(self, revision: i64) -> Result<u32, ValueError> {
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        Ok(hasher.hash_one(self.versions(revision)?) as u32)
+    pub(crate) fn hash(self, revision: i64) -> Result<u32, ValueError> {
+        Ok(hash(&self.versions(revision)?))
     }
 
     /// `now` is the cluster time, from which the remaining TTLs of v2 nodes count.
-    pub(super) fn snapshot(self, now: ClusterTime) -> Result<SnapshotFile, ValueError> {
+    pub(crate) fn snapshot(self, now: ClusterTime) -> Result<SnapshotFile, ValueError> {
         let revision = self.store.revision().to_wire();
         let leases = self.store.lease_times().map(|lease| Lease { id: lease.id, ttl: lease.ttl_s });
         Ok(SnapshotFile {
@@ -127,10 +122,15 @@ impl Reader<'_> {
 }
 
 impl SnapshotFile {
-    pub(super) fn open(self) -> Snapshot {
+    /// A snapshot without leases, users and v2 nodes.
+    pub(crate) fn of_keys(compacted: i64, revision: i64, versions: Vec<Write>) -> Self {
+        Self { revision, compacted, versions, ..Self::default() }
+    }
+
+    pub(crate) fn open(self, chunk_versions: usize) -> Snapshot {
         let (versions, latest, v2_nodes) = (self.versions, self.revision, self.v2_nodes);
         let read = move || {
-            let chunks = versions.chunks(CHUNK_VERSIONS);
+            let chunks = versions.chunks(chunk_versions);
             let chunks = chunks.map(|writes| (writes.to_vec(), 0));
             let chunks = chunks.chain([(Vec::new(), latest)]);
             let chunks = chunks.map(|(writes, latest)| Ok(Chunk { writes, latest }));
@@ -144,5 +144,30 @@ impl SnapshotFile {
             read_v2: Box::new(move || Box::pin(ready(Ok(v2_nodes.clone())))),
             read: Box::new(read),
         }
+    }
+}
+
+/// Replaces HashKV, and depends on the same data.
+pub(crate) fn hash(versions: &[Write]) -> u32 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(versions) as u32
+}
+
+/// The message for a version that exists.
+pub(crate) fn key_value(kv: &quorate_store::KeyValue) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(&kv.key),
+        create_revision: kv.create.to_wire(),
+        mod_revision: kv.modified.to_wire(),
+        version: kv.version.cast_signed(),
+        value: kv.value.clone(),
+        lease: kv.lease,
+    }
+}
+
+pub(crate) fn deletion(key: &[u8], revision: u64) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(key),
+        mod_revision: revision.cast_signed(),
+        ..KeyValue::default()
     }
 }
