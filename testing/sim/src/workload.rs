@@ -59,7 +59,8 @@ pub(crate) fn simple_put() -> Put {
     put("k0", Blob::new("a value of more than thirty-two bytes".into()))
 }
 
-fn put(key: &'static str, value: Blob) -> Put {
+/// A put without a lease or options.
+pub(crate) fn put(key: impl Into<Bytes>, value: Blob) -> Put {
     Put {
         key: key.into(),
         value,

@@ -1,6 +1,6 @@
 //! The way of a write through a member: its admission (`crate::space`), and the queue of proposals.
 
-use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, RequestId};
 use quorate_store::{AlarmKind, Outcome, StoreId};
 
 use super::host::{AdmittedWrite, Response, Write};
@@ -12,11 +12,8 @@ use crate::workload;
 const REQUEST_TIMEOUT_MS: u64 = 3_000;
 
 pub(super) fn put(key: u64, value_bytes: u64) -> Operation {
-    Operation::Put(Put {
-        key: format!("k{key}").into(),
-        value: Blob::new(vec![b'v'; value_bytes as usize].into()),
-        ..workload::simple_put()
-    })
+    let value = Blob::new(vec![b'v'; value_bytes as usize].into());
+    Operation::Put(workload::put(format!("k{key}"), value))
 }
 
 impl Site {

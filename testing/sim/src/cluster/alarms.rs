@@ -26,7 +26,7 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     while cluster.execute(&Operation::Put(put.clone())).result.is_ok() {}
     let (&alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
     let id = alarm.member;
-    cluster.stop_for_long(id);
+    cluster.crash_until(id, u64::MAX);
     if cluster.plan.seed.is_multiple_of(3) {
         cluster.remove_with_late_alarm(alarm);
     }
@@ -58,7 +58,7 @@ pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace,
     let mut put = workload::simple_put();
     put.value = Blob::new(vec![7; 500].into());
     if is_needed {
-        cluster.stop_for_long(2);
+        cluster.crash_until(2, u64::MAX);
     }
     while !cluster.member(1).is_some_and(SimMember::is_low_on_space) {
         cluster.execute(&Operation::Put(put.clone()));
@@ -85,7 +85,7 @@ pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace,
 pub fn returning_voter_with_full_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = Cluster::new(plan.quiet(), trace);
     cluster.run_until(3_000);
-    cluster.stop_for_long(1);
+    cluster.crash_until(1, u64::MAX);
     cluster.write_large_state();
     // The others then no longer have old entries in memory.
     for id in [2, 3] {
@@ -138,12 +138,6 @@ fn no_space(member: u64) -> Alarm {
 }
 
 impl Cluster {
-    /// Stops a member until the run settles.
-    fn stop_for_long(&mut self, id: u64) {
-        self.crash(id);
-        self.node(id).starts_ms = u64::MAX;
-    }
-
     /// Leaves room for three more segments.
     fn shrink_disk(&mut self, id: u64) {
         let free_bytes = 3 * u64::from(self.plan.sizes.segment_bytes);
@@ -175,8 +169,7 @@ impl Cluster {
     /// The same for any store, with all permissions.
     pub(super) fn execute_in(&mut self, store: StoreId, operation: &Operation) -> Outcome {
         loop {
-            self.wait("a leader", |cluster| cluster.leader().is_some());
-            let leader = self.leader().expect("waited for");
+            let leader = self.await_leader();
             let request = self.propose_as(&Requester::Member, leader, store, operation);
             let request = request.expect("it leads");
             let until_ms = self.now_ms + 5_000;

@@ -34,21 +34,27 @@ impl Cluster {
     /// Sends a request to a random running member. Returns its id and the time at which the client
     /// gives up.
     pub(super) fn propose_anywhere(&mut self, operation: &Operation) -> Option<(RequestId, u64)> {
-        let awake = self.awake();
-        if awake.is_empty() {
-            return None;
-        }
-        let member = *self.rng.pick(&awake);
+        let member = self.pick_awake()?;
         let request = self.propose(member, operation)?;
         Some((request, self.now_ms + RETRY_AFTER_MS))
     }
 
-    fn send_random_request(&mut self) {
+    /// Sends a put to a running member.
+    pub(super) fn put_at(&mut self, id: u64) -> RequestId {
+        let put = self.propose(id, &Operation::Put(workload::simple_put()));
+        put.expect("the member runs")
+    }
+
+    /// A random member that is running and not paused.
+    pub(super) fn pick_awake(&mut self) -> Option<u64> {
         let awake = self.awake();
-        if awake.is_empty() {
+        (!awake.is_empty()).then(|| *self.rng.pick(&awake))
+    }
+
+    fn send_random_request(&mut self) {
+        let Some(id) = self.pick_awake() else {
             return;
-        }
-        let id = *self.rng.pick(&awake);
+        };
         match self.rng.below(24) {
             0..=7 => {
                 let operation =
@@ -72,7 +78,7 @@ impl Cluster {
             15..=17 => self.send_to_watcher(),
             18 if self.plan.has_users => self.change_users(id, StoreId::DEFAULT),
             14 if self.plan.transfer_every > 0 && self.rng.one_in(self.plan.transfer_every) => {
-                let to = *self.rng.pick(&awake);
+                let to = self.pick_awake().expect("one is awake");
                 if let Some(leader) = self.leader()
                     && self.injects(Fault::Transfer)
                 {

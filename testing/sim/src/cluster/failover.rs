@@ -1,7 +1,7 @@
 //! One member dies, freezes, flaps or has a hung disk. Clients must hardly notice.
 
 use quorate_member::Input;
-use quorate_store::command::{Operation, RequestId};
+use quorate_store::command::Operation;
 use quorate_store::{MemberChange, Role};
 
 use super::stalls::{SETTLED_MS, calm};
@@ -9,7 +9,6 @@ use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::member::IMPATIENT_EVERY;
 use crate::tally::Fault;
 use crate::trace::Trace;
-use crate::workload;
 
 /// The election timeout, in milliseconds.
 const ELECTION_MS: u64 = 1_000;
@@ -33,8 +32,7 @@ pub fn lost_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
         cluster.node(leader).paused_ms = returns_ms;
     } else {
         cluster.stats.tally.add(Fault::Crash, 1);
-        cluster.crash(leader);
-        cluster.node(leader).starts_ms = returns_ms;
+        cluster.crash_until(leader, returns_ms);
     }
     puts.extend(followers.map(|id| cluster.put_at(id)));
     // Simulated threads and disks take tens of milliseconds for each step.
@@ -197,13 +195,7 @@ fn read_beside_leader(plan: ClusterPlan, trace: Trace, role: Role) -> (Trace, Cl
 impl Cluster {
     /// Waits for a leader. Also returns the two other members among the first three.
     fn leader_and_followers(&mut self) -> (u64, [u64; 2]) {
-        self.wait("a leader", |cluster| cluster.leader().is_some());
-        let leader = self.leader().expect("waited for");
+        let leader = self.await_leader();
         (leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
-    }
-
-    fn put_at(&mut self, id: u64) -> RequestId {
-        let put = self.propose(id, &Operation::Put(workload::simple_put()));
-        put.expect("the member runs")
     }
 }

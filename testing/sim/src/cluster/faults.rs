@@ -102,6 +102,12 @@ impl Cluster {
         self.propose(leader, &Operation::Member { id, change });
     }
 
+    /// Kills a member, which stays down until a time or until the run settles.
+    pub(super) fn crash_until(&mut self, id: u64, starts_ms: u64) {
+        self.crash(id);
+        self.node(id).starts_ms = starts_ms;
+    }
+
     /// Restarts members one by one. Each then has only the part of the log that its checkpoint
     /// needs.
     pub(super) fn shorten_logs(&mut self, ids: Range<u64>) {

@@ -33,8 +33,7 @@ const STEP_MS: u64 = 12;
 pub fn keep_alive_streams(seed: u64, trace: Trace) -> KeepAliveStats {
     let mut world = World::new(seed, trace);
     let (count, ttl_s, cluster) = (world.leases, world.ttl_s, &mut world.cluster);
-    cluster.wait("a leader", |cluster| cluster.leader().is_some());
-    let leader = cluster.leader().expect("waited for");
+    let leader = cluster.await_leader();
     if !cluster.rng.one_in(4) {
         // Until the log has this format, each renewal is an entry of its own.
         cluster.propose(leader, &Operation::LeaseRenewBatch { ids: vec![1] });

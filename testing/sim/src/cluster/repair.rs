@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use quorate_member::LiveValue;
 use quorate_planted::without;
-use quorate_store::command::Operation;
 
 use super::plan::ClusterPlan;
 use super::{Cluster, ClusterStats, stalls};
@@ -12,7 +11,6 @@ use crate::member::SimMember;
 use crate::node::SimNode;
 use crate::tally::Fault;
 use crate::trace::Trace;
-use crate::workload;
 
 /// Members sometimes skip a put, so that their state diverges, while other faults are injected.
 ///
@@ -72,7 +70,7 @@ pub fn corrupt_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let id = cluster.leader().expect("nothing went wrong");
     cluster.isolate(id);
     for _ in 0..500 {
-        cluster.propose(id, &Operation::Put(workload::simple_put()));
+        cluster.put_at(id);
     }
     let until = cluster.now_ms + 500;
     while cluster.now_ms < until {
@@ -87,10 +85,7 @@ pub fn corrupt_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     }
     cluster.crash(id);
     cluster.network.heal();
-    cluster.wait("a whole member", |cluster| {
-        let member = cluster.member(id);
-        member.is_some_and(|member| !member.is_quarantined())
-    });
+    cluster.wait("a whole member", |cluster| cluster.nodes[&id].is_serving());
     cluster.settle_and_end()
 }
 
@@ -110,12 +105,10 @@ pub fn quarantined_successor(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
         cluster.member(diverged).is_some_and(SimMember::is_quarantined)
     });
     cluster.network.cut_both((leader, behind));
-    let put = cluster.propose(leader, &Operation::Put(workload::simple_put()));
-    let put = put.expect("it leads");
+    let put = cluster.put_at(leader);
     cluster.wait("a put", |cluster| cluster.outcome_of(&put).is_some());
-    cluster.crash(leader);
     let ends_ms = cluster.now_ms + 60_000;
-    cluster.node(leader).starts_ms = ends_ms;
+    cluster.crash_until(leader, ends_ms);
     cluster.network.heal();
     // The quarantined member may have received a snapshot just before the crash. Then it may lead.
     while cluster.leader().is_none() {
@@ -139,13 +132,11 @@ pub fn diverged_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
     cluster.isolate(behind);
     cluster.run_until(stalls::SETTLED_MS);
     cluster.shorten_logs(1..behind);
-    cluster.wait("a leader", |cluster| cluster.leader().is_some());
-    let leader = cluster.leader().expect("waited for");
+    let leader = cluster.await_leader();
     let away = (1..behind).find(|id| *id != leader).expect("two others");
     cluster.miss_put_at(leader, leader);
-    cluster.crash(away);
     let back_ms = cluster.now_ms + 5_000;
-    cluster.node(away).starts_ms = back_ms;
+    cluster.crash_until(away, back_ms);
     cluster.network.heal();
     // Members compare their states once a second.
     cluster.run_until(back_ms - 2_000);

@@ -1,7 +1,7 @@
 //! The end of a run: all faults are repaired, and the cluster must become idle, complete and
 //! writable.
 
-use quorate_driver::Work;
+use quorate_driver::{Problem, Work};
 use quorate_store::AlarmBy;
 use quorate_store::command::Operation;
 
@@ -108,6 +108,19 @@ impl Cluster {
                 panic!("P10: the cluster does not come to {what}; index {last}, members\n{nodes}");
             }
         }
+    }
+
+    /// Waits until a member is sure to lead, and returns it.
+    pub(super) fn await_leader(&mut self) -> u64 {
+        self.wait("a leader", |cluster| cluster.leader().is_some());
+        self.leader().expect("waited for")
+    }
+
+    /// Waits until a running member reports such a problem.
+    pub(super) fn await_report(&mut self, id: u64, is_expected: impl Fn(&Problem) -> bool) {
+        self.wait("a report", |cluster| {
+            cluster.nodes[&id].running().driver().problems().iter().any(&is_expected)
+        });
     }
 
     fn describe(&self) -> String {

@@ -38,9 +38,8 @@ pub fn slow_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let next = cluster.leader().filter(|leader| *leader != slow);
     let next = next.expect("it hands over");
     assert!(cluster.running(slow).status().is_stalled, "LAG-1");
-    let put = cluster.propose(next, &Operation::Put(workload::simple_put()));
+    let put = cluster.put_at(next);
     cluster.run_until(cluster.now_ms + 1000);
-    let put = put.expect("it leads");
     // STALL-1.
     assert!(cluster.outcome_of(&put).is_some(), "writes continue");
     cluster.stall(next, until);
@@ -100,10 +99,7 @@ pub fn hung_checkpoint(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
     while cluster.running(1).is_purged() {
         cluster.step();
     }
-    cluster.wait("a report", |cluster| {
-        let mut problems = cluster.member(1).expect("it runs").driver().problems().iter();
-        problems.any(|problem| problem.work == Work::Checkpoint)
-    });
+    cluster.await_report(1, |problem| problem.work == Work::Checkpoint);
     cluster
         .wait("a purge (DRIVER-4)", |cluster| cluster.member(1).is_some_and(SimMember::is_purged));
     cluster.running(1).hung_work = None;

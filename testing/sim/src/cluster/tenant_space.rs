@@ -32,8 +32,7 @@ pub fn full_tenant(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     };
     let &(_, raiser) = (alarms(&cluster).first()).expect("ADMISSION-4: refused without an alarm");
     if cluster.rng.one_in(2) {
-        cluster.crash(raiser);
-        cluster.node(raiser).starts_ms = u64::MAX;
+        cluster.crash_until(raiser, u64::MAX);
     }
     let until_ms = cluster.now_ms + 10_000;
     cluster.wait("the end of the pause", |cluster| cluster.now_ms >= until_ms);
@@ -78,8 +77,7 @@ pub fn full_default_store(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterSta
     }
     cluster.node(id).disk.set_capacity(u64::MAX);
     if cluster.rng.one_in(2) && cluster.member(id).is_some() {
-        cluster.crash(id);
-        cluster.node(id).starts_ms = u64::MAX;
+        cluster.crash_until(id, u64::MAX);
     }
     cluster.wait("UPKEEP-4: no alarm of a disk", |cluster| !is_stopped(cluster));
     assert!(cluster.execute(&put).result.is_err(), "the quota is full");

@@ -39,11 +39,10 @@ pub fn short_suspensions(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
 
 impl Cluster {
     pub(super) fn send_tenant_request(&mut self) {
-        let awake = self.awake();
-        if awake.is_empty() {
+        let Some(id) = self.pick_awake() else {
             return;
-        }
-        let (id, store) = (*self.rng.pick(&awake), self.pick_store());
+        };
+        let store = self.pick_store();
         let has_few = self.ledger.model.tenants.len() < 2;
         // The operator is as fast with many clients as with one.
         if self.rng.one_in(if has_few { 12 } else { 50 } * self.plan.clients) {

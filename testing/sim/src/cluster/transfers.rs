@@ -80,10 +80,8 @@ pub fn hung_receiver(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     let revision = store.revision().to_wire();
     cluster.propose(leader, &Operation::Compact { revision });
     for (work, cause) in [(Work::SendState, "the receiver"), (Work::Purge, "a state transfer")] {
-        cluster.wait("a report", |cluster| {
-            let mut problems = cluster.member(leader).expect("it runs").driver().problems().iter();
-            problems.any(|problem| problem.work == work && problem.cause.contains(cause))
-        });
+        cluster
+            .await_report(leader, |problem| problem.work == work && problem.cause.contains(cause));
     }
     cluster.wait("a purge", |cluster| cluster.member(leader).is_some_and(SimMember::is_purged));
     cluster.running(NEWCOMER).hung_work = None;
@@ -102,18 +100,14 @@ pub fn late_newcomer(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.add_member(leader, NEWCOMER, Role::Joining);
     cluster.wait("a new member", |cluster| cluster.nodes.contains_key(&NEWCOMER));
     cluster.node(NEWCOMER).starts_ms = u64::MAX;
-    cluster.wait("a report", |cluster| {
-        let leader = cluster.member(leader).expect("it runs");
-        let mut problems = leader.driver().problems().iter();
-        problems.any(|problem| (problem.work, problem.peer) == (Work::Join, NEWCOMER))
-    });
+    cluster.await_report(leader, |problem| (problem.work, problem.peer) == (Work::Join, NEWCOMER));
     cluster.settle_and_end()
 }
 
 /// Three members with a large state, and a fourth that was just added.
 pub(super) fn with_newcomer(plan: ClusterPlan, trace: Trace) -> Cluster {
     let mut cluster = Cluster::new(plan.quiet(), trace);
-    cluster.wait("a leader", |cluster| cluster.leader().is_some());
+    cluster.await_leader();
     cluster.rest_for(2_000);
     let leader = cluster.leader().expect("nothing went wrong");
     cluster.write_large_state();
@@ -128,8 +122,7 @@ impl Cluster {
     pub(super) fn write_large_state(&mut self) {
         let value = Bytes::from(vec![7; 1 << 10]);
         for number in 0..STATE_SEGMENTS * u64::from(self.plan.sizes.segment_bytes >> 10) {
-            let mut put = workload::simple_put();
-            (put.key, put.value) = (format!("large/{number}").into(), Blob::new(value.clone()));
+            let put = workload::put(format!("large/{number}"), Blob::new(value.clone()));
             self.execute(&Operation::Put(put));
         }
     }

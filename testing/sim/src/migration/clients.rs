@@ -3,13 +3,13 @@
 //! A worker uses one cluster, and follows an announcement late or never. It holds the lock until
 //! the end that its last renewal has promised.
 
-use bytes::Bytes;
 use quorate_migrate::Side;
 use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relation, Txn};
 use quorate_store::tree::{self, Path};
 use quorate_store::{KeyRange, Operation, Reply};
 
 use super::world::World;
+use crate::workload;
 
 /// Time between two steps of the workers and of expiry, in milliseconds.
 const TICK_MS: u64 = 400;
@@ -208,14 +208,7 @@ pub(super) fn delete_v2_as_root(world: &mut World) {
 }
 
 fn put(key: &str, value: i64, lease: i64) -> Put {
-    Put {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        value: Blob::new(value.to_string().into()),
-        lease,
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    }
+    Put { lease, ..workload::put(key.to_owned(), Blob::new(value.to_string().into())) }
 }
 
 fn v2_set(path: &'static str, value: i64) -> Operation {

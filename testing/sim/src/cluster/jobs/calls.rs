@@ -73,7 +73,8 @@ impl PendingCall {
     }
 
     fn poll(&mut self, cluster: &mut Cluster) -> Result<Option<Response>, RequestError> {
-        self.member = self.member.or_else(|| cluster.pick_endpoint());
+        self.member =
+            self.member.or_else(|| cluster.pick_awake().map(|id| (id, cluster.nodes[&id].life)));
         let (id, life) = self.member.ok_or_else(no_response)?;
         if !cluster.is_running((id, life)) || cluster.now_ms > self.arrives_ms + TIMEOUT_MS {
             return Err(no_response());
@@ -185,13 +186,6 @@ impl PendingCall {
 }
 
 impl Cluster {
-    /// A member that a client can connect to, and the number of its process.
-    fn pick_endpoint(&mut self) -> Option<(u64, u64)> {
-        let awake = self.awake();
-        let id = (!awake.is_empty()).then(|| *self.rng.pick(&awake))?;
-        Some((id, self.nodes[&id].life))
-    }
-
     /// The next response of any member to a watch that is at the revision `next`, if it has one.
     pub(super) fn poll_watch(
         &mut self,
@@ -202,7 +196,7 @@ impl Cluster {
         if let Err(refusal) = header.find(self.ledger.state()) {
             return Some(Err(error(refusal)));
         }
-        let (id, _) = self.pick_endpoint()?;
+        let id = self.pick_awake()?;
         let member = self.member(id)?;
         let (state, values) = (member.state_machine.state(), &member.values);
         let store = state.get(header.find(state).ok()?)?;
