@@ -3,6 +3,7 @@
 mod admission;
 mod backup;
 mod cluster;
+mod disk;
 mod jobs;
 mod log;
 mod member;
