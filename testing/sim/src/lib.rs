@@ -43,6 +43,7 @@ pub use cluster::{
     keep_alive_streams,
 };
 pub use plan::Plan;
+pub use rng::Rng;
 pub use runs::{
     Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm, tenants,
 };

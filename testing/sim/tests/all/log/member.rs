@@ -10,6 +10,7 @@ use quorate_log::{
     CheckpointWriter, Config, CopiedValue, Corrupt, Disk, Entry, EntryAt, EntryKind, HardState,
     Identity, Journal, LogError, Position, Recovered, Reserve, newest_checkpoint, segment_name,
 };
+use quorate_sim::Rng;
 use quorate_sim::disk::SimDisk;
 
 /// Values of entries that are further behind the last applied one are dead.
@@ -272,7 +273,7 @@ fn value(disk: &SimDisk, at: EntryAt, length: usize) -> Option<Vec<u8>> {
 /// A random run of `length` steps: appends of several sizes, new terms that overwrite uncommitted
 /// entries, commits, idle marks, checkpoints and frees.
 pub(crate) fn script(seed: u64, length: usize, longest_value: u64) -> Vec<Step> {
-    let mut rng = Rng(seed);
+    let mut rng = Rng::new(seed);
     let (mut term, mut last, mut commit) = (1, 0, 0);
     let mut steps = Vec::new();
     while steps.len() < length {
@@ -320,17 +321,4 @@ pub(crate) fn entry(index: u64, term: u64, length: u64) -> Entry {
     data.resize(usize::try_from(length).expect("values are small"), b'.');
     let kind = if index.is_multiple_of(5) { EntryKind::Conf } else { EntryKind::Normal };
     Entry { index, term, kind, data: data.into() }
-}
-
-/// SplitMix64.
-pub(crate) struct Rng(pub(crate) u64);
-
-impl Rng {
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
 }

@@ -7,9 +7,10 @@ use quorate_log::{
     Batches, Config, Corrupt, Disk, Entry, HardState, Identity, Journal, LogError, prepare_segment,
     segment_name, verify,
 };
+use quorate_sim::Rng;
 use quorate_sim::disk::{BLOCK_BYTES, Crash, SimDisk};
 
-use super::member::{Member, Model, Rng, Step, check, entry};
+use super::member::{Member, Model, Step, check, entry};
 
 const CONFIG: Config = Config { segment_bytes: 2048 };
 const SEGMENT_HEAD: usize = 64;
@@ -82,7 +83,7 @@ fn a_flipped_bit_before_the_last_batch_is_reported_with_file_and_offset() {
     let (disk, _) = written(true, false);
     let files = segments(&disk);
     assert!(files.len() >= 3);
-    let mut rng = Rng(5);
+    let mut rng = Rng::new(5);
     let mut flips = 0;
     for (nth, (file, content)) in files.iter().enumerate() {
         let mut batches = batches(content);
@@ -143,7 +144,7 @@ fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
 #[test]
 fn a_flipped_bit_before_the_checkpoint_is_found_by_verify() {
     let (disk, _) = written(true, true);
-    let mut rng = Rng(6);
+    let mut rng = Rng::new(6);
     let (file, content) = &segments(&disk)[0];
     for (start, end) in batches(content) {
         for offset in (start..end).step_by(5) {

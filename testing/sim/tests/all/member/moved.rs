@@ -1,29 +1,15 @@
 //! A value that was copied to a later segment is read from the copy, also after a restart.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use quorate_log::{
-    CheckpointWriter, Config, CopiedValue, Disk, Entry, EntryKind, HardState, Identity, Journal,
-    segment_name,
+    CheckpointWriter, Config, CopiedValue, Entry, EntryKind, HardState, Identity, Journal,
 };
-use quorate_member::{Opened, write_genesis};
+use quorate_member::{DiskValues, Opened, write_genesis};
 use quorate_sim::disk::SimDisk;
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
-use quorate_store::{BytesError, ClusterTime, Store, UnixMs, ValueAt, Values};
+use quorate_store::{ClusterTime, Store, UnixMs};
 
 const CONFIG: Config = Config { segment_bytes: 4096 };
-
-struct Log(SimDisk);
-
-impl Values for Log {
-    fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
-        let mut bytes = vec![0; at.len as usize];
-        let name = segment_name(at.segment);
-        self.0.read_at(&name, at.offset.into(), &mut bytes).map_err(|_| BytesError::Missing)?;
-        Ok(Cow::Owned(bytes))
-    }
-}
 
 fn entry(index: u64, key: &'static str, value: &Bytes) -> Entry {
     let put = Put {
@@ -68,7 +54,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     journal.sync().expect("it is synced");
     drop(journal);
     write_genesis(disk.clone(), directory, []).expect("it is written");
-    let log = Log(disk.clone());
+    let log = DiskValues(disk.clone());
     let opened = Opened::read(disk, directory, CONFIG, 0, &log, &mut |_| {}).expect("it opens");
     let store = opened.state_machine.default_store();
     for (key, value, segment) in
@@ -93,7 +79,7 @@ fn segments_with_live_values_are_known_at_startup() {
     let made = Identity::create(&disk, CONFIG, [7; 16], 1, 2);
     let directory = made.expect("the disk works").directory;
     write_genesis(disk.clone(), directory, []).expect("it is written");
-    let log = Log(disk.clone());
+    let log = DiskValues(disk.clone());
     let open = || Opened::read(disk.clone(), directory, CONFIG, 0, &log, &mut |_| {});
     let mut journal = open().expect("it opens").journal;
     let value = Bytes::from(vec![1; 1500]);
