@@ -104,12 +104,18 @@ fn pack(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Makes a directory with a package of another version, and of another server if there is one.
+/// That package has three executables, as 0.1.0 had.
 fn repack(packages: &Path, dir: &Path, version: &str, server: Option<&Path>) -> Result<PathBuf> {
     let script = "\
         set -e
         dpkg-deb --raw-extract $1/quorate_*.deb tree
         sed -i \"s/^Version: .*/Version: $2/\" tree/DEBIAN/control
-        [ -z \"$3\" ] || strip -o tree/usr/bin/quorate $3
+        if [ -n \"$3\" ]; then
+            for name in quoratectl quorate-fleet; do
+                cp --remove-destination tree/usr/bin/quorate tree/usr/bin/$name
+            done
+            strip -o tree/usr/bin/quorate $3
+        fi
         dpkg-deb -Znone --root-owner-group --build tree .
         rm -r tree";
     let dir = dir.join(version);
