@@ -14,14 +14,22 @@ use crate::{TIMEOUT, try_wait_for, wait_until};
 
 /// Returns the path of `quorate`, `quoratectl` or `quorate-fleet`.
 ///
-/// They are taken from the directory in `QUORATE_PROGRAMS`, or else built from the sources.
+/// They are taken from the directory in `QUORATE_PROGRAMS`, or else built from the sources. Then
+/// the clients are links to `quorate`, as in the packages.
 pub fn program_path(name: &str) -> PathBuf {
-    static BUILT: LazyLock<PathBuf> = LazyLock::new(build);
+    static SERVER: LazyLock<PathBuf> = LazyLock::new(|| {
+        std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(build, PathBuf::from)
+    });
     if let Some(directory) = std::env::var_os("QUORATE_PROGRAMS") {
         return quorate_tools::workspace::root().join(directory).join(name);
     }
-    let from_cargo = std::env::var_os(format!("CARGO_BIN_EXE_{name}"));
-    from_cargo.map_or_else(|| BUILT.join(name), PathBuf::from)
+    if name == "quorate" {
+        return SERVER.clone();
+    }
+    let link = temporary_root().join(name);
+    // It fails if another test has created the link.
+    let _ = std::os::unix::fs::symlink(&*SERVER, &link);
+    link
 }
 
 /// Returns a command for [`program_path`].
@@ -34,7 +42,7 @@ pub fn server() -> PathBuf {
     program_path("quorate")
 }
 
-/// Builds the programs, which cargo does only for the tests of their own crates.
+/// Builds the programs, which cargo does only for the tests of their own crate. Returns the server.
 fn build() -> PathBuf {
     // This program is TARGET/PROFILE/deps/NAME.
     let test = std::env::current_exe().expect("the test's path");
@@ -42,7 +50,7 @@ fn build() -> PathBuf {
     // With a test among the targets, cargo selects the features of `cargo test`.
     let mut cargo = quorate_tools::cargo(&["build", "--bins", "--test=quick", "--target-dir"]);
     quorate_tools::output(cargo.arg(target)).expect("the programs build");
-    target.join("debug")
+    target.join("debug/quorate")
 }
 
 /// Returns a directory that is deleted when this program ends, even by a signal.
