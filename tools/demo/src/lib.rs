@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
@@ -26,6 +26,7 @@ use samples::{Call, Samples};
 
 /// Set in the environment of the members.
 const MEMBER: &str = "QUORATE_DEMO_MEMBER";
+const CLIENT: &str = "quoratectl";
 /// The file with the join secret.
 const SECRET: &str = "secret";
 /// The directory of the continuous backup.
@@ -207,6 +208,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// The command that runs `quoratectl`. After `cargo run`, there is none in `PATH`, but a link to
+    /// this executable is one.
+    fn client(&self) -> String {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let is_installed = std::env::split_paths(&path).any(|dir| dir.join(CLIENT).is_file());
+        let link = self.dir.join(CLIENT);
+        if !is_installed && std::env::current_exe().and_then(|exe| symlink(exe, &link)).is_ok() {
+            return link.display().to_string();
+        }
+        CLIENT.to_owned()
+    }
+
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
         let (first, urls) = (self.members[0].url(), urls.collect::<Vec<_>>().join(","));
@@ -215,6 +228,7 @@ impl Cluster {
         } else {
             "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
         };
+        let client = self.client();
         let speed = if cfg!(debug_assertions) { UNOPTIMISED } else { "" };
         format!(
             "Running a local three-member cluster. Its data is deleted on exit.\n{speed}\n  \
@@ -222,7 +236,7 @@ impl Cluster {
              Clients:  {urls}\n  \
              Try:      curl '{first}/v2/keys/services?recursive=true'\n            \
              etcdctl --endpoints {urls} get --prefix /config\n            \
-             quoratectl --endpoints {first} history /registry/deployments/shop/web\n\n{keys}\n"
+             {client} --endpoints {first} history /registry/deployments/shop/web\n\n{keys}\n"
         )
     }
 
