@@ -94,6 +94,11 @@ fn unknown_command(word: &str) -> UsageError {
     let guess = match names.find(|name| strsim::osa_distance(word, name) <= name.len() / 3) {
         Some(name) => format!("Did you mean 'quorate {name}'? "),
         None if word == "status" => "Did you mean 'quoratectl status'? ".to_owned(),
+        // The client becomes the server if it is copied or linked under another name.
+        None if ["get", "put", "del", "watch", "member", "endpoint"].contains(&word) => format!(
+            "Did you mean 'quoratectl {word}'? This program is the client only if its name \
+             contains 'quoratectl' or 'etcdctl'. "
+        ),
         None => String::new(),
     };
     UsageError::config(format!("'{word}' is not a valid flag"))

@@ -89,3 +89,9 @@ fn each_flag_is_described_once() {
         assert_eq!(command.get_arguments().filter(named).count(), 1);
     }
 }
+
+#[test]
+fn a_renamed_client_explains_why_it_is_the_server() {
+    let error = parse("get key").expect_err("a command of the client");
+    assert!(error.to_string().contains("only if its name contains 'quoratectl'"), "{error}");
+}
