@@ -34,10 +34,10 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 use self::attempts::Attempts;
 use self::hand_over::HandOver;
 use self::lag::Lag;
-use self::leadership::Leadership;
+use self::leadership::LeaderState;
 use self::memory::PeerMemory;
 use self::reads::Reads;
-use self::repair::Repair;
+use self::repair::RepairState;
 use self::stall::Stall;
 use self::stop::Stop;
 use crate::Halt;
@@ -75,8 +75,8 @@ pub struct Consensus {
     /// Until when the lack of a leader counts as an election: see [`Status::is_electing`].
     election_deadline: u64,
     is_strict: bool,
-    leadership: Leadership,
-    repair: Repair,
+    leadership: LeaderState,
+    repair: RepairState,
     attempts: Attempts,
     reads: Reads,
     timers: Timers,
@@ -120,8 +120,8 @@ impl Consensus {
             last_tick: now.monotonic.0,
             election_deadline: 0,
             is_strict: boot.settings.strict_reconfig,
-            leadership: Leadership::new(boot.settings.member, time),
-            repair: Repair::new(&boot),
+            leadership: LeaderState::new(boot.settings.member, time),
+            repair: RepairState::new(&boot),
             attempts: Attempts::default(),
             // Answers to rounds of an earlier run must not match.
             reads: Reads::after(boot.settings.incarnation << 40),

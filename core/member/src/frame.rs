@@ -46,7 +46,7 @@ pub(crate) enum Frame {
 
 wire! {
     enum Frame {
-        RAFT => Raft(time, message as Rest),
+        RAFT => Raft(time, message as Trailing),
         2 => Forward(term, commands),
         3 => NotDone(incarnation, counter, reason),
         4 => ReadIndexRequest(round),
@@ -118,9 +118,9 @@ impl Wire for Presence {
 }
 
 /// All bytes up to the end of the frame, without a length.
-struct Rest;
+struct Trailing;
 
-impl Encoding<Bytes> for Rest {
+impl Encoding<Bytes> for Trailing {
     fn encode(bytes: &Bytes, out: &mut Vec<u8>) {
         out.extend_from_slice(bytes);
     }

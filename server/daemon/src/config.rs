@@ -52,7 +52,7 @@ pub use values::{Config, LogFormat, LogOutput};
 
 /// What the flags ask for.
 #[derive(Debug)]
-pub enum Parsed<T> {
+pub enum ParsedFlags<T> {
     /// Run with these settings.
     Run(T),
     /// Print something instead.
@@ -70,10 +70,10 @@ pub fn parse(
     args: Vec<String>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
     read_file: impl FnOnce(&Path) -> io::Result<String>,
-) -> Result<Parsed<(Config, Vec<String>)>, UsageError> {
+) -> Result<ParsedFlags<(Config, Vec<String>)>, UsageError> {
     let mut settings = Settings::default();
     if let Some(query) = settings.read_command_line(args)? {
-        return Ok(Parsed::Query(query));
+        return Ok(ParsedFlags::Query(query));
     }
     let env: Vec<_> = env.into_iter().collect();
     let misspelt = env.iter();
@@ -94,7 +94,7 @@ pub fn parse(
     }
     settings.read_defaults(&env)?;
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
-    Ok(Parsed::Run((config, settings.warnings)))
+    Ok(ParsedFlags::Run((config, settings.warnings)))
 }
 
 const FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";

@@ -25,7 +25,7 @@ use crate::node::Node;
 pub use error::OpenError;
 pub use member_dir::{MemberDir, Plan, common_command_bytes};
 pub use quorate_member::handshake::ForceError;
-use replayed::Replayed;
+use replayed::ReplayedMember;
 
 /// A running member with its tasks.
 pub struct Running {
@@ -60,7 +60,7 @@ impl Running {
             return Err(OpenError::Outdated(marker, WipeAdvice::new(&config.data_dir)));
         }
         let audit_log = config.audit.as_ref().map(open_audit_log).transpose()?;
-        let mut replayed = Replayed::read(config, identity, disk, journal).await?;
+        let mut replayed = ReplayedMember::read(config, identity, disk, journal).await?;
         replayed.choose_syncs()?;
         // This changes the cluster ID, so it must precede the handshake, which announces that ID.
         let is_forced = replayed.force_new_cluster(&tls, has_state).await?;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use quorate_cli::suggestions::{with_restore_tip, without_hidden};
-use quorate_daemon::config::{self, Config, Parsed, Query, UsageError};
+use quorate_daemon::config::{self, Config, ParsedFlags, Query, UsageError};
 use quorate_migrate::Migrate;
 use quorate_util::{RestoreBackup, Util, UtilCommand};
 
@@ -68,9 +68,11 @@ pub fn parse(
         }
         Some("demo") => {
             return Ok(match config::parse_demo(args[1..].to_vec(), env)? {
-                Parsed::Run(flags) => Invocation::Demo(flags),
-                Parsed::Query(Query::Overview | Query::Help) => Invocation::Help(help::DEMO.into()),
-                Parsed::Query(Query::Version) => Invocation::Version,
+                ParsedFlags::Run(flags) => Invocation::Demo(flags),
+                ParsedFlags::Query(Query::Overview | Query::Help) => {
+                    Invocation::Help(help::DEMO.into())
+                }
+                ParsedFlags::Query(Query::Version) => Invocation::Version,
             });
         }
         Some(command @ ("gateway" | "grpc-proxy")) => {
@@ -80,10 +82,10 @@ pub fn parse(
         _ => {}
     }
     Ok(match config::parse(args, env, read_file)? {
-        Parsed::Run((config, warnings)) => Invocation::Serve(Box::new(config), warnings),
-        Parsed::Query(Query::Overview) => Invocation::Help(help::overview()),
-        Parsed::Query(Query::Help) => Invocation::Help(help::text()),
-        Parsed::Query(Query::Version) => Invocation::Version,
+        ParsedFlags::Run((config, warnings)) => Invocation::Serve(Box::new(config), warnings),
+        ParsedFlags::Query(Query::Overview) => Invocation::Help(help::overview()),
+        ParsedFlags::Query(Query::Help) => Invocation::Help(help::text()),
+        ParsedFlags::Query(Query::Version) => Invocation::Version,
     })
 }
 

@@ -3,7 +3,7 @@
 //! | name | runs |
 //! |---|---|
 //! | `quoratectl`, `etcdctl` | the command line client |
-//! | `quorate-fleet` | the scheduler |
+//! | `quorate-fleet` | fleet's engine, agent and commands |
 //! | `etcdutl` | the commands of etcd's offline tool |
 //! | any other, such as `quorate` or `etcd` | the server, or the command in its first argument |
 

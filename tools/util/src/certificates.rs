@@ -163,7 +163,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
     use std::path::Path;
 
-    use quorate_daemon::config::{self, Config, Parsed};
+    use quorate_daemon::config::{self, Config, ParsedFlags};
     use quorate_net::tls::Tls;
 
     use super::create;
@@ -184,7 +184,7 @@ mod tests {
         let variables = lines.filter_map(|line| line.split_once('='));
         let variables = variables.map(|(name, value)| (OsString::from(name), value.into()));
         match config::parse(Vec::new(), variables, |_| panic!("no file is named")) {
-            Ok(Parsed::Run((config, warnings))) => {
+            Ok(ParsedFlags::Run((config, warnings))) => {
                 assert_eq!(warnings, Vec::<String>::new());
                 config
             }

@@ -15,7 +15,7 @@ use crate::effect::NotDone;
 
 /// The leader's state. A follower has one, too, because some fields outlast a term.
 #[derive(Default)]
-pub(super) struct Leadership {
+pub(super) struct LeaderState {
     /// This member's id.
     member: u64,
     /// Whether it led after the last step.
@@ -64,7 +64,7 @@ pub(super) enum Decision {
     Wait,
 }
 
-impl Leadership {
+impl LeaderState {
     pub(super) fn new(member: u64, last_stamp: ClusterTime) -> Self {
         Self { member, last_stamp, ..Self::default() }
     }

@@ -27,7 +27,7 @@ use crate::quarantine::{Quarantine, StateUse};
 use crate::state_machine::StateMachine;
 
 /// Whether this member's state can be trusted, and who gets it.
-pub(super) struct Repair {
+pub(super) struct RepairState {
     pub(super) quarantine: Option<Quarantine>,
     pub(super) agreement: Agreement,
     /// When the next comparison is due or, in a quarantine, the next request for a state.
@@ -43,7 +43,7 @@ pub(super) struct Repair {
     pub(super) sending: BTreeSet<u64>,
 }
 
-impl Repair {
+impl RepairState {
     pub(super) fn new(boot: &Boot) -> Self {
         Self {
             quarantine: boot.quarantine.filter(|_| !planted!(NeverQuarantined)),

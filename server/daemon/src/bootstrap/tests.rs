@@ -5,13 +5,13 @@ pub(super) mod server;
 use quorate_net::tls::Tls;
 
 use super::{BootError, Plan, plan, plan_offline};
-use crate::config::{self, Config, Parsed};
+use crate::config::{self, Config, ParsedFlags};
 use server::{block_on, serve};
 
 fn settings(line: &str) -> Config {
     let args = line.split_whitespace().map(str::to_owned).collect();
     match config::parse(args, [], |_| panic!("no file is named")) {
-        Ok(Parsed::Run((config, _))) => config,
+        Ok(ParsedFlags::Run((config, _))) => config,
         other => panic!("{line}: {other:?}"),
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use super::settings::{self, Settings};
 use super::table::GROUPS;
-use super::{Parsed, UsageError, flags, rules};
+use super::{ParsedFlags, UsageError, flags, rules};
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
 fn is_reserved(flag: &str) -> bool {
@@ -22,10 +22,10 @@ fn is_reserved(flag: &str) -> bool {
 pub fn parse_demo(
     args: Vec<String>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Parsed<Vec<String>>, UsageError> {
+) -> Result<ParsedFlags<Vec<String>>, UsageError> {
     let mut settings = Settings::default();
     if let Some(query) = settings.read_command_line(args)? {
-        return Ok(Parsed::Query(query));
+        return Ok(ParsedFlags::Query(query));
     }
     if let Some(flag) = settings.command_line.iter().find(|flag| is_reserved(flag)) {
         let reason = format!("quorate demo does not take --{flag}: it forms its own cluster");
@@ -49,7 +49,7 @@ pub fn parse_demo(
         let reason = "quorate demo needs --enable-v2 and --enable-grpc-gateway for its own client";
         return Err(UsageError::config(reason));
     }
-    Ok(Parsed::Run(flags))
+    Ok(ParsedFlags::Run(flags))
 }
 
 #[cfg(test)]
@@ -60,7 +60,7 @@ mod tests {
         let args = args.iter().map(|arg| (*arg).to_owned()).collect();
         let env = env.iter().map(|(name, value)| (name.into(), value.into()));
         match parse_demo(args, env).map_err(|error| error.to_string())? {
-            Parsed::Run(flags) => Ok(flags),
+            ParsedFlags::Run(flags) => Ok(flags),
             other => Err(format!("{other:?}")),
         }
     }

@@ -133,7 +133,7 @@ fn the_example_config_file_is_valid() {
     let (example, _) = example.split_once("```").expect("its end");
     let read = |_: &std::path::Path| Ok(example.to_owned());
     let parsed = super::parse(vec!["--config-file=q".into()], [], read);
-    let Ok(super::Parsed::Run((_, warnings))) = parsed else {
+    let Ok(super::ParsedFlags::Run((_, warnings))) = parsed else {
         panic!("{parsed:?}");
     };
     assert_eq!(warnings, [""; 0]);

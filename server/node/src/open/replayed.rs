@@ -46,7 +46,7 @@ const PURGE_CHANGES: usize = 500;
 const MAX_UNKNOWN_PEERS: usize = 8;
 
 /// A member that has replayed its log, and does not run yet.
-pub(super) struct Replayed {
+pub(super) struct ReplayedMember {
     config: Config,
     budget: MemoryBudget,
     identity: Identity,
@@ -61,7 +61,7 @@ pub(super) struct Replayed {
     backlog: Backlog,
 }
 
-impl Replayed {
+impl ReplayedMember {
     /// Loads the newest checkpoint, and replays the log after it.
     pub(super) async fn read(
         config: Config,

@@ -137,7 +137,7 @@ fn the_demo_and_the_tests_share_their_dependencies() -> Result<()> {
         Ok(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
     };
     let (demo, tests) = (crates("normal")?, crates("normal,dev")?);
-    let advice = "tests enable more features. Add them to testing/features/Cargo.toml";
+    let advice = "tests enable more features. Add them to testing/workspace-hack/Cargo.toml";
     expect_none(demo.difference(&tests).map(|line| format!("{line}: {advice}")))
 }
 
