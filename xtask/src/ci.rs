@@ -47,8 +47,8 @@ const EVERY_CHANGE: Phases = [
     &[Lane::foreground(&["test"]), Lane::foreground(&["setup", "format", "lint", "book"])],
     &[
         Lane::foreground(&["clients"]),
-        Lane::background(&["bugs"]),
-        Lane::background(&["clippy", "doc"]),
+        // In this order, because clippy locks the build directory, which `clients` needs at first.
+        Lane::background(&["bugs", "clippy", "doc"]),
     ],
 ];
 
