@@ -213,7 +213,7 @@ fn lost_lines(format: LogFormat, count: u64) -> String {
         message: "log lines were dropped: this output was blocked".to_owned(),
         json: format!(",\"lines\":{count}"),
     };
-    let caller = concat!("quorate/logging.rs:", line!());
+    let caller = concat!("quorate_daemon/logging.rs:", line!());
     written(format, SystemTime::now(), "warn", caller, &fields)
 }
 
@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(lines[0], lines[1]);
         let (head, tail) = lines[0].split_once(",\"ts\":\"").unwrap();
         assert_eq!(head, "{\"level\":\"info\"");
-        let (ts, tail) = tail.split_once("\",\"caller\":\"quorate/logging.rs:").unwrap();
+        let (ts, tail) = tail.split_once("\",\"caller\":\"quorate_daemon/logging.rs:").unwrap();
         assert_eq!(ts.len(), "2026-11-22T11:00:00.000Z".len());
         let (_, tail) = tail.split_once('"').unwrap();
         assert_eq!(
