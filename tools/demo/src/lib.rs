@@ -208,8 +208,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The command that runs `quoratectl`. After `cargo run`, there is none in `PATH`, but a link to
-    /// this executable is one.
+    /// The command that runs `quoratectl`. After `cargo run`, there is none in `PATH`, but a link
+    /// to this executable is one.
     fn client(&self) -> String {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let is_installed = std::env::split_paths(&path).any(|dir| dir.join(CLIENT).is_file());

@@ -1,9 +1,9 @@
 //! The cluster loses all its data, up to three times in a row, and its founders restore it into a
 //! new generation of the same location.
 //!
-//! The founders call the production code, as `quorate_daemon::restore::restore_founder` does. The model
-//! cannot skip revisions, so a restored cluster continues with those that it has restored, and the
-//! bump is only added to the revisions that it counts as served.
+//! The founders call the production code, as `quorate_daemon::restore::restore_founder` does. The
+//! model cannot skip revisions, so a restored cluster continues with those that it has restored,
+//! and the bump is only added to the revisions that it counts as served.
 
 use quorate_backup::{Founding, Generation, Repository, Survey, restore_index};
 use quorate_member::DiskValues;
