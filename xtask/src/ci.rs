@@ -187,8 +187,8 @@ fn clippy() -> Result<()> {
 fn doc() -> Result<()> {
     let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--keep-going"]);
     // There are no examples, but with them, cargo selects the features that clippy has checked. The
-    // patterns match all programs but `quorate`, whose pages would overwrite those of its library.
-    doc.args(["--examples", "--lib", "--bin=quorate?*", "--bin=[!q]*"]);
+    // patterns leave out the product's programs, whose pages would overwrite those of libraries.
+    doc.args(["--examples", "--lib", "--bin=quorate-bench", "--bin=[!q]*"]);
     // It is for contributors, who read private items, too.
     let flags = "-Dwarnings -Arustdoc::private_intra_doc_links";
     run(doc.arg("--document-private-items").env("RUSTDOCFLAGS", flags))
