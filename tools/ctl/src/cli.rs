@@ -68,10 +68,15 @@ pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
     })
 }
 
+/// Whether this process was called as `etcdctl`, also with a suffix such as `-3.7`.
+pub(crate) fn is_etcdctl() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    Path::new(&program).file_name().is_some_and(|name| name.to_string_lossy().contains("etcdctl"))
+}
+
 /// The command line definition, with the name that this process was called by.
 fn command() -> Command {
-    let path = std::env::args_os().next().unwrap_or_default();
-    let root = if Path::new(&path).ends_with("etcdctl") {
+    let root = if is_etcdctl() {
         // etcdctl 3 has no --version.
         Cli::command().name("etcdctl").bin_name("etcdctl")
     } else {
