@@ -133,6 +133,8 @@ impl Drop for SingleKeys {
 
 struct Cluster {
     dir: PathBuf,
+    /// The command that runs `quoratectl`.
+    client: String,
     members: Vec<Member>,
     /// The number of calls so far, which selects the member for the next one.
     calls: usize,
@@ -157,6 +159,18 @@ struct Member {
     command: Command,
 }
 
+/// Returns the command that runs `quoratectl`. After `cargo run`, there is none in `PATH`, so this
+/// creates a link to this executable in `dir`.
+fn provide_client(dir: &Path) -> String {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = std::env::split_paths(&path).any(|dir| dir.join(CLIENT).is_file());
+    let link = dir.join(CLIENT);
+    if !is_installed && std::env::current_exe().and_then(|exe| symlink(exe, &link)).is_ok() {
+        return link.display().to_string();
+    }
+    CLIENT.to_owned()
+}
+
 impl Cluster {
     fn start(flags: &[String]) -> io::Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id()));
@@ -164,6 +178,7 @@ impl Cluster {
         // Build the value first: if a later step fails, dropping it kills the members and deletes
         // the directory.
         let mut cluster = Self {
+            client: provide_client(&dir),
             dir,
             members: Vec::new(),
             calls: 0,
@@ -208,18 +223,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// The command that runs `quoratectl`. After `cargo run`, there is none in `PATH`, but a link
-    /// to this executable is one.
-    fn client(&self) -> String {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let is_installed = std::env::split_paths(&path).any(|dir| dir.join(CLIENT).is_file());
-        let link = self.dir.join(CLIENT);
-        if !is_installed && std::env::current_exe().and_then(|exe| symlink(exe, &link)).is_ok() {
-            return link.display().to_string();
-        }
-        CLIENT.to_owned()
-    }
-
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
         let (first, urls) = (self.members[0].url(), urls.collect::<Vec<_>>().join(","));
@@ -228,7 +231,7 @@ impl Cluster {
         } else {
             "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
         };
-        let client = self.client();
+        let client = &self.client;
         let speed = if cfg!(debug_assertions) { UNOPTIMISED } else { "" };
         format!(
             "Running a local three-member cluster. Its data is deleted on exit.\n{speed}\n  \

@@ -191,13 +191,20 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
 fn the_demo_has_sample_data_for_every_page_of_the_console() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = program("quorate");
-    let mut demo = Process::spawn(command.arg("demo").env("TMPDIR", directory.path()));
+    command.arg("demo").env("TMPDIR", directory.path()).env("PATH", "");
+    let mut demo = Process::spawn(&mut command);
     let address = wait_for("the console's URL", || {
         let log = demo.log();
         Some(log.split_once("/ui/")?.0.rsplit_once(' ')?.1.to_owned())
     });
+    // No client is installed, so the demo provides one.
+    let client = wait_for("the client's path", || {
+        let log = demo.log();
+        let line = log.lines().find(|line| line.contains(" history /registry/"))?;
+        Some(line.split_once(" --endpoints")?.0.trim().to_owned())
+    });
     let ctl = |line: &str| {
-        let mut command = program("quoratectl");
+        let mut command = std::process::Command::new(&client);
         run(command.args(["--endpoints", &address]).args(line.split(' '))).text
     };
     for (line, text) in [
