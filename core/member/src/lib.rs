@@ -157,6 +157,7 @@
 //! The promises are in docs/promises.md, and the use of Raft in docs/decisions/002-raft.md.
 
 pub mod admission;
+mod advice;
 mod agreement;
 mod apply;
 mod boot;
@@ -189,6 +190,7 @@ pub mod transfer;
 mod upkeep;
 mod values;
 
+pub use advice::Advice;
 pub use apply::{Applier, apply_batch};
 pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
