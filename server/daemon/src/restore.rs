@@ -9,13 +9,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Restored};
 use quorate_backup_io::Location;
 use quorate_etcd_files::Options;
-use quorate_log::{Config as JournalConfig, Identity, Journal};
-use quorate_member::handshake::restored_cluster_id;
-use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
+use quorate_log::{Config as JournalConfig, Journal};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
-use quorate_store::tenant::Phase;
-use quorate_store::{Cursor, Head, ReplicatedState, Revision, TenantHeads};
+use quorate_rescue::{ClusterId, FirstState, NewCluster, NewMember};
 
 use crate::config::RestoreSource;
 
@@ -33,16 +30,6 @@ pub(crate) struct BackupEnd {
     /// Changes at least every [`quorate_backup::HEARTBEAT_INTERVAL`] while any cluster writes to
     /// the location. [`restore_founder`] does not change it.
     pub activity: u64,
-}
-
-/// The first state of a restored cluster.
-pub struct NewCluster {
-    /// The cluster ID, which depends on the state.
-    pub id: u64,
-    /// The revision of the default store.
-    pub revision: u64,
-    /// Warnings for the operator.
-    pub notes: Vec<String>,
 }
 
 /// Returns `None` if the location has no restorable data. A missing directory is an error: its
@@ -155,15 +142,6 @@ pub(crate) fn begin_generation(
     Ok(location.open()?.register_recovered(old_id, cluster_id)?.0)
 }
 
-impl NewCluster {
-    /// The revision and the ID, for a message.
-    #[must_use]
-    pub fn summary(&self) -> String {
-        let Self { id, revision, .. } = self;
-        format!("revision {revision} (cluster ID {id:x})")
-    }
-}
-
 /// The restorable periods, one on each line.
 #[must_use]
 pub fn periods(catalog: &Catalog) -> String {
@@ -172,7 +150,7 @@ pub fn periods(catalog: &Catalog) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Writes the files of the member, and opens them as it would.
+/// Writes the files of the member from a restored state.
 ///
 /// # Errors
 /// Those of `restore` and of the disk. The caller must discard the directory.
@@ -181,128 +159,18 @@ pub fn write(
     path: &Path,
     restore: impl FnOnce(&mut Journal<FsDisk>) -> Result<(Restored, Options), RestoreError>,
 ) -> Result<NewCluster, RestoreError> {
-    let (disk, config) = (FsDisk::open(path)?, JournalConfig::default());
-    // This cluster ID is provisional, and is replaced below.
-    let mut identity = Identity::create(&disk, config, random(), plan.cluster_id, plan.member_id)?;
-    let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None)?;
-    let (restored, options) = restore(&mut journal)?;
-    let notes = write_checkpoint(options, restored, plan, &mut journal)?;
-    // Reading the files back verifies them, and yields the state that the cluster ID depends on.
-    let values = DiskValues(disk.clone());
-    let opened = Opened::read(disk.clone(), identity.directory, config, 0, &values, &mut |_| {})?;
-    let state = opened.state_machine.state();
-    // Members restored from different states get different IDs, and so reject each other instead of
-    // diverging silently.
-    let id = restored_cluster_id(
-        plan.cluster_id,
-        state.digest_with_history(),
-        opened.state_machine.time(),
-    );
-    identity.set_cluster(&disk, id)?;
-    let revision = state.default_store().revision().get();
-    Ok(NewCluster { id, revision, notes })
-}
-
-/// Returns the warnings for the operator.
-fn write_checkpoint(
-    mut options: Options,
-    Restored { state_machine, head, mut tenants, mut notes, .. }: Restored,
-    plan: &Plan,
-    journal: &mut Journal<FsDisk>,
-) -> Result<Vec<String>, RestoreError> {
-    let is_incomplete = head.is_incomplete();
-    let reason = "`quorate migrate` had not copied all keys";
-    if is_incomplete && tenants.heads.is_empty() {
-        return Err(format!("{reason} at that point: choose a later one with --at").into());
-    }
-    restore_tenants(options, state_machine.state(), &mut tenants, &mut notes)?;
-    let versions = Cursor::of_versions(&head).with_tenants(tenants);
-    let mut head = Head {
-        // Membership and alarms describe the old cluster's machines, so they start afresh.
-        members: plan.first_members().collect(),
-        removed: Vec::new(),
-        size: None,
-        alarms: Vec::new(),
-        mirror: head.mirror.filter(|_| is_incomplete),
-        ..head
+    let member = NewMember {
+        disk: FsDisk::open(path)?,
+        journal: JournalConfig::default(),
+        directory: random(),
+        cluster: ClusterId::OfState(plan.cluster_id),
+        id: plan.member_id,
     };
-    // The tenants need their restore. A mirror must keep the revision of its source.
-    if is_incomplete {
-        notes.push(format!("{reason} into the default store: finish the migration"));
-        (options.bump_revision, options.mark_compacted) = (0, false);
-    }
-    options.apply(&mut head, &mut notes)?;
-    let writer = begin_restored(journal, state_machine.time())?;
-    write_rows(writer, &head, state_machine.state(), versions)?;
-    Ok(notes)
-}
-
-/// Bumps and compacts the revisions of all tenants as those of the default store.
-fn restore_tenants(
-    options: Options,
-    state: &ReplicatedState,
-    tenants: &mut TenantHeads,
-    notes: &mut Vec<String>,
-) -> Result<(), RestoreError> {
-    // The flag is for an operator who has lost the password.
-    let options = Options { without_auth: false, ..options };
-    for (id, tenant, head) in &mut tenants.heads {
-        // The lost cluster may have committed the move, so the expiry must not let it serve.
-        tenant.is_suspended |= matches!(tenant.phase, Phase::Held(_));
-        let mut head = Head { alarms: Vec::new(), ..head.clone() };
-        let is_mirror = state.get(*id).is_some_and(|store| store.mirror().is_some());
-        let warning = match tenant.phase {
-            Phase::Filling(job) => {
-                Some(format!("had an unfinished job ({job}): see `quoratectl job list`"))
-            }
-            Phase::Prepared(job) => Some(format!(
-                "was being moved to this cluster (job {job}). Any writes it accepted after the \
-                 restore point are lost. See `quoratectl job list`"
-            )),
-            Phase::Held(job) => Some(format!(
-                "was being moved to another cluster (job {job}) and is now suspended. If the move \
-                 succeeded, delete the tenant here; otherwise, resume it"
-            )),
-            Phase::Serving if is_mirror => Some(
-                "was being migrated from etcd: finish the migration or delete the tenant"
-                    .to_owned(),
-            ),
-            Phase::Serving | Phase::Moved(_) => None,
-        };
-        notes.extend(warning.map(|warning| format!("tenant {} {warning}", tenant.name)));
-        // A copy must keep the revision of its source, and goes on refusing clients.
-        if tenant.is_listed() && !is_mirror {
-            // The revision of one tenant must not fail the restore of all others.
-            let room = (Revision::MAX_ASSIGNED.get()).saturating_sub(head.revision.get());
-            if options.bump_revision > room {
-                notes.push(format!(
-                    "tenant {}'s revision can only be bumped by {room}: restart its clients",
-                    tenant.name
-                ));
-            }
-            let options = Options { bump_revision: options.bump_revision.min(room), ..options };
-            options.apply(&mut head, notes)?;
-        } else if !tenant.is_listed() && (options.bump_revision > 0 || options.mark_compacted) {
-            // A later attempt of the move may take the copy over, and continue at its revision.
-            notes.push(format!(
-                "--bump-revision and --mark-compacted do not apply to the inactive copy of tenant \
-                 {}. If a move activates it, its revision will go backward: restart all clients \
-                 that used it on this cluster",
-                tenant.name
-            ));
-        }
-        tenants.replaced.insert(*id, head);
-    }
-    let heads = tenants.heads.iter();
-    let count = heads.filter(|(_, tenant, _)| tenant.is_listed()).count();
-    if count > 0 {
-        notes.push(format!(
-            "restored {count} tenant{}. Delete any that have moved to another cluster since the \
-             restore point",
-            if count == 1 { "" } else { "s" }
-        ));
-    }
-    Ok(())
+    member.write(|journal| {
+        let (restored, options) = restore(journal)?;
+        let members = plan.first_members().collect();
+        FirstState { members, options, ..FirstState::default() }.write(restored, journal)
+    })
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 use std::fs;
 
 use quorate_backup::{KeyFile, REVISION_BUMP};
-use quorate_store::tenant::Tenant;
-use quorate_store::{MemberInfo, ReplicatedState, StoreId};
+use quorate_log::Identity;
+use quorate_member::{DiskValues, Opened};
+use quorate_store::MemberInfo;
 use tempfile::TempDir;
 
 use super::*;
@@ -84,21 +85,4 @@ fn a_missing_directory_is_not_an_empty_location() {
     survey(&location).unwrap_err();
     std::fs::create_dir(&location.url).unwrap();
     assert_eq!(survey(&location).unwrap(), None);
-}
-
-#[test]
-fn a_tenant_without_room_for_the_bump_does_not_fail_the_restore() {
-    let max = Revision::MAX_ASSIGNED.get();
-    let (mut tenants, mut notes) = (TenantHeads::default(), Vec::new());
-    for (id, revision) in (1..).zip([5, max - 1, max + 1]) {
-        let head = Head { revision: Revision::new(revision), ..Head::default() };
-        let tenant = Tenant::new(id, format!("t{id}"));
-        tenants.heads.push((StoreId(id), tenant, head));
-    }
-    let options =
-        Options { bump_revision: REVISION_BUMP, mark_compacted: true, without_auth: false };
-    restore_tenants(options, &ReplicatedState::default(), &mut tenants, &mut notes).unwrap();
-    let revisions = tenants.replaced.values().map(|head| head.revision.get());
-    assert!(revisions.eq([5 + REVISION_BUMP, max, max + 1]));
-    assert!(notes[0].contains("t2") && notes[1].contains("t3"), "{notes:?}");
 }
