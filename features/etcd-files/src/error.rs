@@ -55,9 +55,6 @@ pub enum ImportError {
     /// A value that was just written could not be read.
     #[error("{0}")]
     Value(#[from] quorate_store::ValueError),
-    /// The new data directory cannot be opened.
-    #[error("cannot open the new data directory: {0}")]
-    Open(#[from] quorate_member::OpenError),
 }
 
 /// An error in the bucket of this name.

@@ -1,4 +1,4 @@
-//! Makes a data directory of Quorate from etcd's files.
+//! Fills the log of a new member from etcd's files.
 //!
 //! Long values go into the journal. All else goes into a checkpoint, which refers to them.
 
@@ -7,11 +7,11 @@ mod keys;
 use std::fs::File;
 
 use bytes::Bytes;
-use quorate_log::{Config as JournalConfig, DirectoryId, Disk, HardState, Journal};
-use quorate_member::{Opened, begin_restored};
+use quorate_log::{Disk, HardState, Journal};
+use quorate_member::{DiskValues, begin_restored};
 use quorate_store::{
-    AlarmBy, AlarmKind, ClusterTime, DirVersion, Head, Key, KeyVersion, Loader, MemberInfo,
-    Revision, dir_row, key_row,
+    AlarmBy, AlarmKind, DirVersion, Head, Key, KeyVersion, Loader, MemberInfo, Revision, dir_row,
+    key_row,
 };
 
 use super::bolt::Database;
@@ -21,20 +21,9 @@ use super::error::ImportError;
 use super::replay::Replay;
 use super::v2_store::V2Contents;
 use keys::Keys;
-use quorate_member::DiskValues;
 
 /// Versions of a key in one row of a checkpoint.
 const ROW_VERSIONS: usize = 256;
-
-/// The data directory that an import fills. It contains an identity and nothing else.
-pub struct Target<D> {
-    /// The directory.
-    pub disk: D,
-    /// The id in its identity.
-    pub directory: DirectoryId,
-    /// The first members of the new cluster.
-    pub members: Vec<MemberInfo>,
-}
 
 /// What to change in an import.
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,78 +70,94 @@ impl Options {
 pub struct Imported {
     /// Keys, including deleted ones that are still in the history.
     pub keys: usize,
-    /// Versions of all keys.
-    pub versions: usize,
     /// Leases.
     pub leases: usize,
-    /// The last revision.
-    pub revision: u64,
     /// The revision of the last compaction, -1 if there was none.
     pub compacted: i64,
-    /// Cluster time of the state.
-    pub time: ClusterTime,
-    /// [`quorate_store::ReplicatedState::digest_with_history`] of the state.
-    pub digest: u64,
     /// What an operator should know.
     pub notes: Vec<String>,
 }
 
-/// Fills `target` from `database`. `data_dir` is the rest of the data directory that contains it.
-///
-/// # Errors
-/// [`ImportError`]; `target` is unusable then.
-pub fn import<D: Disk>(
-    database: &Database<File>,
-    data_dir: Option<DataDir>,
-    target: Target<D>,
-    options: Options,
-) -> Result<Imported, ImportError> {
-    let directory = target.directory;
-    let mut import = Import::begin(database, target)?;
-    let term = data_dir.as_ref().map(DataDir::term);
-    if let Some(mut data_dir) = data_dir {
-        import.replay(&data_dir)?;
-        let Metadata { applied, members, .. } = import.metadata;
-        import.notes.extend(data_dir.notes(applied, members));
-        if let Some(v2) = data_dir.take_v2(import.metadata.time())? {
-            import.add_v2(v2, options)?;
-        }
-    }
-    for (alarm, by) in &mut import.head.alarms {
-        // The file does not say who raised it. Let the leader clear it once the quota has space.
-        if alarm.kind == AlarmKind::NoSpace {
-            *by = AlarmBy::Member;
-        }
-    }
-    options.apply(&mut import.head, &mut import.notes)?;
-    import.write()?;
-    if let Some(term) = term.filter(|term| *term > 1) {
-        import.raise_term(term)?;
-    }
-    let digest = import.check(directory)?;
-    Ok(import.summary(digest))
-}
-
-/// A state that is being imported.
-struct Import<'a, D> {
+/// A state from etcd's files, whose long values are in a journal.
+pub struct Import<'a, D> {
+    /// The revision, the leases and the users. It has no members.
+    pub head: Head,
     database: &'a Database<File>,
     metadata: Metadata,
-    head: Head,
-    keys: Keys<D>,
+    keys: Keys<'a, D>,
     /// From the v2 store, in the order of their paths.
     directories: Vec<(Key, DirVersion)>,
+    /// etcd's last term; 0 for a snapshot.
+    term: u64,
     notes: Vec<String>,
 }
 
 impl<'a, D: Disk> Import<'a, D> {
+    /// Reads `database` into an empty journal. `data_dir` is the rest of the data directory that
+    /// contains it. `without_auth` skips the users of the v2 store.
+    ///
+    /// # Errors
+    /// [`ImportError`]; the journal is unusable then.
+    pub fn read(
+        database: &'a Database<File>,
+        data_dir: Option<DataDir>,
+        journal: &'a mut Journal<D>,
+        without_auth: bool,
+    ) -> Result<Self, ImportError> {
+        let mut import = Self::begin(database, journal)?;
+        if let Some(mut data_dir) = data_dir {
+            import.term = data_dir.term();
+            import.replay(&data_dir)?;
+            let Metadata { applied, members, .. } = import.metadata;
+            import.notes.extend(data_dir.notes(applied, members));
+            if let Some(v2) = data_dir.take_v2(import.metadata.time())? {
+                import.add_v2(v2, without_auth)?;
+            }
+        }
+        for (alarm, by) in &mut import.head.alarms {
+            // The file does not say who raised it. Let the leader clear it once there is space.
+            if alarm.kind == AlarmKind::NoSpace {
+                *by = AlarmBy::Member;
+            }
+        }
+        Ok(import)
+    }
+
+    /// Completes the journal, and writes the first checkpoint of a cluster with these members.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn write(
+        mut self,
+        members: Vec<MemberInfo>,
+        options: Options,
+    ) -> Result<Imported, ImportError> {
+        self.head.members = members;
+        self.head.members.sort_by_key(|member| member.id);
+        options.apply(&mut self.head, &mut self.notes)?;
+        let mut writer = begin_restored(self.keys.journal, self.metadata.time())?;
+        self.rows(&mut |row| Ok(writer.row(row)?))?;
+        writer.finish()?;
+        if self.term > 1 {
+            self.raise_term()?;
+        }
+        Ok(Imported {
+            keys: self.keys.versions.len(),
+            leases: self.head.leases.len(),
+            compacted: self.head.compacted,
+            notes: self.notes,
+        })
+    }
+
     /// Reads the database.
-    fn begin(database: &'a Database<File>, target: Target<D>) -> Result<Self, ImportError> {
+    fn begin(
+        database: &'a Database<File>,
+        journal: &'a mut Journal<D>,
+    ) -> Result<Self, ImportError> {
         let mut metadata = Metadata::read(database)?;
         let unknown = unknown_buckets(database)?.into_iter();
         let mut notes: Vec<_> =
             unknown.map(|name| format!("skipped unknown bucket {name:?}")).collect();
-        let (disk, directory) = (target.disk, target.directory);
-        let (journal, _) = Journal::open(disk, directory, JournalConfig::default(), None)?;
         let mut keys = Keys::new(journal);
         let last = metadata.versions(database, &mut |row| Ok(keys.add(row)?))?;
         keys.flush()?;
@@ -162,10 +167,11 @@ impl<'a, D: Disk> Import<'a, D> {
         }
         Ok(Self {
             database,
-            head: head(&mut metadata, last, target.members),
+            head: head(&mut metadata, last),
             metadata,
             keys,
             directories: Vec::new(),
+            term: 0,
             notes,
         })
     }
@@ -186,18 +192,13 @@ impl<'a, D: Disk> Import<'a, D> {
             self.keys.add(row?)?;
         }
         self.keys.flush()?;
-        self.head.members.sort_by_key(|member| member.id);
-        self.head = Head {
-            members: std::mem::take(&mut self.head.members),
-            written: Some(0),
-            ..replay.store.head()
-        };
+        self.head = Head { written: Some(0), ..replay.store.head() };
         Ok(())
     }
 
     /// Adds the v2 store with its indexes. Its history is unknown, so revisions before its last
     /// index are compacted.
-    fn add_v2(&mut self, v2: V2Contents, options: Options) -> Result<(), ImportError> {
+    fn add_v2(&mut self, v2: V2Contents, without_auth: bool) -> Result<(), ImportError> {
         let is_in_both = |key: &[u8]| {
             let last = self.keys.versions.get(key).and_then(|all| all.last());
             last.is_some_and(|last| last.count > 0 || last.revision > v2.index)
@@ -224,7 +225,7 @@ impl<'a, D: Disk> Import<'a, D> {
         self.directories = v2.directories;
         self.head.revision = self.head.revision.max(v2.index);
         self.head.compacted = self.head.compacted.max(v2.index.to_wire());
-        if options.without_auth || v2.auth.users().is_empty() {
+        if without_auth || v2.auth.users().is_empty() {
             return Ok(());
         }
         if !self.head.auth.users().is_empty() {
@@ -265,51 +266,20 @@ impl<'a, D: Disk> Import<'a, D> {
         Ok(())
     }
 
-    /// Completes the journal and writes the checkpoint.
-    fn write(&mut self) -> Result<(), ImportError> {
-        let mut writer = begin_restored(&mut self.keys.journal, self.metadata.time())?;
-        self.rows(&mut |row| Ok(writer.row(row)?))?;
-        Ok(writer.finish()?)
-    }
-
     /// Clients such as Patroni refuse a member whose term is lower than one that they have seen.
-    fn raise_term(&mut self, term: u64) -> Result<(), ImportError> {
+    fn raise_term(&mut self) -> Result<(), ImportError> {
         // The journal lowers this to its commit index.
-        let (vote, commit) = (0, u64::MAX);
-        let (journal, hard) = (&mut self.keys.journal, HardState { term, vote, commit });
+        let (term, vote, commit) = (self.term, 0, u64::MAX);
+        let (journal, hard) = (&mut *self.keys.journal, HardState { term, vote, commit });
         journal.append(Some(hard), &[], 0, &mut Vec::new())?;
         journal.sync()?;
         journal.idle_mark()?;
         Ok(())
     }
-
-    /// SNAPSHOT-2: opens the directory as a member does when it starts. Returns its digest.
-    fn check(&self, directory: DirectoryId) -> Result<u64, ImportError> {
-        let disk = self.keys.journal.disk();
-        let (disk, values) = (disk.clone(), DiskValues(disk.clone()));
-        let config = JournalConfig::default();
-        let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
-        let revision = opened.state_machine.default_store().revision();
-        assert_eq!(revision, self.head.revision, "SNAPSHOT-2");
-        Ok(opened.state_machine.state().digest_with_history())
-    }
-
-    fn summary(self, digest: u64) -> Imported {
-        Imported {
-            time: self.metadata.time(),
-            digest,
-            keys: self.keys.versions.len(),
-            versions: self.keys.versions.values().map(Vec::len).sum(),
-            leases: self.head.leases.len(),
-            revision: self.head.revision.get(),
-            compacted: self.head.compacted,
-            notes: self.notes,
-        }
-    }
 }
 
 /// The part of a checkpoint before the keys. `last` is the revision of the last version of a key.
-fn head(metadata: &mut Metadata, last: u64, members: Vec<MemberInfo>) -> Head {
+fn head(metadata: &mut Metadata, last: u64) -> Head {
     let quorate = metadata.quorate.map_or(0, |head| head.revision.get());
     let compacted = u64::try_from(metadata.compacted).unwrap_or(0);
     let revision = last.max(quorate).max(compacted).max(Revision::FIRST.get());
@@ -319,7 +289,7 @@ fn head(metadata: &mut Metadata, last: u64, members: Vec<MemberInfo>) -> Head {
         compacted: metadata.compacted,
         written: Some(0),
         leases: leases.map(|row| row.lease(metadata.time())).collect(),
-        members,
+        members: Vec::new(),
         removed: Vec::new(),
         size: None,
         alarms: alarms.map(|alarm| (*alarm, AlarmBy::Client)).collect(),

@@ -7,7 +7,7 @@
 //!
 //! SNAPSHOT-1: a snapshot is of one revision: it has all versions up to it that compaction kept,
 //! and no later ones.
-//! SNAPSHOT-2: an import that succeeds leaves a data directory that a member can open.
+//! SNAPSHOT-2: an import of valid files leaves a data directory that a member can open.
 //!
 //! Formats: docs/formats/snapshot.md, docs/formats/etcd.md.
 
@@ -40,7 +40,7 @@ pub use error::ImportError;
 pub use export::{ExportError, Exported, export};
 pub use file::{Download, FileError, HashCheck, has_hash, open};
 pub use history::History;
-pub use import::{Imported, Options, Target, import};
+pub use import::{Import, Imported, Options};
 pub use revert::StoppedMember;
 pub use source::{SnapshotHeader, Source};
 pub use status::{SnapshotStatus, etcdutl_status, status};

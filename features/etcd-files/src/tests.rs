@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::Path;
 
 use prost::Message;
-use quorate_log::{Config as JournalConfig, Disk, Identity, MemoryDisk};
+use quorate_log::{Config as JournalConfig, Disk, Identity, Journal, MemoryDisk};
 use quorate_member::{OpenError, Opened, StateMachine};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{KeyRange, Revision, Store};
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::bolt::{self, Database, KeyValues};
 use super::buckets::{self, LeaseRow};
-use super::{HashCheck, ImportError, Imported, Options, Target, import, open};
+use super::{HashCheck, Import, ImportError, Imported, Options, open};
 use quorate_member::DiskValues;
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/etcd-3.4.23.snapshot");
@@ -30,10 +30,10 @@ impl Case {
         Self { parent: tempfile::tempdir().unwrap(), disk: MemoryDisk::default() }
     }
 
-    fn target(&self) -> Target<MemoryDisk> {
+    fn journal(&self) -> Journal<MemoryDisk> {
         let config = JournalConfig::default();
         let identity = Identity::create(&self.disk, config, [7; 16], 1, 2).unwrap();
-        Target { disk: self.disk.clone(), directory: identity.directory, members: Vec::new() }
+        Journal::open(self.disk.clone(), identity.directory, config, None).unwrap().0
     }
 
     /// A file with these buckets, in the order of their names.
@@ -44,7 +44,7 @@ impl Case {
     }
 
     fn import(&self, database: &Database<File>, options: Options) -> Result<Imported, ImportError> {
-        import(database, None, self.target(), options)
+        Import::read(database, None, &mut self.journal(), false)?.write(Vec::new(), options)
     }
 
     /// Opens the data directory as a member does.
@@ -98,6 +98,7 @@ fn tombstone(revision: u64, key: &str) -> (Vec<u8>, Vec<u8>) {
     (row, kv(key, "", (0, 0, 0)).encode_to_vec())
 }
 
+/// SNAPSHOT-2
 #[test]
 fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
     let case = Case::new();
@@ -318,7 +319,12 @@ fn errors_name_the_bucket_and_the_item() {
     ] {
         let case = Case::new();
         let database = case.file(&buckets);
-        let error = case.import(&database, Options::default()).unwrap_err().to_string();
+        let error = match case.import(&database, Options::default()) {
+            Ok(_) => {
+                format!("cannot open the new data directory: {}", case.opened().err().unwrap())
+            }
+            Err(error) => error.to_string(),
+        };
         assert!(error.contains(expected), "{error} instead of {expected}");
     }
 }

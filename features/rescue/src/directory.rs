@@ -9,7 +9,7 @@ use quorate_backup::Restored;
 use quorate_etcd_files::Options;
 use quorate_log::{Config, Disk, Identity, Journal};
 use quorate_member::handshake::restored_cluster_id;
-use quorate_member::{DiskValues, Opened, begin_restored};
+use quorate_member::{DiskValues, Opened, StateMachine, begin_restored};
 use quorate_store::tenant::Phase;
 use quorate_store::{
     ClusterSize, Cursor, Head, Key, MemberInfo, ReplicatedState, Revision, StoreId, TenantHeads,
@@ -83,8 +83,10 @@ impl<D: Disk> NewMember<D> {
         let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None)?;
         let notes = fill(&mut journal)?;
         let values = DiskValues(disk.clone());
+        let opened =
+            Opened::read(disk.clone(), identity.directory, config, 0, &values, &mut |_| {});
         let Opened { state_machine, .. } =
-            Opened::read(disk.clone(), identity.directory, config, 0, &values, &mut |_| {})?;
+            opened.map_err(|error| format!("cannot open the new data directory: {error}"))?;
         if let ClusterId::OfState(empty_id) = self.cluster {
             let digest = state_machine.state().digest_with_history();
             id = restored_cluster_id(empty_id, digest, state_machine.time());
@@ -112,9 +114,23 @@ impl FirstState {
     /// Those of the disk, and if the state cannot be served.
     pub fn write<D: Disk>(
         self,
-        Restored { state_machine, head, mut tenants, mut notes, .. }: Restored,
+        Restored { state_machine, head, tenants, notes, .. }: Restored,
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
+        Ok([notes, self.write_heads(&state_machine, (head, tenants), journal)?].concat())
+    }
+
+    /// As [`Self::write`], for a state that the caller keeps. The heads select its revisions.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub fn write_heads<D: Disk>(
+        self,
+        state_machine: &StateMachine,
+        (head, mut tenants): (Head, TenantHeads),
+        journal: &mut Journal<D>,
+    ) -> Result<Vec<String>, WriteError> {
+        let mut notes = Vec::new();
         let Self { members, size, mut options, omitted } = self;
         let (state, is_incomplete) = (state_machine.state(), head.is_incomplete());
         let reason = "`quorate migrate` had not copied all keys";

@@ -75,7 +75,8 @@ pub(crate) fn restore_founder(
             mark_compacted: true,
             without_auth: false,
         };
-        Ok((restored, options))
+        let members = plan.first_members().collect();
+        FirstState { members, options, ..FirstState::default() }.write(restored, journal)
     })?;
     let founding = founding.expect("the restore has succeeded");
     // Register last, because the cluster ID depends on the restored state.
@@ -150,14 +151,14 @@ pub fn periods(catalog: &Catalog) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Writes the files of the member from a restored state.
+/// Writes the files of the member into the empty directory `path`, as [`NewMember::write`] does.
 ///
 /// # Errors
-/// Those of `restore` and of the disk. The caller must discard the directory.
+/// Those of `fill` and of the disk. The caller must discard the directory.
 pub fn write(
     plan: &Plan,
     path: &Path,
-    restore: impl FnOnce(&mut Journal<FsDisk>) -> Result<(Restored, Options), RestoreError>,
+    fill: impl FnOnce(&mut Journal<FsDisk>) -> Result<Vec<String>, RestoreError>,
 ) -> Result<NewCluster, RestoreError> {
     let member = NewMember {
         disk: FsDisk::open(path)?,
@@ -166,11 +167,7 @@ pub fn write(
         cluster: ClusterId::OfState(plan.cluster_id),
         id: plan.member_id,
     };
-    member.write(|journal| {
-        let (restored, options) = restore(journal)?;
-        let members = plan.first_members().collect();
-        FirstState { members, options, ..FirstState::default() }.write(restored, journal)
-    })
+    member.write(fill)
 }
 
 #[cfg(test)]

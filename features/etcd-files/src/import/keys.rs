@@ -13,16 +13,16 @@ const BUFFER_BYTES: usize = if cfg!(test) { 64 << 10 } else { 4 << 20 };
 /// More than a record takes in addition to key and value.
 const RECORD_BYTES: usize = 64;
 
-pub(super) struct Keys<D> {
-    pub(super) journal: Journal<D>,
+pub(super) struct Keys<'a, D> {
+    pub(super) journal: &'a mut Journal<D>,
     /// All versions of each key, oldest first.
     pub(super) versions: BTreeMap<Key, Vec<KeyVersion>>,
     buffer: Vec<Row>,
     buffered_bytes: usize,
 }
 
-impl<D: Disk> Keys<D> {
-    pub(super) fn new(journal: Journal<D>) -> Self {
+impl<'a, D: Disk> Keys<'a, D> {
+    pub(super) fn new(journal: &'a mut Journal<D>) -> Self {
         Self { journal, versions: BTreeMap::new(), buffer: Vec::new(), buffered_bytes: 0 }
     }
 

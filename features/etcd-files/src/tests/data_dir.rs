@@ -16,8 +16,9 @@ fn recorded(name: &str) -> PathBuf {
 
 fn imported(case: &Case, name: &str, v2_prefix: Option<&str>) -> Imported {
     let (database, directory) = DataDir::open(&recorded(name), None, v2_prefix).unwrap();
-    let options = Options::default();
-    import(&database, Some(directory), case.target(), options).unwrap()
+    let mut journal = case.journal();
+    let import = Import::read(&database, Some(directory), &mut journal, false).unwrap();
+    import.write(Vec::new(), Options::default()).unwrap()
 }
 
 #[test]

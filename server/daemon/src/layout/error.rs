@@ -3,9 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use quorate_etcd_files::{DataDirError, ExportError, ImportError};
+use quorate_etcd_files::{DataDirError, ExportError};
 use quorate_log::{DiskError, LogError};
 use quorate_node::disk::LockError;
+use quorate_rescue::WriteError;
 
 use super::plan::Conflict;
 
@@ -41,7 +42,7 @@ pub(super) enum Cause {
         "import failed: {0}. etcd's files are unchanged; see `quorate util import --help` for \
          more options"
     )]
-    Import(#[from] ImportError),
+    Import(WriteError),
     #[error(transparent)]
     Conflict(#[from] Conflict),
     #[error(transparent)]

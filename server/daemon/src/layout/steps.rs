@@ -5,11 +5,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use quorate_etcd_files::{self as etcd_files, DataDir, Options, Target};
+use quorate_etcd_files::{self as etcd_files, DataDir, Import, Options};
 use quorate_log::{Config as JournalConfig, Identity};
-use quorate_member::handshake::restored_cluster_id;
 use quorate_node::disk::FsDisk;
 use quorate_node::random;
+use quorate_rescue::{ClusterId, NewCluster, NewMember};
 use quorate_store::MemberInfo;
 use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with};
 use rustix::io::Errno;
@@ -134,7 +134,8 @@ impl LockedDir {
         let (database, etcd_dir) = DataDir::open(&self.root, None, Some(""))?;
         // Closing any descriptor of the log has released the fcntl lock.
         self.lock_etcd()?;
-        let cluster = etcd_dir.cluster(&database)?.ok_or(Conflict::NoLog)?;
+        let cluster = etcd_dir.cluster(&database).map_err(|error| Cause::Import(error.into()))?;
+        let cluster = cluster.ok_or(Conflict::NoLog)?;
         let (id, members) = (cluster.member_id, &cluster.members);
         if members.len() > 1 {
             return Err(Cause::SeveralMembers(members.len()));
@@ -147,21 +148,29 @@ impl LockedDir {
         };
         // Write the flag before any data, or a crash would leave a partial import that looks live.
         self.write(&self.files.join(PROVISIONAL), "")?;
-        let disk = FsDisk::open(&self.files)?;
-        let journal = JournalConfig::default();
-        // Keep etcd's IDs, so that clients see the same cluster and member.
-        let mut identity = Identity::create(&disk, journal, random(), cluster.id, id)?;
-        let target =
-            Target { disk: disk.clone(), directory: identity.directory, members: vec![member] };
-        let imported = etcd_files::import(&database, Some(etcd_dir), target, Options::default())?;
-        if cluster.is_restored {
-            // Members of the cluster that made the snapshot may still run (HANDSHAKE-1).
-            let id = restored_cluster_id(cluster.id, imported.digest, imported.time);
-            identity.set_cluster(&disk, id)?;
-        }
-        let (keys, leases, revision) = (imported.keys, imported.leases, imported.revision);
+        let new_member = NewMember {
+            disk: FsDisk::open(&self.files)?,
+            journal: JournalConfig::default(),
+            directory: random(),
+            // Keep etcd's IDs, so that clients see the same cluster and member. After a restore,
+            // members of the cluster that made the snapshot may still run (HANDSHAKE-1).
+            cluster: if cluster.is_restored {
+                ClusterId::OfState(cluster.id)
+            } else {
+                ClusterId::Given(cluster.id)
+            },
+            id,
+        };
+        let (mut keys, mut leases) = (0, 0);
+        let written = new_member.write(|journal| {
+            let import = Import::read(&database, Some(etcd_dir), journal, false)?;
+            let imported = import.write(vec![member], Options::default())?;
+            (keys, leases) = (imported.keys, imported.leases);
+            Ok(imported.notes)
+        });
+        let NewCluster { revision, notes, .. } = written.map_err(Cause::Import)?;
         tracing::info!(keys, leases, revision, "imported etcd's data directory");
-        self.notes.extend(imported.notes);
+        self.notes.extend(notes);
         Ok(())
     }
 

@@ -1,9 +1,9 @@
 //! Writes the directory of a restored member, with the functions that `quorate restore` uses.
 
-use quorate_log::{Config, Identity, Journal};
-use quorate_member::handshake::restored_cluster_id;
-use quorate_member::{DiskValues, Opened, StateMachine, begin_restored, write_rows};
-use quorate_store::{Cursor, Head, MemberInfo};
+use quorate_log::{Config, Identity};
+use quorate_member::{DiskValues, Opened, StateMachine};
+use quorate_rescue::{ClusterId, FirstState, NewMember};
+use quorate_store::MemberInfo;
 
 use super::site::Site;
 use crate::disk::{Crash, SimDisk};
@@ -31,18 +31,20 @@ impl Site {
         members: Vec<MemberInfo>,
         snapshot: &StateMachine,
     ) -> SimDisk {
-        let disk = self.create_directory(empty_id, member);
-        let mut identity = identity(&disk);
-        let opened = Journal::open(disk.clone(), identity.directory, self.log_config(), None);
-        let (mut journal, _) = opened.expect("a new log");
-        let head =
-            Head { members, size: None, removed: Vec::new(), ..snapshot.default_store().head() };
-        let writer = begin_restored(&mut journal, snapshot.time()).expect("an intact disk");
-        let written = write_rows(writer, &head, snapshot.state(), Cursor::of_versions(&head));
-        written.expect("an intact disk");
-        let state = self.read_state(&disk);
-        let id = restored_cluster_id(empty_id, state.state().digest_with_history(), state.time());
-        identity.set_cluster(&disk, id).expect("an intact disk");
+        let disk = SimDisk::new();
+        let new_member = NewMember {
+            disk: disk.clone(),
+            journal: self.log_config(),
+            directory: u128::from(self.rng.next()).to_be_bytes(),
+            cluster: ClusterId::OfState(empty_id),
+            id: member,
+        };
+        let state = snapshot.state();
+        let heads = (state.head_of(state.default_store()), state.tenant_heads());
+        let first = FirstState { members, ..FirstState::default() };
+        new_member
+            .write(|journal| first.write_heads(snapshot, heads, journal))
+            .expect("an intact disk");
         disk
     }
 
