@@ -76,6 +76,15 @@ pub enum BackupError {
     /// There is nothing to restore from.
     #[error("there is no restorable backup at this location")]
     NoCopy,
+    /// The location has no generation with this number.
+    #[error("this location has no generation {0}: see `quorate restore --list`")]
+    NoGeneration(u64),
+    /// It is unknown which cluster served at this time.
+    #[error(
+        "no generation of the backup covers {0}. Find the one that was in use then with `quorate \
+         restore --list`, and select it with --generation (for a server: --restore-generation)"
+    )]
+    NoGenerationAt(RecoveryTarget),
     /// The moment is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]
     NotCovered(RecoveryTarget),

@@ -8,9 +8,11 @@
 use std::fmt;
 use std::rc::Rc;
 
+use crate::catalog::Catalog;
 use crate::error::BackupError;
 use crate::object::{ObjectStore, Request, Response, StoreResult};
 use crate::repository::Repository;
+use crate::target::RecoveryTarget;
 
 /// The folder with one registration for each generation after the first.
 pub(crate) const REGISTRY: &str = "generations";
@@ -111,6 +113,47 @@ impl Repository {
             }
         }
         Ok(Generation::FIRST)
+    }
+
+    /// Opens a generation that has a full copy, to restore `at`. The default is the newest one,
+    /// except for a time before it began: its first state is that of an earlier restore.
+    ///
+    /// # Errors
+    /// [`BackupError::NoCopy`], [`BackupError::NoGeneration`], [`BackupError::NoGenerationAt`], and
+    /// those of the store.
+    pub fn select(
+        &self,
+        generation: Option<Generation>,
+        at: RecoveryTarget,
+    ) -> Result<(Generation, Self, Catalog), BackupError> {
+        let open = |generation| {
+            let repository = self.generation(generation);
+            repository.catalog().map(|catalog| (generation, repository, catalog))
+        };
+        let generations = self.generations()?;
+        let chosen = generation.map_or_else(|| self.newest_generation(), Ok)?;
+        if !generations.contains(&chosen) {
+            return Err(BackupError::NoGeneration(chosen.0));
+        }
+        let opened = open(chosen)?;
+        let start = opened.2.copies.first().ok_or(BackupError::NoCopy)?.point.time;
+        let time = match at {
+            RecoveryTarget::Time(time) if generation.is_none() && time < start => time,
+            _ => return Ok(opened),
+        };
+        for earlier in generations.into_iter().rev().filter(|earlier| *earlier < chosen) {
+            let opened = open(earlier)?;
+            if opened
+                .2
+                .periods()
+                .iter()
+                .any(|(first, last)| (first.time..=last.time).contains(&time))
+            {
+                return Ok(opened);
+            }
+        }
+        // The history in the first copy of the first generation may reach further back.
+        if chosen == Generation::FIRST { Ok(opened) } else { Err(BackupError::NoGenerationAt(at)) }
     }
 
     /// The objects of [`Self::newest_generation`].

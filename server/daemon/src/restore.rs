@@ -96,13 +96,7 @@ pub(crate) fn restore_source(
     path: &Path,
 ) -> Result<String, RestoreError> {
     let (location, at) = (source.location.open()?, source.at);
-    let generation = source.generation.map(Generation);
-    let generation = generation.map_or_else(|| location.newest_generation(), Ok)?;
-    let repository = location.generation(generation);
-    let catalog = repository.catalog()?;
-    if catalog.copies.is_empty() {
-        return Err(BackupError::NoCopy.into());
-    }
+    let (_, repository, catalog) = location.select(source.generation.map(Generation), at)?;
     // A founder that reads the backup a moment later could find more writes.
     if is_beyond_end(at, &catalog, UPLOAD_DELAY) {
         let periods = periods(&catalog);

@@ -168,21 +168,17 @@ pub(crate) async fn read_store<T: Send + 'static>(
 impl Backup {
     fn open(selected: &BackupLocation, tenant: Option<String>) -> Result<Self, BackupError> {
         let all = selected.location.open()?;
-        let generation = (selected.generation).map_or_else(|| all.newest_generation(), Ok)?;
-        let repository = all.generation(generation);
-        let catalog = repository.catalog()?;
-        let is_empty = catalog.copies.is_empty();
-        (!is_empty)
-            .then_some(Self {
-                repository,
-                catalog,
-                generation,
-                tenant,
-                tenant_id: Cell::new(None),
-                store_id: Cell::new(None),
-                first_damaged: Cell::new(None),
-            })
-            .ok_or(BackupError::NoCopy)
+        let (generation, repository, catalog) =
+            all.select(selected.generation, RecoveryTarget::Latest)?;
+        Ok(Self {
+            repository,
+            catalog,
+            generation,
+            tenant,
+            tenant_id: Cell::new(None),
+            store_id: Cell::new(None),
+            first_damaged: Cell::new(None),
+        })
     }
 
     /// The last state.

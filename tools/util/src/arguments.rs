@@ -245,7 +245,7 @@ pub struct RestoreBackup {
         value_parser = parse_recovery_target
     )]
     pub at: RecoveryTarget,
-    /// The backup generation to restore (default: the newest with a full copy).
+    /// The backup generation to restore (default: the newest that covers the time in --at).
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     pub generation: Option<u64>,
     /// List the restorable ranges of a continuous backup and exit.

@@ -59,11 +59,10 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     if command.list {
         return print(list(&location)?);
     }
-    let generation = choose_generation(command, &location)?;
-    let repository = location.generation(generation);
-    let catalog = repository.catalog()?;
-    if catalog.copies.is_empty() {
-        return Err(BackupError::NoCopy.into());
+    let (generation, repository, catalog) =
+        location.select(command.generation.map(Generation), command.at)?;
+    if let count @ 2.. = location.generations()?.len() {
+        note(format!("restoring {generation} of {count}; use --list to see them all"));
     }
     if is_beyond_end(command.at, &catalog, Duration::ZERO) {
         return Err(format!("{} is in the future: check the time zone", command.at).into());
@@ -102,23 +101,6 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     ))
 }
 
-/// Tells the operator if there is a choice.
-fn choose_generation(
-    command: &RestoreBackup,
-    location: &Repository,
-) -> Result<Generation, Box<dyn Error>> {
-    let (generations, chosen) = (location.generations()?, command.generation.map(Generation));
-    let chosen = chosen.map_or_else(|| location.newest_generation(), Ok)?;
-    if !generations.contains(&chosen) {
-        return Err(format!("this location has no {chosen}: see --list").into());
-    }
-    if generations.len() > 1 {
-        let count = generations.len();
-        note(format!("restoring {chosen} of {count}; use --list to see them all"));
-    }
-    Ok(chosen)
-}
-
 /// The periods of all generations, with headings if there are several.
 fn list(location: &Repository) -> Result<String, BackupError> {
     let (generations, newest) = (location.generations()?, location.newest_generation()?);
@@ -154,7 +136,7 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
         },
         BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
         BackupError::NotCovered(_) => {
-            format!("{error}: choose another revision or time with --at\n{}", periods(catalog))
+            format!("{error}: choose another --at or --generation\n{}", periods(catalog))
         }
         _ => error.to_string(),
     }

@@ -190,3 +190,23 @@ fn the_last_state_of_an_empty_tenant_includes_its_suspension_but_no_later_copy()
     let last = last_state(backup, ("a", 1), &|| Ok(journal())).unwrap();
     assert_eq!(last.unwrap().tenant, tenant(false, true));
 }
+
+#[test]
+fn a_time_before_the_newest_generation_selects_the_one_that_covers_it() {
+    let source = Source::filled();
+    let location = &source.repository;
+    let (first, last) = source.catalog().periods()[0];
+    let start = last.time.0 + 1_000;
+    let generation = location.register_recovered(7, 8).unwrap();
+    let copy = FullCopy { point: Point { time: UnixMs(start), ..last }, parts: 1, bytes: 1 };
+    location.generation(generation).put(&copy.name(), Vec::new()).unwrap();
+    let select = |generation: Option<u64>, time| {
+        let at = RecoveryTarget::Time(UnixMs(time));
+        location.select(generation.map(Generation), at).map(|(generation, ..)| generation.0)
+    };
+    let times = [first.time.0, last.time.0, start];
+    assert_eq!(times.map(|time| select(None, time).unwrap()), [1, 1, 2]);
+    assert!(matches!(select(None, start - 1), Err(BackupError::NoGenerationAt(_))));
+    assert_eq!(select(Some(1), start - 1).unwrap(), 1);
+    assert!(matches!(select(Some(3), start), Err(BackupError::NoGeneration(3))));
+}
