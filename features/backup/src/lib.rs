@@ -66,7 +66,7 @@ pub use job::BackupJob;
 pub use key::KeyFile;
 pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use one_store::{LastState, last_state, restore_store};
-pub use registry::{Founding, REVISION_BUMP};
+pub use registry::{Founding, REVISION_BUMP, revision_above};
 pub use repository::Repository;
 pub use restore::{Restored, replay, restore};
 pub use status::{Progress, WriterStatus};

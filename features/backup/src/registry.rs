@@ -29,6 +29,13 @@ use crate::repository::Repository;
 /// the location knows: more than a day of 100,000 writes per second.
 pub const REVISION_BUMP: u64 = 10_000_000_000;
 
+/// The first revision of a cluster whose predecessors are known to have reached `highest`.
+#[must_use]
+pub fn revision_above(highest: u64) -> u64 {
+    // Rounded up, so that a late upload that only some founders see changes nothing.
+    (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP)
+}
+
 /// Where a new cluster will start. The result of [`Repository::plan_founding`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Founding {
@@ -91,12 +98,37 @@ impl Repository {
     /// Those of the store.
     pub fn plan_founding(&self, id: u64, revision: u64) -> Result<Founding, BackupError> {
         let (registrations, generation) = self.registrations()?;
-        let mut highest = revision;
+        if let Some(registration) = registrations.iter().find(|other| other.founding.id == id) {
+            // Another founder was faster.
+            return Ok(registration.founding);
+        }
+        let revision = self.first_revision(&registrations, generation, revision)?;
+        Ok(Founding { generation, revision, id })
+    }
+
+    /// The first revision of a cluster that an operator restores to `revision`. Writes nothing.
+    ///
+    /// `id` names the restore, and is the same on all its machines. They agree although some have
+    /// registered already (GENERATION-2), until a cluster begins to use that generation.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn plan_restore(&self, id: u64, revision: u64) -> Result<u64, BackupError> {
+        let (mut registrations, next) = self.registrations()?;
+        if self.unused(&registrations)?.is_some_and(|last| last.founding.id == id) {
+            registrations.pop();
+        }
+        self.first_revision(&registrations, next, revision)
+    }
+
+    /// A revision above `highest`, the `registrations`, and the generations before `generation`.
+    fn first_revision(
+        &self,
+        registrations: &[Registration],
+        generation: Generation,
+        mut highest: u64,
+    ) -> Result<u64, BackupError> {
         for Registration { founding, .. } in registrations {
-            if founding.id == id {
-                // Another founder was faster.
-                return Ok(founding);
-            }
             if !planted!(ForgetsGenerationWithoutCopy) {
                 highest = highest.max(founding.revision);
             }
@@ -110,9 +142,14 @@ impl Repository {
                 highest = copied.chain(logged).fold(highest, u64::max);
             }
         }
-        // Rounded up, so that a late upload that only some founders see changes nothing.
-        let revision = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
-        Ok(Founding { generation, revision, id })
+        Ok(revision_above(highest))
+    }
+
+    /// The last registration, unless a cluster has begun to use its generation.
+    fn unused(&self, registrations: &[Registration]) -> Result<Option<Registration>, BackupError> {
+        let Some(last) = registrations.last() else { return Ok(None) };
+        let get_owner = Request::Get(last.founding.generation.prefix() + owner::NAME);
+        Ok(self.0.execute(get_owner)?.object().is_none().then_some(*last))
     }
 
     /// Registers a cluster as planned. Any number of its founders may do so at the same time.
@@ -162,29 +199,23 @@ impl Repository {
         }
     }
 
-    /// Registers a cluster that an operator has restored to `revision`, once for each member.
-    ///
-    /// To restore the same moment with the same settings again gives the same id. So a generation
-    /// is shared only until a cluster has begun to use it.
+    /// Registers a cluster that an operator has restored, once for each member. `id` is that of
+    /// [`Self::plan_restore`], and `revision` its first one.
     ///
     /// # Errors
     /// As [`Self::register`].
     pub fn register_restored(
         &self,
         cluster_id: u64,
-        revision: u64,
+        (id, revision): (u64, u64),
     ) -> Result<Generation, BackupError> {
-        let (registrations, next) = self.registrations()?;
-        if let Some(last) = registrations.last()
+        let (registrations, generation) = self.registrations()?;
+        if let Some(last) = self.unused(&registrations)?
             && last.cluster_id == cluster_id
         {
-            let generation = last.founding.generation;
-            let get_owner = Request::Get(generation.prefix() + owner::NAME);
-            if self.0.execute(get_owner)?.object().is_none() {
-                return Ok(generation);
-            }
+            return Ok(last.founding.generation);
         }
-        self.register_as(next, cluster_id, revision)
+        self.register(Founding { generation, revision, id }, cluster_id).map(|()| generation)
     }
 
     /// The generation that a cluster writes.

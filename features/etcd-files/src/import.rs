@@ -123,6 +123,18 @@ impl<'a, D: Disk> Import<'a, D> {
         Ok(import)
     }
 
+    /// The keys that have a lease or a TTL, in order.
+    pub fn leased_keys(&self) -> Vec<Key> {
+        let is_leased = |last: &KeyVersion| last.count > 0 && last.expiry.ends().is_some();
+        let keys = self.keys.versions.iter().filter(|(_, all)| all.last().is_some_and(is_leased));
+        keys.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Leaves out a key, with all its versions.
+    pub fn omit(&mut self, key: &Key) {
+        self.keys.versions.remove(key);
+    }
+
     /// Completes the journal, and writes the first checkpoint of a cluster with these members.
     ///
     /// # Errors

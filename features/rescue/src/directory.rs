@@ -174,7 +174,7 @@ impl FirstState {
 }
 
 /// Gives each lease its full TTL: its holder could not renew it while the cluster was down.
-fn renew_leases(head: &mut Head) {
+pub(crate) fn renew_leases(head: &mut Head) {
     let running = head.leases.iter_mut().filter(|lease| !lease.is_paused());
     running.for_each(|lease| lease.ends = None);
 }

@@ -6,13 +6,13 @@ use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Restored};
+use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_etcd_files::Options;
 use quorate_log::{Config as JournalConfig, Journal};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
-use quorate_rescue::{ClusterId, FirstState, NewCluster, NewMember};
+use quorate_rescue::{ClusterId, FirstState, NewCluster, NewMember, Restoration, RestoreSettings};
 
 use crate::config::RestoreSource;
 
@@ -104,10 +104,13 @@ pub(crate) fn restore_source(
             format!("the backup has not reached {at}: choose an earlier time\n{periods}").into()
         );
     }
+    let settings = RestoreSettings { protects_clients: true, ..RestoreSettings::default() };
+    let first_members = (plan.cluster_id, plan.first_members().collect());
+    let mut restoration = Restoration::new(settings, first_members, Some(Ok(location)));
     let cluster = write(plan, path, |journal| {
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         let restored = restored.map_err(|error| format!("{error}\n{}", periods(&catalog)))?;
-        Ok((restored, Options::default()))
+        restoration.write_backup(restored, journal)
     })?;
     for note in &cluster.notes {
         tracing::warn!("{note}");

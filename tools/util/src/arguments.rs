@@ -5,12 +5,18 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::builder::Resettable;
+use clap::{Args, Id, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_backup::{KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_daemon::config::{Config, parse_recovery_target};
 use quorate_etcd_files::{Options, SnapshotStatus};
+use quorate_rescue::RestoreSettings;
+
+/// The help for `--bump-revision` in `quorate restore`.
+const MINIMUM_BUMP: &str = "Increase the revision by at least this amount. 0 keeps the revisions \
+    and the history, which is only safe for a cluster that old clients do not use";
 
 /// Tools for setup, repair, snapshots and data directories.
 #[derive(Debug, Parser)]
@@ -126,7 +132,7 @@ pub enum SnapshotCommand {
         #[arg(short, long, value_enum, default_value_t)]
         write_out: WriteOut,
     },
-    /// Same as `quorate restore --from FILE`.
+    /// Like `quorate restore --from FILE`, but keeps the revision by default, as etcd does.
     #[command(hide = true)]
     Restore {
         /// The snapshot file.
@@ -226,9 +232,13 @@ pub struct Import {
 /// covers. To restore a cluster, run this for each member with the same --from, --at, --generation
 /// and --initial-cluster.
 ///
+/// The new cluster starts at least 10,000,000,000 revisions above the source and every generation
+/// of the backup, with its history compacted. Watches then fail, so that clients reload their keys.
+///
 /// For the new cluster's backups, either pass --new-generation or use an empty location.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
+#[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(MINIMUM_BUMP)))]
 pub struct RestoreBackup {
     /// A snapshot file, or the directory or URL of a continuous backup.
     ///
@@ -311,14 +321,17 @@ pub struct Restore {
     )]
     pub initial_advertise_peer_urls: Option<String>,
     /// Increase the revision by this amount, so clients never see a revision reused.
-    #[arg(long, value_name = "NUMBER", default_value_t, requires = "mark_compacted")]
-    pub bump_revision: u64,
+    #[arg(long, value_name = "NUMBER", requires = "mark_compacted")]
+    pub bump_revision: Option<u64>,
     /// Mark all revisions as compacted, which cancels watches on older ones.
     #[arg(long, requires = "bump_revision")]
     pub mark_compacted: bool,
     /// Skip users and roles, for example if the root password is lost.
     #[arg(long)]
     pub without_auth: bool,
+    /// Skip keys that have a lease or TTL, such as locks and Patroni's leader key.
+    #[arg(long)]
+    pub without_leased_keys: bool,
     /// With ETCD_JOIN: confirm that you are restoring on this machine only.
     ///
     /// This creates a single-member cluster. Empty servers join it after `quoratectl cluster
@@ -386,12 +399,17 @@ impl Restore {
         }
     }
 
-    /// The changes to the restored state.
-    pub(crate) fn options(&self) -> Options {
-        Options {
-            without_auth: self.without_auth,
-            bump_revision: self.bump_revision,
-            mark_compacted: self.mark_compacted,
+    /// The changes to the restored state. etcd's tools protect clients only on request.
+    pub(crate) fn settings(&self, protects_by_default: bool) -> RestoreSettings {
+        RestoreSettings {
+            options: Options {
+                without_auth: self.without_auth,
+                bump_revision: self.bump_revision.unwrap_or(0),
+                mark_compacted: self.mark_compacted,
+            },
+            protects_clients: protects_by_default && self.bump_revision != Some(0),
+            without_leased_keys: self.without_leased_keys,
+            is_current: false,
         }
     }
 }

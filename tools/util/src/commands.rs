@@ -6,13 +6,14 @@ use std::fs::File;
 use std::path::Path;
 
 use quorate_daemon::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, RESET_ROOT_PASSWORD};
+use quorate_daemon::restore::write;
 use quorate_daemon::{bootstrap, layout};
 use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError, Imported, Target};
-use quorate_log::{Config as JournalConfig, Identity, LogError};
-use quorate_member::handshake::restored_cluster_id;
+use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError};
+use quorate_log::{Identity, LogError};
+use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
-use quorate_node::{data_dir, random};
+use quorate_rescue::{Restoration, RestoreSettings};
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use crate::output::{Done, named, note, print};
@@ -38,7 +39,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             file,
             restore: target,
             skip_hash_check,
-        }) => restore_snapshot(file, target, *skip_hash_check),
+        }) => restore_snapshot(file, (target, target.settings(false)), *skip_hash_check),
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => print(
             FORCE_NEW_CLUSTER.send(data_dir, if *ignore_backup { IGNORE_BACKUP } else { "" })?,
         ),
@@ -81,7 +82,11 @@ fn status(file: &Path, write_out: WriteOut) -> Done {
 }
 
 /// Creates a data directory from a snapshot file.
-pub(crate) fn restore_snapshot(file: &Path, target: &Restore, skip_hash_check: bool) -> Done {
+pub(crate) fn restore_snapshot(
+    file: &Path,
+    target: (&Restore, RestoreSettings),
+    skip_hash_check: bool,
+) -> Done {
     let check = if skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
     restore(file, target, &etcd_files::open(file, check)?, None)
 }
@@ -89,6 +94,8 @@ pub(crate) fn restore_snapshot(file: &Path, target: &Restore, skip_hash_check: b
 /// Creates a data directory from etcd's data directory or database.
 fn import(command: &Import) -> Done {
     let (file, wal_dir) = (&command.file, command.wal_dir.as_deref());
+    let settings = RestoreSettings { is_current: file.is_dir(), ..command.restore.settings(false) };
+    let target = (&command.restore, settings);
     if file.is_dir() {
         if layout::is_ours(file)? {
             let error = "this is already a Quorate data directory: start the server on it";
@@ -96,7 +103,7 @@ fn import(command: &Import) -> Done {
         }
         let prefix = (!command.without_v2).then_some(&*command.v2_prefix);
         let (database, etcd_dir) = DataDir::open(file, wal_dir, prefix)?;
-        return restore(file, &command.restore, &database, Some(etcd_dir));
+        return restore(file, target, &database, Some(etcd_dir));
     }
     if wal_dir.is_some() || !command.v2_prefix.is_empty() {
         let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
@@ -112,12 +119,12 @@ fn import(command: &Import) -> Done {
                 directory (the one that contains member/)",
         ));
     }
-    restore(file, &command.restore, &database, None)
+    restore(file, target, &database, None)
 }
 
 fn restore(
     file: &Path,
-    command: &Restore,
+    (command, settings): (&Restore, RestoreSettings),
     database: &Database<File>,
     etcd_dir: Option<DataDir>,
 ) -> Done {
@@ -130,43 +137,37 @@ fn restore(
         }
         _ => {}
     }
-    let write = |path: &Path| -> Result<_, Box<dyn Error>> {
-        let disk = FsDisk::open(path)?;
-        let journal = JournalConfig::default();
-        let identity = Identity::create(&disk, journal, random(), plan.cluster_id, plan.member_id);
-        let mut identity = identity.map_err(|error| named(directory, &error))?;
-        let target = Target {
-            disk: disk.clone(),
-            directory: identity.directory,
-            members: plan.first_members().collect(),
-        };
-        let imported = etcd_files::import(database, etcd_dir, target, command.options());
-        let imported = imported.map_err(|error| explain(error, file, directory))?;
-        // The final ID depends on the data, so members restored from different snapshots reject
-        // each other.
-        let cluster = restored_cluster_id(plan.cluster_id, imported.digest, imported.time);
-        let updated = identity.set_cluster(&disk, cluster);
-        updated.map_err(|error| named(directory, &error))?;
+    let open = || command.location(&command.backup_to).open().map_err(|error| error.to_string());
+    let is_needed = settings.protects_clients || command.new_generation;
+    let location = (is_needed && !command.backup_to.is_empty()).then(open);
+    let first_members = (plan.cluster_id, plan.first_members().collect());
+    let mut restoration = Restoration::new(settings, first_members, location);
+    let (mut keys, mut leases, mut compacted) = (0, 0, 0);
+    let cluster = layout::create(directory, |path| -> Result<_, Box<dyn Error>> {
+        let written = write(&plan, path, |journal| {
+            let import =
+                etcd_files::Import::read(database, etcd_dir, journal, command.without_auth);
+            let imported = restoration.write_import(import?)?;
+            (keys, leases, compacted) = (imported.keys, imported.leases, imported.compacted);
+            Ok(imported.notes)
+        });
+        let cluster = written.map_err(|error| explain(&*error, file, directory))?;
         if command.new_generation {
-            let location = command.location(&command.backup_to).open()?;
-            let generation = location.register_restored(cluster, imported.revision)?;
+            let generation = restoration.register(&cluster).map_err(|error| error.to_string())?;
             note(format!("the new cluster will write backup {generation}"));
         }
-        Ok((imported, cluster))
-    };
-    let (imported, cluster) = layout::create(directory, write)?;
-    let Imported { keys, leases, revision, compacted, notes, .. } = imported;
-    for note in notes {
-        self::note(note);
-    }
+        Ok(cluster)
+    })?;
+    cluster.notes.iter().for_each(note);
     let compacted = match compacted {
         -1 => String::new(),
         compacted => format!(" History is compacted up to revision {compacted}."),
     };
     print(format!(
-        "Created {} at revision {revision} (cluster ID {cluster:x}).\n\
+        "Created {} at {}.\n\
          It contains {} (including any deleted keys still in history) and {}.{compacted}\n{}",
         directory.display(),
+        cluster.summary(),
         count(keys, "key"),
         count(leases, "lease"),
         command.next_step(&config.member.name, plan.first_members().count())
@@ -179,10 +180,11 @@ fn count(number: usize, noun: &str) -> String {
 }
 
 /// Names the new data directory in errors of its disk, and the source in all others.
-fn explain(error: ImportError, file: &Path, data_dir: &Path) -> String {
-    match error {
-        ImportError::Log(LogError::Disk(error) | LogError::Full(error)) => named(data_dir, &error),
-        other => named(file, &other),
+fn explain(error: &(dyn Error + 'static), file: &Path, data_dir: &Path) -> String {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(ImportError::Log(LogError::Disk(error) | LogError::Full(error))), _)
+        | (_, Some(LogError::Disk(error) | LogError::Full(error))) => named(data_dir, error),
+        _ => named(file, &error),
     }
 }
 

@@ -11,6 +11,7 @@ use quorate_daemon::{bootstrap, layout};
 use quorate_log::Journal;
 use quorate_node::disk::FsDisk;
 use quorate_proto::time::rfc3339;
+use quorate_rescue::Restoration;
 
 use crate::arguments::RestoreBackup;
 use crate::commands::restore_snapshot;
@@ -35,7 +36,11 @@ pub fn restore(command: &RestoreBackup) -> Done {
         )
         .into());
     }
-    restore_snapshot(file, &command.member, command.skip_hash_check)
+    restore_snapshot(
+        file,
+        (&command.member, command.member.settings(true)),
+        command.skip_hash_check,
+    )
 }
 
 /// Returns the snapshot file in `--from`, or `None` for a continuous backup.
@@ -70,7 +75,10 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     let config = command.member.config()?;
     let plan = bootstrap::plan_offline(&config)?;
     let (name, directory) = (&config.member.name, &config.member.data_dir);
-    let restore = |journal: &mut Journal<FsDisk>| {
+    let first_members = (plan.cluster_id, plan.first_members().collect());
+    let mut restoration =
+        Restoration::new(command.member.settings(true), first_members, Some(Ok(location)));
+    let restore = |restoration: &mut Restoration, journal: &mut Journal<FsDisk>| {
         let restored = quorate_backup::restore(&repository, &catalog, command.at, journal);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
         if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
@@ -79,13 +87,13 @@ fn restore_backup(command: &RestoreBackup) -> Done {
                  of that write",
             );
         }
-        Ok((restored, command.member.options()))
+        restoration.write_backup(restored, journal)
     };
     let created = layout::create(directory, |path| -> Result<_, RestoreError> {
         // Register the generation inside the closure: if that fails, no data directory is left.
-        let cluster = write(&plan, path, restore)?;
-        let register = || location.register_restored(cluster.id, cluster.revision);
-        let next = command.member.new_generation.then(register).transpose()?;
+        let cluster = write(&plan, path, |journal| restore(&mut restoration, journal))?;
+        let next = command.member.new_generation.then(|| restoration.register(&cluster));
+        let next = next.transpose()?;
         Ok((cluster, next))
     });
     let (cluster, next) = created.map_err(|error| error as Box<dyn Error>)?;

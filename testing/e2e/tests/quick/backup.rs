@@ -51,7 +51,13 @@ fn a_backup_restores_the_state_at_any_revision() -> Result<()> {
     for state in [rng.usize(..60), rng.usize(60..120), 119].map(|index| &states[index]) {
         let [mut restored] = Member::group();
         let mut restore = program("quorate");
-        restore.args(["restore", "--at", &state.revision.to_string(), "--from"]);
+        restore.args([
+            "restore",
+            "--bump-revision=0",
+            "--at",
+            &state.revision.to_string(),
+            "--from",
+        ]);
         run(restore.arg(&backup).args(restored.identity_flags())).success();
         restored.start(&[]);
         restored.wait_ready();
@@ -86,6 +92,7 @@ fn a_restored_cluster_writes_a_new_generation_only_if_asked() -> Result<()> {
 
     let successor = restore(&["--new-generation"]);
     let revision = successor.put("key", "successor");
+    ensure!(revision > 10_000_000_000);
     wait_for_backup(&successor);
     wait_for_output(&successor, "verify", &format!("succeeded: revision {revision}"));
     ensure!(fs::metadata(backup.join("restored"))?.permissions().mode() & 0o077 == 0);
@@ -97,7 +104,9 @@ fn a_restored_cluster_writes_a_new_generation_only_if_asked() -> Result<()> {
     ensure!(list.contains("generation 1:\nrestorable"), "{list}");
     ensure!(list.contains("generation 2 (the default):"), "{list}");
     ensure!(restore(&[]).get("key").as_deref() == Some("successor"));
-    ensure!(restore(&["--generation=1"]).get("key").as_deref() == Some("continued"));
+    let second = restore(&["--generation=1"]);
+    ensure!(second.get("key").as_deref() == Some("continued"));
+    ensure!(second.revision() >= revision + 10_000_000_000, "it reuses revisions");
     Ok(())
 }
 

@@ -638,5 +638,6 @@ fn founders_restore_a_revision_of_another_cluster_only_once() {
     servers[0].restart();
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("restored").as_deref(), Some("early"));
+    assert!(servers[0].revision() > 10_000_000_003);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }

@@ -30,7 +30,7 @@ fn rebuild(member: &Member, args: &[&str]) -> String {
 }
 
 fn restore(member: &Member, file: &Path) -> String {
-    rebuild(member, &["restore", "--from", text(file)])
+    rebuild(member, &["restore", "--bump-revision=0", "--from", text(file)])
 }
 
 fn start_all(members: &mut [Member]) {
@@ -364,7 +364,7 @@ fn delete_at_the_compacted_revision_survives_every_copy() {
     assert_eq!(check(&mut copy, &[]), hash, "export and import");
 
     copy.kill();
-    let from = ["restore", "--from", text(&backup)];
+    let from = ["restore", "--bump-revision=0", "--from", text(&backup)];
     wait_until("a backup", || {
         let list = run(program("quorate").args(from).arg("--list"));
         list.text.contains("to revision 4 ")

@@ -162,7 +162,9 @@ impl Test {
         let members = Member::group();
         for member in &members {
             let mut command = program("quorate");
-            command.args(["restore", "--from", URL]).args(flags).args(member.identity_flags());
+            // The recorded states include the revision.
+            command.args(["restore", "--bump-revision=0", "--from", URL]);
+            command.args(flags).args(member.identity_flags());
             command.arg("--backup-key-file").arg(&self.key);
             run(command.envs(self.minio.variables())).success();
         }

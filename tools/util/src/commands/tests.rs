@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use clap::{CommandFactory as _, Parser as _};
+use quorate_backup::REVISION_BUMP;
 use quorate_daemon::config::Config;
 use quorate_daemon::serve;
-use quorate_log::{DiskError, DiskErrorKind};
-use quorate_member::Opened;
+use quorate_log::{Config as JournalConfig, DiskError, DiskErrorKind};
+use quorate_member::{Opened, StateMachine};
 
 use super::*;
 use crate::{RestoreBackup, Util};
@@ -23,6 +24,15 @@ fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
     let args = args.iter().chain(flags).map(OsString::from);
     let command = Util::try_parse_from(args).unwrap().command;
     execute(&command, Util::command).map(drop).map_err(|error| error.to_string())
+}
+
+/// The cluster id and the state of a data directory.
+fn open(data_dir: &Path) -> (u64, StateMachine) {
+    let disk = FsDisk::open(data_dir).unwrap();
+    let identity = Identity::load(&disk).unwrap().unwrap();
+    let (config, values) = (JournalConfig::default(), quorate_member::DiskValues(disk.clone()));
+    let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {});
+    (identity.cluster, opened.unwrap().state_machine)
 }
 
 #[tokio::test]
@@ -73,11 +83,8 @@ fn a_directory_is_made_for_each_member_of_a_new_cluster() {
     assert!(!data_dir.exists(), "nothing is left");
     let two = "--initial-cluster=default=http://localhost:2380,b=http://b:2380";
     import_sample(&data_dir, &[two]).unwrap();
-    let disk = FsDisk::open(&data_dir).unwrap();
-    let directory = Identity::load(&disk).unwrap().unwrap().directory;
-    let (config, values) = (JournalConfig::default(), quorate_member::DiskValues(disk.clone()));
-    let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {}).unwrap();
-    let members = opened.state_machine.membership().members().values();
+    let (_, state_machine) = open(&data_dir);
+    let members = state_machine.membership().members().values();
     let mut urls: Vec<_> = members.map(|member| member.peer_urls.join(",")).collect();
     urls.sort();
     assert_eq!(urls, ["http://b:2380", "http://localhost:2380"]);
@@ -97,13 +104,13 @@ fn a_failed_import_names_the_directory_that_caused_the_error() {
         (LogError::Disk(full), "new: cannot allocate 1.spare: No space left on device"),
         (too_large, "old: an entry of 2 bytes exceeds the limit of 1"),
     ] {
-        let text = explain(error.into(), Path::new("old"), Path::new("new"));
+        let text = explain(&ImportError::from(error), Path::new("old"), Path::new("new"));
         assert_eq!(text, expected);
     }
 }
 
 /// Runs a restore command with a new data directory, which must exist only if it succeeds.
-fn run_restore(args: &[&str]) -> Result<(), String> {
+fn run_restore(args: &[&str]) -> Result<(u64, StateMachine), String> {
     let parent = tempfile::tempdir().unwrap();
     let data_dir = parent.path().join("data");
     let flag = OsString::from(format!("--data-dir={}", data_dir.display()));
@@ -114,7 +121,7 @@ fn run_restore(args: &[&str]) -> Result<(), String> {
         crate::restore(&RestoreBackup::try_parse_from(line).unwrap())
     };
     assert_eq!(data_dir.join("identity").exists(), done.is_ok());
-    done.map(drop).map_err(|error| error.to_string())
+    done.map(|_| open(&data_dir)).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -131,6 +138,60 @@ fn both_restore_commands_accept_a_snapshot_and_check_its_hash() {
         run_restore(&[command, &[corrupt, "--skip-hash-check"]].concat()).unwrap();
     }
     run_restore(&["restore", "--from", &format!("file://{SNAPSHOT}")]).unwrap();
+}
+
+/// Restores the sample snapshot, which is at revision 6. Returns the cluster id, the revision and
+/// the compacted one.
+fn restore_sample(flags: &[&str]) -> Result<(u64, u64, i64), String> {
+    let (id, state_machine) = run_restore(&[&["restore", "--from", SNAPSHOT], flags].concat())?;
+    let store = state_machine.default_store();
+    Ok((id, store.revision().get(), store.compacted()))
+}
+
+#[test]
+fn only_quorate_restore_bumps_the_revision_by_default() {
+    let protected = (2 * REVISION_BUMP, 20_000_000_000);
+    for (flags, expected) in [
+        (&[][..], protected),
+        (&["--bump-revision=1000", "--mark-compacted"], protected),
+        (&["--bump-revision=30000000000"], (30_000_000_006, 30_000_000_006)),
+        (&["--bump-revision=0"], (6, 3)),
+    ] {
+        let (_, revision, compacted) = restore_sample(flags).unwrap();
+        assert_eq!((revision, compacted), expected, "{flags:?}");
+    }
+    for command in [&["util", "import"][..], &["util", "snapshot", "restore"]] {
+        let (_, state_machine) = run_restore(&[command, &[SNAPSHOT]].concat()).unwrap();
+        assert_eq!(state_machine.default_store().revision().get(), 6);
+    }
+}
+
+#[test]
+fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
+    let location = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", location.path().display());
+    let restore = |flag| restore_sample(&[&backup_to, flag]).unwrap();
+    let trial = restore("--name=default");
+    assert_eq!(location.path().read_dir().unwrap().count(), 0);
+    assert_eq!([restore("--new-generation"), restore("--new-generation")], [trial; 2]);
+    assert!(restore("--initial-cluster-token=other").1 >= trial.1 + REVISION_BUMP);
+}
+
+#[test]
+fn a_restore_asks_for_the_bump_if_it_cannot_read_the_backup_location() {
+    let error = restore_sample(&["--backup-to=/not/mounted"]).unwrap_err();
+    assert!(error.contains("/not/mounted") && error.contains("--bump-revision"), "{error}");
+    restore_sample(&["--backup-to=/not/mounted", "--bump-revision=1"]).unwrap();
+}
+
+#[test]
+fn leased_keys_of_a_snapshot_can_be_left_out() {
+    for bump in ["--bump-revision=0", "--bump-revision=1"] {
+        let args = ["restore", "--from", SNAPSHOT, bump, "--without-leased-keys"];
+        let (_, state_machine) = run_restore(&args).unwrap();
+        let has = |key| state_machine.default_store().live_version(key).is_some();
+        assert_eq!([has(b"a"), has(b"c")], [true, false]);
+    }
 }
 
 #[test]

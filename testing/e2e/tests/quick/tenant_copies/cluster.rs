@@ -47,14 +47,17 @@ fn a_restored_cluster_has_its_tenants_of_that_moment() {
     assert_fails(ctl(&latest, "tenant show b"), "not found");
     ctl(&latest, "tenant create c").success();
 
-    let earlier = restore(&member, &format!("--at={default_revision}"));
+    let earlier = restore(&member, &format!("--at={default_revision} --bump-revision=0"));
     assert_eq!(Client(&earlier, "a").keys(), keys);
     assert_eq!(Client(&earlier, "b").put("k", "b"), 2);
 
-    let bumped = restore(&member, &format!("--at={time} --bump-revision=1000 --mark-compacted"));
+    let (mut bumped, output) = try_restore(&member, &format!("--at={time} --without-leased-keys"));
+    assert!(output.success().contains("\n  leased (tenant a)"));
+    bumped.start(&[DOMAIN]);
+    bumped.wait_ready();
     let a = Client(&bumped, "a");
-    assert_eq!((a.keys(), a.revision()), (keys, revision + 1_000));
-    assert!(a.is_compacted(revision + 999));
+    assert_eq!((a.get("k").as_deref(), a.get("leased")), (Some(LONG), None));
+    assert!(a.revision() > revision + 10_000_000_000 && a.is_compacted(a.revision() - 1));
 }
 
 #[test]
@@ -78,9 +81,9 @@ fn in_a_gap_of_the_log_each_tenant_is_rolled_back_or_the_restore_fails() {
     copies.sort();
     copies.iter().rev().skip(1).for_each(|path| fs::remove_file(path).unwrap());
 
-    let restored = restore(&member, &format!("--at={time} --bump-revision=1000 --mark-compacted"));
+    let restored = restore(&member, &format!("--at={time} --bump-revision=30000000000"));
     let (a, b) = (Client(&restored, "a"), Client(&restored, "b"));
-    assert_eq!((a.keys(), a.revision()), (keys, compacted + 1_000));
+    assert_eq!((a.keys(), a.revision()), (keys, compacted + 30_000_000_000));
     assert_eq!((b.get("k"), restored.get("k").as_deref()), (None, Some("default")));
     let (_, output) = try_restore(&member, &format!("--at={compacted_time}"));
     assert_fails(output, "the history of tenant a");
@@ -207,11 +210,11 @@ fn an_unfinished_copy_into_the_default_store_does_not_stop_the_restore_of_tenant
     let read = format!("--tenant a get k --from-backup {}", path(&member, "backup"));
     wait_until("its upload", || ctl(&member, &read).text.contains(LONG));
 
-    let (mut restored, output) = try_restore(&member, "--bump-revision=1000 --mark-compacted");
+    let (mut restored, output) = try_restore(&member, "");
     assert!(output.success().contains("into the default store"));
     restored.start(&[DOMAIN]);
     let a = Client(&restored, "a");
     wait_until("a write", || a.try_put("other", "").is_ok());
-    assert!(a.get("k").as_deref() == Some(LONG) && a.revision() > revision + 1_000);
+    assert!(a.get("k").as_deref() == Some(LONG) && a.revision() > revision + 10_000_000_000);
     ctl(&restored, "put k v --command-timeout=1s").failure();
 }

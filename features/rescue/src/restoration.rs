@@ -1,0 +1,189 @@
+//! Protects the clients of the old cluster when an operator restores a backup or a snapshot.
+//!
+//! A client that has seen a revision misses changes silently if the new cluster uses that revision
+//! again. So every store starts far above the revisions that the source and the backup location
+//! show, and its history is compacted: watches fail, and clients reload. The result depends on no
+//! clock, because all machines of the new cluster must get the same state.
+//!
+//! A key with a lease comes back with its old owner, who may have given it up since. Such keys are
+//! listed, and can be left out.
+
+use std::collections::BTreeSet;
+
+use quorate_backup::{Generation, REVISION_BUMP, Repository, Restored, revision_above};
+use quorate_etcd_files::{Import, Imported, Options};
+use quorate_log::{Disk, Journal};
+use quorate_member::handshake::cluster_id;
+use quorate_store::{Key, KeyEnd, KeyRange, MemberInfo, StoreId};
+
+use crate::directory::{FirstState, NewCluster, WriteError, renew_leases};
+
+/// Number of leased keys that a note names.
+const LISTED_KEYS: usize = 20;
+
+/// What the operator has asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestoreSettings {
+    /// The changes to revisions and users. With `protects_clients`, the bump is a minimum.
+    pub options: Options,
+    /// Whether to choose a revision that no client has seen. etcd's tools do not.
+    pub protects_clients: bool,
+    /// Leave out the keys that have a lease or a TTL.
+    pub without_leased_keys: bool,
+    /// The source has the cluster's latest state, so its locks have their current holders.
+    pub is_current: bool,
+}
+
+/// The restore of one member.
+pub struct Restoration {
+    settings: RestoreSettings,
+    /// The id that the cluster would have without data.
+    empty_id: u64,
+    members: Vec<MemberInfo>,
+    /// The old cluster's backup location, or why it cannot be opened.
+    location: Option<Result<Repository, String>>,
+    /// The id of the restore and its first revision, once they are chosen.
+    start: (u64, u64),
+    notes: Vec<String>,
+}
+
+impl Restoration {
+    /// Prepares the restore of a cluster with these members, and this id if it had no data.
+    /// `location` is the old cluster's backup, if that is known.
+    #[must_use]
+    pub fn new(
+        settings: RestoreSettings,
+        (empty_id, members): (u64, Vec<MemberInfo>),
+        location: Option<Result<Repository, String>>,
+    ) -> Self {
+        Self { settings, empty_id, members, location, start: (0, 0), notes: Vec::new() }
+    }
+
+    /// Writes the first state from a continuous backup. Returns notes for the operator.
+    ///
+    /// # Errors
+    /// As [`FirstState::write`], and if the location cannot be read.
+    pub fn write_backup<D: Disk>(
+        &mut self,
+        restored: Restored,
+        journal: &mut Journal<D>,
+    ) -> Result<Vec<String>, WriteError> {
+        let options = self.options(restored.head.revision.get())?;
+        let mut omitted = leased_keys(&restored);
+        let state = restored.state_machine.state();
+        self.list_leased(omitted.iter().map(|(id, key)| {
+            (state.get(*id).and_then(|store| Some(&store.tenant()?.name[..])), key)
+        }));
+        omitted.retain(|_| self.settings.without_leased_keys);
+        let first = FirstState { members: self.members.clone(), size: None, options, omitted };
+        let mut notes = first.write(restored, journal)?;
+        notes.append(&mut self.notes);
+        Ok(notes)
+    }
+
+    /// Writes the first state from a snapshot, or from etcd's data directory.
+    ///
+    /// # Errors
+    /// As [`Import::write`], and if the location cannot be read.
+    pub fn write_import<D: Disk>(
+        &mut self,
+        mut import: Import<'_, D>,
+    ) -> Result<Imported, WriteError> {
+        let options = self.options(import.head.revision.get())?;
+        let leased = import.leased_keys();
+        self.list_leased(leased.iter().map(|key| (None, key)));
+        if self.settings.without_leased_keys {
+            leased.iter().for_each(|key| import.omit(key));
+        }
+        if self.settings.protects_clients {
+            renew_leases(&mut import.head);
+        }
+        let mut imported = import.write(self.members.clone(), options)?;
+        imported.notes.append(&mut self.notes);
+        Ok(imported)
+    }
+
+    /// Gives the cluster that was written the next generation of the location. Later restores then
+    /// start above it.
+    ///
+    /// # Errors
+    /// Those of the location.
+    pub fn register(&self, cluster: &NewCluster) -> Result<Generation, WriteError> {
+        let location =
+            self.location.clone().ok_or("--new-generation requires ETCD_BACKUP_TO")??;
+        Ok(location.register_restored(cluster.id, self.start)?)
+    }
+
+    /// Chooses the bump for a default store that is at `revision`. Tenants get the same one.
+    fn options(&mut self, revision: u64) -> Result<Options, WriteError> {
+        let (id, mut options) = (cluster_id(&[self.empty_id, revision]), self.settings.options);
+        if self.settings.protects_clients {
+            let plan = |location: Repository| {
+                location.plan_restore(id, revision).map_err(|error| error.to_string())
+            };
+            let first = match self.location.clone().map(|location| plan(location?)) {
+                Some(Ok(first)) => first,
+                Some(Err(error)) if options.bump_revision == 0 => {
+                    return Err(format!(
+                        "cannot read from the backup location which revisions clients have seen: \
+                         {error}. Fix that, or pass a --bump-revision that exceeds all of them"
+                    )
+                    .into());
+                }
+                Some(Err(_)) | None => revision_above(revision),
+            };
+            options.bump_revision = options.bump_revision.max(first - revision);
+            options.mark_compacted = true;
+            let first = revision.saturating_add(options.bump_revision);
+            self.notes.push(format!(
+                "warning: this restore knows of earlier ones only if it can read the backup \
+                 location, and they used --new-generation. If clients may have seen revision \
+                 {first} or higher, use `quorate restore` with a --bump-revision above that, such \
+                 as {}",
+                first.saturating_add(2 * REVISION_BUMP)
+            ));
+        }
+        self.start = (id, revision.saturating_add(options.bump_revision));
+        Ok(options)
+    }
+
+    /// Adds a note about keys with a lease, each with the name of its tenant.
+    fn list_leased<'a>(&mut self, keys: impl ExactSizeIterator<Item = (Option<&'a str>, &'a Key)>) {
+        let count = keys.len();
+        let mut note = if self.settings.without_leased_keys {
+            format!("left out the keys with a lease or TTL ({count}):")
+        } else if self.settings.is_current {
+            return;
+        } else {
+            format!(
+                "restored keys with a lease or TTL ({count}). Locks and leader keys name their old \
+                 holders again; --without-leased-keys leaves them out:"
+            )
+        };
+        for (tenant, key) in keys.take(LISTED_KEYS) {
+            let tenant = tenant.map(|name| format!(" (tenant {name})")).unwrap_or_default();
+            note += &format!("\n  {}{tenant}", key.escape_ascii());
+        }
+        if count > LISTED_KEYS {
+            note += &format!("\n  and {} more", count - LISTED_KEYS);
+        }
+        self.notes.extend((count > 0).then_some(note));
+    }
+}
+
+/// The keys that have a lease or a TTL at the restored moment. A copy that is in progress must
+/// keep all keys of its source, so it is left out.
+fn leased_keys(restored: &Restored) -> BTreeSet<(StoreId, Key)> {
+    let default = (!restored.head.is_incomplete()).then_some((StoreId::DEFAULT, &restored.head));
+    let tenants = restored.tenants.heads.iter();
+    let tenants = tenants.filter(|(_, tenant, head)| tenant.is_listed() && head.mirror.is_none());
+    let all = KeyRange { start: vec![0].into(), end: KeyEnd::Open };
+    let mut keys = BTreeSet::new();
+    for (id, head) in default.into_iter().chain(tenants.map(|(id, _, head)| (*id, head))) {
+        let store = restored.state_machine.state().get(id).into_iter();
+        let rows = store.flat_map(|store| store.scan(&all, head.revision));
+        let leased = rows.filter(|row| row.version.expiry.ends().is_some());
+        keys.extend(leased.map(|row| (id, row.key.clone())));
+    }
+    keys
+}
