@@ -88,7 +88,7 @@ function Label({ version, older }) {
   return html`<span title=${text}><${Lines} text=${text} /></span>`;
 }
 
-/** Creates a deleted key again, with its lease, unless it would never expire. */
+/** Creates a deleted key again, unless it had a lease or a TTL. */
 async function undelete(name, version, newest, isObject) {
   const { is_done: isDone, keys = [] } = await call("/v3/inspect/undo", {
     key: toBase64(name),
@@ -100,12 +100,23 @@ async function undelete(name, version, newest, isObject) {
   if (!isDone) throw new Error(`nothing was written: ${reason}.`);
 }
 
+/** Refuses to overwrite a key that may be a lock, as `undo` does. */
+async function checkNotLeased(name, version, current) {
+  // Only the member knows v2 TTLs. It cannot answer for a compacted revision.
+  const request = { key: toBase64(name), to_revision: version.revision };
+  const preview = version.isCompacted ? {} : await call("/v3/inspect/undo", request).catch(() => ({}));
+  if (preview.keys?.[0]?.left_out || [version, current].some(({ lease = "0" }) => lease !== "0")) {
+    throw new Error("nothing was written: the key has or had a lease or TTL and may be a lock. Use `quoratectl undo --with-leased-keys`.");
+  }
+}
+
 async function restore(name, version, newest, current, onChanged) {
+  if (current) await checkNotLeased(name, version, current);
   const isObject = await hasObject(version.value, current?.value);
   if (isObject && !(await confirmBypass("restore", recoverLink(name, version.revision)))) return;
   if (!current) {
     await undelete(name, version, newest, isObject);
-  } else if (await swap(name, version.value, current.mod_revision, current.lease)) {
+  } else if (await swap(name, version.value, current.mod_revision)) {
     throw new Error("another client changed the key. Review the new value and try again.");
   }
   say(`Restored the value from revision ${number(version.revision)}.`);

@@ -9,6 +9,8 @@
 //! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never
 //! expire.
 //! UNDO-3: an object of Kubernetes is written or deleted only with `bypass_kubernetes`.
+//! UNDO-4: a key that has or had a lease or a TTL is changed only with `with_leased_keys`. It may
+//!     be a lock, whose holder would lose it without notice.
 
 mod scope;
 

@@ -230,6 +230,18 @@ def test_a_key_whose_lease_has_ended_is_not_restored(page):
     assert read("/old/leased") is None
 
 
+def test_a_lock_is_not_taken_from_its_holder(page):
+    for holder in ("first", "second"):
+        put("/old/leader", holder, lease=call("lease/grant", TTL=600)["ID"])
+    go(page, "Keys")
+    open_key(page, "/old/leader")
+    page.get_by_role("link", name="History").click()
+    page.get_by_role("list", name="Versions").get_by_role("button").nth(1).click()
+    page.get_by_role("button", name="Restore this version").click()
+    expect(page.get_by_text("may be a lock")).to_be_visible()
+    assert read("/old/leader") == "second"
+
+
 def field(number, content):
     """Encodes a field of protobuf, of less than 128 bytes."""
     content = content if isinstance(content, bytes) else content.encode()

@@ -15,6 +15,10 @@ use quorate_store::{
 };
 use tonic::Status;
 
+/// Why UNDO-4 leaves a key out.
+const LEASED: &str =
+    "the key has or had a lease or TTL and may be a lock (see `undo --with-leased-keys`)";
+
 /// A key that differs from its earlier state.
 pub(super) struct Difference {
     pub(super) key: Key,
@@ -40,6 +44,7 @@ pub(super) struct Scope {
     pinned: Pinned,
     /// The keys are compared with their state at this revision.
     pub(super) now: Revision,
+    with_leased_keys: bool,
 }
 
 impl Scope {
@@ -67,7 +72,7 @@ impl Scope {
             let reason = "`shown_revision` is older than the target revision";
             return Err(Status::invalid_argument(reason));
         }
-        Ok(Self { undone, range, pinned, now })
+        Ok(Self { undone, range, pinned, now, with_leased_keys: request.with_leased_keys })
     }
 
     /// Reads the state, as long as the earlier revision is not compacted.
@@ -192,6 +197,12 @@ impl Scope {
                 None => Ok(put(key, before, values)?),
             },
         };
+        // UNDO-4. A deletion has no lease, so look at the version before it.
+        let last_live = store.versions(key, self.now.next()).find(|version| version.count > 0);
+        let is_leased = before.into_iter().chain(last_live).any(|one| one.expiry.ends().is_some());
+        let op = op.and_then(|op| {
+            if is_leased && !self.with_leased_keys { Err(LEASED.to_owned()) } else { Ok(op) }
+        });
         let newest = newest.map(|newest| newest.revision);
         Ok(Some(Difference {
             key: key.clone(),

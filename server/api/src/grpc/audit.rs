@@ -51,6 +51,7 @@ const LOGGED: &[&str] = &[
     "to_revision",
     "user",
     "version",
+    "with_leased_keys",
 ];
 
 impl Api {
@@ -289,9 +290,10 @@ mod tests {
             revision: 7,
             overwrite: true,
             bypass_kubernetes: true,
+            with_leased_keys: true,
             ..UndoRequest::default()
         };
-        let expected = "revision=7 overwrite=true bypass_kubernetes=true";
+        let expected = "revision=7 overwrite=true bypass_kubernetes=true with_leased_keys=true";
         assert_eq!(logged("quorate.UndoRequest", &undo), expected);
     }
 }

@@ -14,7 +14,8 @@ fn undo_while_the_lease_ends(member: &Member) -> Output {
     let revision = int(&member.call("kv/deleterange", range)["header"]["revision"]);
     member.put("other", "1");
     let ctl = program("quoratectl").get_program().display().to_string();
-    let line = format!("'{ctl}' --endpoints {} undo --revision {revision}", member.url());
+    let url = member.url();
+    let line = format!("'{ctl}' --endpoints {url} undo --with-leased-keys --revision {revision}");
     // `script` provides the terminal.
     needs([SCRIPT]);
     let mut undo = Process::spawn(Command::new("script").args(["-qec", &line, "/dev/null"]));

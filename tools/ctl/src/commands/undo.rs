@@ -20,8 +20,8 @@ Writing them here bypasses the API server:
 /// Undo accidental writes or deletes (for Kubernetes objects, use `recover`).
 ///
 /// Shows a diff, asks for confirmation, and writes in one transaction. If another client changes
-/// one of the keys in the meantime, nothing is written. Keys whose lease or TTL has run out are
-/// skipped, because restoring them would make them permanent.
+/// one of the keys in the meantime, nothing is written. Keys that have or had a lease or TTL are
+/// listed and skipped, because they may be locks.
 ///
 /// `undo --revision 7` undoes revision 7. Add KEY, --prefix or --from-key to undo only part of it.
 ///
@@ -49,6 +49,12 @@ pub(crate) struct Undo {
     /// `recover`.
     #[arg(long)]
     bypass_kubernetes: bool,
+    /// Also change keys that have or had a lease or TTL.
+    ///
+    /// This can take a lock or a leadership from its holder, who will not notice. Keys whose lease
+    /// or TTL has run out are still skipped, because restoring them would make them permanent.
+    #[arg(long)]
+    with_leased_keys: bool,
     /// Maximum keys to show in the diff.
     #[arg(long, default_value_t = 40)]
     limit: i64,
@@ -138,6 +144,7 @@ impl Undo {
             range_end,
             overwrite: self.overwrite,
             bypass_kubernetes: self.bypass_kubernetes,
+            with_leased_keys: self.with_leased_keys,
             limit: self.limit,
             ..UndoRequest::default()
         })

@@ -245,6 +245,7 @@ fn a_key_that_would_never_expire_is_left_out() {
         leases.lease_revoke(revoke).await.expect("it exists");
 
         let all = UndoRequest { key: "\0".into(), range_end: "\0".into(), ..to(before, "") };
+        let all = UndoRequest { with_leased_keys: true, ..all };
         let done = session.preview_and_undo(&all).await.expect("undone");
         let left_out = done.keys.iter().filter(|key| !key.left_out.is_empty());
         let left_out = left_out.map(|key| (&key.key[..], &key.left_out[..]));
@@ -260,6 +261,37 @@ fn a_key_that_would_never_expire_is_left_out() {
         assert_eq!(keys.collect::<Vec<_>>(), expected);
         let changed = session.member.fetch("GET /v2/keys/short/changed").await;
         assert!(changed.body.contains("\"ttl\":"), "{}", changed.body);
+        session.member.stop().await;
+    });
+}
+
+/// UNDO-4.
+#[test]
+fn a_key_that_may_be_a_lock_is_changed_only_on_request() {
+    block_on(async {
+        let session = Session::start().await;
+        let mut leases = LeaseClient::new(session.channel.clone());
+        for id in [1, 2] {
+            leases.lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.expect("a lease");
+        }
+        let leased = |key, lease| Op::RequestPut(PutRequest { lease, ..put(key, "holder") });
+        let first = [("/a/config", 0), ("/a/leader", 1), ("/a/released", 1), ("/a/taken", 0)];
+        let before = session.txn(first.map(|(key, lease)| leased(key, lease)).to_vec()).await;
+        let later = ["/a/leader", "/a/lock", "/a/taken"].map(|key| leased(key, 2));
+        let mistake = [delete("/a/config"), delete("/a/released")];
+        let mistake = session.txn([&later[..], &mistake].concat()).await;
+        session.member.fetch("PUT /v2/keys/a/v2?value=holder&ttl=600").await;
+
+        let preview = session.undo(&of(mistake)).await.expect("a difference");
+        assert_eq!((preview.restored, preview.deleted, preview.left_out), (1, 0, 4));
+        let mut expected = session.keys().await;
+        expected.insert("/a/config".to_owned(), ("holder".to_owned(), 0));
+        let done = session.preview_and_undo(&to(before, "/a/")).await.expect("undone");
+        assert_eq!((done.left_out, session.keys().await), (5, expected));
+
+        let all = UndoRequest { with_leased_keys: true, ..to(before, "/a/") };
+        let done = session.preview_and_undo(&all).await.expect("undone");
+        assert_eq!((done.restored, done.deleted, done.left_out), (3, 2, 0));
         session.member.stop().await;
     });
 }
