@@ -29,7 +29,7 @@ pub(crate) fn create(dir: &Path, subjects: &[Subject]) -> Done {
         let mut files =
             ["", ".crt", ".key"].map(|end| dir.join(format!("{name}{end}"))).into_iter();
         if let Some(file) = files.find(|file| file.exists()) {
-            let error = "already exists. To create a new certificate, delete it first";
+            let error = "already exists. To create a new certificate, move it elsewhere first";
             return Err(named(&file, &error).into());
         }
     }
@@ -107,9 +107,14 @@ fn create_member(authority: &Authority, dir: &Path, member: &Subject, cluster: &
     authority.issue((&cert, &key), MEMBER, Holder::Member(&hosts))?;
     write_new(&files.join("ca.crt"), 0o644, authority.certificate())?;
     write_new(&etc.join("default/quorate"), 0o644, &settings(member, cluster))?;
-    let (name, host) = (&member.name, &member.hosts[0]);
-    print(format!("{name}: copy {} to / on {host}", etc.display()))?;
+    print(advice(&etc, member))?;
     Ok(())
+}
+
+/// The settings of a running server may have its peers and its backup, so they must stay.
+fn advice(etc: &Path, Subject { name, hosts }: &Subject) -> String {
+    let (etc, host) = (etc.display(), &hosts[0]);
+    format!("{name}: copy {etc}/quorate to /etc/ on {host}. Sample settings: {etc}/default/quorate")
 }
 
 /// The content of `/etc/default/quorate`.
@@ -226,6 +231,12 @@ mod tests {
         let error = created(dir.path(), &["ann"]).unwrap_err();
         assert!(error.contains("has expired"), "{error}");
         assert!(!dir.path().join("ann.crt").exists());
+    }
+
+    #[test]
+    fn the_advice_copies_no_settings() {
+        let advice = super::advice(Path::new("a/m1/etc"), &"m1=10.0.0.1".parse().unwrap());
+        assert!(advice.starts_with("m1: copy a/m1/etc/quorate to /etc/ on 10.0.0.1."), "{advice}");
     }
 
     /// CERTIFICATES-1.
