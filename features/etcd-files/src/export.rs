@@ -1,6 +1,7 @@
 //! Makes a snapshot from the data directory of a stopped member.
 
-use std::io;
+use std::fs::File;
+use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
 use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, DiskError};
@@ -8,7 +9,7 @@ use quorate_member::{Committed, OpenError, Opened};
 use quorate_store::{StoreId, Values};
 
 use super::file::Hashing;
-use super::source::{SnapshotHeader, Source};
+use super::source::SnapshotHeader;
 use super::writer::{SnapshotWriter, WriteError};
 use quorate_member::DiskValues;
 
@@ -62,16 +63,16 @@ pub struct Exported {
     pub damage: Option<Corrupt>,
 }
 
-/// Writes a snapshot of the data directory `disk`, whose id is `directory`, to the new file `path`.
-/// It has the store of `tenant`, or the default one. Does not change the data directory.
+/// Writes a snapshot of the data directory `disk`, whose id is `directory`, to an empty file, and
+/// syncs that. It has the store of `tenant`, or the default one. Does not change the directory.
 ///
 /// # Errors
-/// [`ExportError`]; the file does not exist then.
+/// [`ExportError`]; the file is unusable then.
 pub fn export<D: Disk>(
     disk: D,
     directory: DirectoryId,
     tenant: Option<&str>,
-    path: &Path,
+    (path, file): (&Path, File),
 ) -> Result<Exported, ExportError> {
     let values = DiskValues(disk.clone());
     let (opened, damage) = read(disk, directory, &values)?;
@@ -95,8 +96,9 @@ pub fn export<D: Disk>(
     }
     let revision = header.head.revision.get();
     let mut writer = SnapshotWriter::new((store, &values), header);
-    write(&mut writer, path)
-        .map_err(|error| ExportError::Write { path: path.to_owned(), error })?;
+    let output = Hashing::new(BufWriter::with_capacity(1 << 20, file));
+    let written = writer.write(output).and_then(|output| Ok(output.finish()?));
+    written.map_err(|error| ExportError::Write { path: path.to_owned(), error })?;
     let tenants = state.stores(StoreId(1)).filter_map(|(_, store)| store.tenant());
     let tenants = tenants.filter(|other| tenant.is_none() && other.is_listed());
     Ok(Exported {
@@ -180,20 +182,4 @@ fn apply_rest<D: Disk>(
         opened.state_machine.apply(&[entry], values)?;
     }
     Ok(())
-}
-
-fn write<S: Source>(writer: &mut SnapshotWriter<S>, path: &Path) -> Result<(), WriteError> {
-    let unfinished = path.with_added_extension("part");
-    if path.exists() {
-        return Err(io::Error::from(io::ErrorKind::AlreadyExists).into());
-    }
-    let written = Hashing::create(&unfinished)
-        .map_err(WriteError::from)
-        .and_then(|file| Ok(writer.write(file)?.finish()?))
-        .and_then(|()| Ok(std::fs::rename(&unfinished, path)?));
-    if written.is_err() {
-        // The caller reports the first error; the operator removes what is left.
-        let _ = std::fs::remove_file(&unfinished);
-    }
-    written
 }

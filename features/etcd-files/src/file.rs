@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
@@ -150,20 +149,13 @@ pub(crate) struct Hashing<W> {
 }
 
 impl<W> Hashing<W> {
-    fn new(file: W) -> Self {
+    pub(crate) fn new(file: W) -> Self {
         let hash = Sha256::new();
         Self { file, hash }
     }
 }
 
 impl Hashing<BufWriter<File>> {
-    /// Creates a file that only its owner can read.
-    pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        let mut options = File::options();
-        let file = options.write(true).create_new(true).mode(0o600).open(path);
-        Ok(Self::new(BufWriter::with_capacity(1 << 20, file?)))
-    }
-
     /// Writes the hash and syncs the file.
     pub(crate) fn finish(mut self) -> io::Result<()> {
         self.file.write_all(&self.hash.finalize())?;

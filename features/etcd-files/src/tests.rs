@@ -126,7 +126,8 @@ fn a_long_history_of_one_key_survives_import_and_export() {
     case.import(&database, Options::default()).unwrap();
     let directory = Identity::load(&case.disk).unwrap().unwrap().directory;
     let path = case.parent.path().join("exported");
-    crate::export(case.disk.clone(), directory, None, &path).unwrap();
+    crate::export(case.disk.clone(), directory, None, (&path, File::create(&path).unwrap()))
+        .unwrap();
     let exported = open(&path, HashCheck::Required).unwrap();
     let mut expected = (2..=LAST).map(version);
     let mut history = crate::History::new(&exported).unwrap();

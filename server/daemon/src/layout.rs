@@ -176,12 +176,6 @@ pub fn create<T, E: From<CreateError> + From<LayoutError>>(
         let mut dir = LockedDir::lock(root)?;
         dir.files = files;
         dir.run(&[SwapStep::Mark])?;
-        // The parents of the nested directory may be new too, and must survive a power failure.
-        if dir.files != root {
-            for path in [root, &root.join("..")] {
-                fs::File::open(path)?.sync_all()?;
-            }
-        }
         Ok(written)
     })
     .map_err(E::from)

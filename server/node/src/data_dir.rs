@@ -270,12 +270,8 @@ fn put_in_place(unfinished: &Path, path: &Path) -> io::Result<()> {
     sync(path)?;
     fs::rename(unfinished.join(IDENTITY), path.join(IDENTITY))?;
     fs::remove_dir(unfinished)?;
-    sync(path)?;
-    // The data directory may be new, so its entry in the parent needs a sync too.
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync(parent),
-        _ => sync(Path::new(".")),
-    }
+    // The data directory and its parents may be new.
+    quorate_os::sync_parents(&path.join(IDENTITY))
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> CreateError {

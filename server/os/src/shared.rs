@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -19,6 +20,29 @@ pub struct Usage {
     pub cpu_seconds: Option<f64>,
     /// When the process started, in seconds since 1970.
     pub start_seconds: Option<f64>,
+}
+
+/// Makes the name of a new file or directory durable, with those of its parents, which may be new
+/// too. Stops at a mount point, and at a directory that this process may not read.
+///
+/// # Errors
+/// If the disk fails.
+pub fn sync_parents(path: &Path) -> io::Result<()> {
+    let mut path = Path::new(".").join(path.parent().unwrap_or(path));
+    let mut child = None;
+    loop {
+        let directory = match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+            directory => directory?,
+        };
+        let id = directory.metadata().map(|metadata| (metadata.dev(), metadata.ino()))?;
+        // Only the root is its own parent.
+        if child.replace(id).is_some_and(|child| child == id || child.0 != id.0) {
+            return Ok(());
+        }
+        directory.sync_all()?;
+        path.push("..");
+    }
 }
 
 /// Appends zeros until the file has at least `len` bytes.

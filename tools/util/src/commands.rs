@@ -2,7 +2,9 @@
 //! certificates for new ones.
 
 use std::error::Error;
-use std::fs::File;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use quorate_daemon::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, RESET_ROOT_PASSWORD};
@@ -202,7 +204,9 @@ fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
     // A running server could purge segments in the middle of the export.
     let _lock = DirLock::take_to_read(&disk)?;
     let identity = Identity::load(&disk)?.ok_or("the data directory has no identity file")?;
-    let exported = etcd_files::export(disk, identity.directory, tenant, file)?;
+    let exported = create_file(file, |output| {
+        Ok(etcd_files::export(disk, identity.directory, tenant, (file, output))?)
+    })?;
     if !exported.tenants.is_empty() {
         note(format!(
             "warning: the snapshot contains only the default store. Export each tenant with \
@@ -225,6 +229,29 @@ fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
         exported.revision,
         exported.bytes
     ))
+}
+
+/// Creates a private file, which `write` fills and syncs. It gets its name once it is complete.
+fn create_file<T>(
+    path: &Path,
+    write: impl FnOnce(File) -> Result<T, Box<dyn Error>>,
+) -> Result<T, Box<dyn Error>> {
+    let part = path.with_added_extension("part");
+    let create = || {
+        if path.exists() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        // A killed command may have left it.
+        let _ = fs::remove_file(&part);
+        File::options().write(true).create_new(true).mode(0o600).open(&part)
+    };
+    let publish = || fs::rename(&part, path).and_then(|()| quorate_os::sync_parents(path));
+    let written = write(create().map_err(|error| named(path, &error))?).and_then(|written| {
+        publish().map_err(|error| named(path, &error))?;
+        Ok(written)
+    });
+    // Report only the first error.
+    written.inspect_err(|_| drop(fs::remove_file(&part)))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `quorate util secret`: creates a file with a random secret, for systems without a shell.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -33,8 +33,7 @@ fn write(file: &Path) -> io::Result<()> {
     let linked = fs::hard_link(&temporary, &file);
     fs::remove_file(temporary)?;
     linked?;
-    // Sync the directory to make the new name durable.
-    File::open(file.with_file_name(""))?.sync_all()
+    quorate_os::sync_parents(&file)
 }
 
 #[cfg(test)]

@@ -274,6 +274,7 @@ impl LockedDir {
         }
         fs::write(path, text)?;
         self.set_owner(path)?;
+        self.sync(path)?;
         self.sync(parent(path))
     }
 

@@ -150,7 +150,7 @@ fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<Certificat
     Ok(params)
 }
 
-/// Writes a new file with the permissions `mode`, regardless of the umask.
+/// Writes a new file durably, with the permissions `mode`, regardless of the umask.
 ///
 /// # Errors
 /// If the file exists, or cannot be written.
@@ -160,7 +160,9 @@ pub fn write_new(path: &Path, mode: u32, text: &str) -> Result<()> {
     let file = options.write(true).create_new(true).mode(mode).open(path);
     let written = file.and_then(|mut file| {
         file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        quorate_os::sync_parents(path)
     });
     written.map_err(|error| named(path, error))
 }

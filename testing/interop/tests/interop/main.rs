@@ -7,6 +7,7 @@
 mod backup;
 mod bootstrap;
 mod clients;
+mod commands;
 mod console;
 mod distributions;
 mod etcd_client;
