@@ -80,7 +80,8 @@ const CLIENTS: [&str; 3] =
     ["etcdctl::", "console::an_operator_finds_compacted_deletions", "systems::kubernetes_short"];
 
 /// The tests that need no more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 7] = [
+const INTEROP: [&str; 8] = [
+    "commands::",
     "console::",
     "examples::",
     "migrate::",

@@ -45,6 +45,29 @@ pub fn sync_parents(path: &Path) -> io::Result<()> {
     }
 }
 
+/// The user whose rights this process has.
+pub fn effective_user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// Gives all threads the rights of this user and group, without further groups. A process that root
+/// has started can change them again.
+///
+/// # Errors
+/// If the system refuses.
+pub fn set_effective_user(user: u32, group: u32) -> io::Result<()> {
+    #[allow(unsafe_code)]
+    // SAFETY: They take only numbers, and an empty list.
+    let is_set = unsafe {
+        // Only root may change the groups.
+        libc::seteuid(0) == 0
+            && libc::setgroups(0, std::ptr::null()) == 0
+            && libc::setegid(group) == 0
+            && libc::seteuid(user) == 0
+    };
+    if is_set { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Appends zeros until the file has at least `len` bytes.
 pub(crate) fn extend_with_zeros(file: &File, len: u64) -> io::Result<()> {
     let zeros = [0; 1 << 16];

@@ -19,6 +19,7 @@ use quorate_rescue::{Restoration, RestoreSettings};
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use crate::output::{Done, named, note, print};
+use crate::owner::{Owner, act_as_owner};
 use crate::{certificates, secret};
 
 const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup. The new cluster \
@@ -32,7 +33,7 @@ const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup
 /// The text for the operator.
 pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Done {
     match command {
-        UtilCommand::Verify { data_dir } => verify(&layout::files(data_dir)?),
+        UtilCommand::Verify { data_dir } => verify(&layout::files(&act_as_owner(data_dir)?.dir)?),
         UtilCommand::Revert { data_dir } => revert(data_dir),
         UtilCommand::Snapshot(SnapshotCommand::Status { file, write_out }) => {
             status(file, *write_out)
@@ -42,15 +43,16 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             restore: target,
             skip_hash_check,
         }) => restore_snapshot(file, (target, target.settings(false)), *skip_hash_check),
-        UtilCommand::ForceNewCluster { data_dir, ignore_backup } => print(
-            FORCE_NEW_CLUSTER.send(data_dir, if *ignore_backup { IGNORE_BACKUP } else { "" })?,
-        ),
+        UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
+            let request = if *ignore_backup { IGNORE_BACKUP } else { "" };
+            print(FORCE_NEW_CLUSTER.send(&act_as_owner(data_dir)?.dir, request)?)
+        }
         UtilCommand::ResetRootPassword { data_dir } => {
-            print(RESET_ROOT_PASSWORD.send(data_dir, "")?)
+            print(RESET_ROOT_PASSWORD.send(&act_as_owner(data_dir)?.dir, "")?)
         }
         UtilCommand::Import(command) => import(command),
         UtilCommand::Export { data_dir, file, tenant } => {
-            export(&layout::files(data_dir)?, tenant.as_deref(), file)
+            export(&act_as_owner(data_dir)?, tenant.as_deref(), file)
         }
         UtilCommand::Certificates { directory, subjects } => {
             certificates::create(directory, subjects)
@@ -139,13 +141,16 @@ fn restore(
         }
         _ => {}
     }
-    let open = || command.location(&command.backup_to).open().map_err(|error| error.to_string());
+    // The source is open already, so root's rights are no longer needed for it.
+    let owner = act_as_owner(directory)?;
+    let open =
+        || owner.open(&command.location(&command.backup_to)).map_err(|error| error.to_string());
     let is_needed = settings.protects_clients || command.new_generation;
     let location = (is_needed && !command.backup_to.is_empty()).then(open);
     let first_members = (plan.cluster_id, plan.first_members().collect());
     let mut restoration = Restoration::new(settings, first_members, location);
     let (mut keys, mut leases, mut compacted) = (0, 0, 0);
-    let cluster = layout::create(directory, |path| -> Result<_, Box<dyn Error>> {
+    let cluster = layout::create(&owner.dir, |path| -> Result<_, Box<dyn Error>> {
         let written = write(&plan, path, |journal| {
             let import =
                 etcd_files::Import::read(database, etcd_dir, journal, command.without_auth);
@@ -191,20 +196,21 @@ fn explain(error: &(dyn Error + 'static), file: &Path, data_dir: &Path) -> Strin
 }
 
 fn revert(data_dir: &Path) -> Done {
-    layout::revert(data_dir)?.into_iter().for_each(note);
+    layout::revert(&act_as_owner(data_dir)?.dir)?.into_iter().for_each(note);
     print(format!(
         "{} is now an etcd data directory: start etcd on it without --wal-dir",
         data_dir.display()
     ))
 }
 
-fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
+fn export(owner: &Owner, tenant: Option<&str>, file: &Path) -> Done {
+    let data_dir = &layout::files(&owner.dir)?;
     data_dir::check(data_dir)?;
     let disk = FsDisk::open(data_dir)?;
     // A running server could purge segments in the middle of the export.
     let _lock = DirLock::take_to_read(&disk)?;
     let identity = Identity::load(&disk)?.ok_or("the data directory has no identity file")?;
-    let exported = create_file(file, |output| {
+    let exported = create_file(owner, file, |output| {
         Ok(etcd_files::export(disk, identity.directory, tenant, (file, output))?)
     })?;
     if !exported.tenants.is_empty() {
@@ -233,6 +239,7 @@ fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
 
 /// Creates a private file, which `write` fills and syncs. It gets its name once it is complete.
 fn create_file<T>(
+    owner: &Owner,
     path: &Path,
     write: impl FnOnce(File) -> Result<T, Box<dyn Error>>,
 ) -> Result<T, Box<dyn Error>> {
@@ -246,12 +253,13 @@ fn create_file<T>(
         File::options().write(true).create_new(true).mode(0o600).open(&part)
     };
     let publish = || fs::rename(&part, path).and_then(|()| quorate_os::sync_parents(path));
-    let written = write(create().map_err(|error| named(path, &error))?).and_then(|written| {
-        publish().map_err(|error| named(path, &error))?;
+    let output = owner.as_root(create).map_err(|error| named(path, &error))?;
+    let written = write(output).and_then(|written| {
+        owner.as_root(publish).map_err(|error| named(path, &error))?;
         Ok(written)
     });
     // Report only the first error.
-    written.inspect_err(|_| drop(fs::remove_file(&part)))
+    written.inspect_err(|_| drop(owner.as_root(|| fs::remove_file(&part))))
 }
 
 #[cfg(test)]

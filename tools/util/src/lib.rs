@@ -10,6 +10,7 @@ mod certificates;
 mod commands;
 pub mod etcdutl;
 mod output;
+mod owner;
 mod restore;
 mod secret;
 

@@ -16,6 +16,7 @@ use quorate_rescue::Restoration;
 use crate::arguments::RestoreBackup;
 use crate::commands::restore_snapshot;
 use crate::output::{Done, note, print};
+use crate::owner::act_as_owner;
 
 /// Executes `quorate restore`.
 ///
@@ -60,10 +61,12 @@ fn snapshot_file(command: &RestoreBackup) -> Result<Option<&Path>, Box<dyn Error
 }
 
 fn restore_backup(command: &RestoreBackup) -> Done {
-    let location = command.location().open()?;
     if command.list {
-        return print(list(&location)?);
+        return print(list(&command.location().open()?)?);
     }
+    let config = command.member.config()?;
+    let owner = act_as_owner(&config.member.data_dir)?;
+    let location = owner.open(&command.location())?;
     let (generation, repository, catalog) =
         location.select(command.generation.map(Generation), command.at)?;
     if let count @ 2.. = location.generations()?.len() {
@@ -72,7 +75,6 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     if is_beyond_end(command.at, &catalog, Duration::ZERO) {
         return Err(format!("{} is in the future: check the time zone", command.at).into());
     }
-    let config = command.member.config()?;
     let plan = bootstrap::plan_offline(&config)?;
     let (name, directory) = (&config.member.name, &config.member.data_dir);
     let first_members = (plan.cluster_id, plan.first_members().collect());
@@ -89,7 +91,7 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         }
         restoration.write_backup(restored, journal)
     };
-    let created = layout::create(directory, |path| -> Result<_, RestoreError> {
+    let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
         // Register the generation inside the closure: if that fails, no data directory is left.
         let cluster = write(&plan, path, |journal| restore(&mut restoration, journal))?;
         let next = command.member.new_generation.then(|| restoration.register(&cluster));

@@ -66,7 +66,7 @@ fn an_export_changes_nothing_in_the_data_directory() {
         let file = File::options().write(true).open(file).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
     }
-    export(&data_dir, None, &parent.path().join("exported")).unwrap();
+    export(&act_as_owner(&data_dir).unwrap(), None, &parent.path().join("exported")).unwrap();
     assert_eq!(files(), before);
     for file in before {
         let modified = file.metadata().unwrap().modified().unwrap();
