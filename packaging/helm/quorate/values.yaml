@@ -13,6 +13,9 @@ global:
 
 # Number of members, 1 to 9. Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
+# Only for `helm template` and Argo CD, which refuse a replicaCount that differs from this. Before
+# you lower it, remove the members with `quoratectl cluster resize`.
+confirmedReplicaCount: 3
 
 # Number of non-voting members, 0 to 64. They serve all requests through the NAME-replicas Service.
 readReplicas: 0

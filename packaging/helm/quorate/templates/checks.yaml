@@ -107,3 +107,8 @@
 {{- fail (printf "without cluster access (as in helm template or Argo CD), every render would regenerate the secrets: set %s. To just inspect the manifests, set preview=true" (join " and " .)) }}
 {{- end }}
 {{- end }}
+{{- /* Nothing shows the size of the running cluster, or whether the resize hook will run. */}}
+{{- if not (or .Values.preview (include "quorate.isOnline" .) (eq (int .Values.replicaCount) (int .Values.confirmedReplicaCount))) }}
+{{- $size := int .Values.replicaCount }}
+{{- fail (printf "without cluster access (as in helm template or Argo CD), the chart cannot make sure that members are removed before their pods, which would cost the quorum. If you are scaling down, first run `kubectl exec %s-0 -- quoratectl cluster resize %d` until it succeeds. Then set confirmedReplicaCount=%d" $name $size $size) }}
+{{- end }}

@@ -122,6 +122,20 @@ fn no_secret_is_generated_without_access_to_kubernetes() {
 }
 
 #[test]
+fn another_size_must_be_confirmed_without_access_to_kubernetes() {
+    let template = |sizes: &str| {
+        let secrets = "--set=joinSecret.existingSecret=a,auth.rbac.existingSecret=b";
+        helm(&["template", "quorate", CHART, "--no-hooks", secrets, "--set", sizes])
+    };
+    for sizes in ["replicaCount=1", "replicaCount=1,confirmedReplicaCount=5"] {
+        let steps = ["quorate-0 -- quoratectl cluster resize 1", "confirmedReplicaCount=1"];
+        assert_contains(&template(sizes).failure(), &steps);
+    }
+    let objects = template("replicaCount=1,confirmedReplicaCount=1").success();
+    assert_contains(&objects, &["replicas: 1\n"]);
+}
+
+#[test]
 fn existing_secrets_replace_generated_ones() {
     let values = "joinSecret.existingSecret=a,auth.rbac.existingSecret=b,\
         auth.rbac.existingSecretPasswordKey=c,auth.tls.enabled=true,auth.tls.existingSecret=d";
