@@ -39,7 +39,8 @@ subjects: [{kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote $.Re
 {{- $ := first . -}}
 {{- $name := include "quorate.fullname" $ -}}
 {{ include "quorate.deadline" $.Values.jobs.timeout }}
-backoffLimit: 0
+{{- /* Nothing would start the repair again after an eviction. The deadline still ends it. */}}
+backoffLimit: {{ eq (last .) "repair" | ternary 20 0 }}
 template:
   {{- include "quorate.jobPod" (list $ (last .) (print $name "-" (last .))) | nindent 2 }}
     restartPolicy: Never

@@ -247,6 +247,13 @@ fn all_jobs_are_small_and_have_a_deadline_and_annotations() {
 }
 
 #[test]
+fn the_repair_job_outlives_its_pod() {
+    let repair = render("rollout", "rollout.guard=false");
+    assert_contains(&repair, &["\n  backoffLimit: 20\n"]);
+    assert_contains(&render("rollout", "rollout.repair=false"), &["\n  backoffLimit: 0\n"]);
+}
+
+#[test]
 fn no_role_is_created_without_the_rollout_jobs() {
     for repair in ["rollout.repair=false", "persistence.enabled=false"] {
         let values = format!("--set=preview=true,rollout.guard=false,{repair}");
