@@ -14,7 +14,7 @@
 {{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members") | dig "data" "ETCD_CLUSTER_SIZE" "0" | int }}
 {{- range until $size }}
 {{- if and (ne $size (int $.Values.replicaCount)) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) }}
-{{- fail (printf "PVCs data-%s-* belong to a %d-member cluster: install with replicaCount=%d, and then change it with helm upgrade. To start with an empty cluster, delete the PVCs" $name $size $size) }}
+{{- fail (printf "PVCs data-%s-* belong to a %d-member cluster: install with replicaCount=%d, and then change it with helm upgrade. To start an empty cluster and keep that data, install under another name" $name $size $size) }}
 {{- end }}
 {{- end }}
 {{- end }}
