@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import subprocess
 import time
 
 import psutil
@@ -125,3 +126,46 @@ def faults(database, nodes):
     recovery_s = seconds_until_primary()
     assert query(settled("database down for a minute"), "select count(*) from steps") == 6
     return {"failover, s": failover_s, "primary after the outage, s": recovery_s}
+
+
+def check_restore(program, mode):
+    """Follows "Restore a backup" in the guide, with a snapshot whose leader key names a node that has fallen behind."""
+    database = Database(program, tls=True, size=1)
+    nodes = [start(node, mode, database) for node in NODES]
+    try:
+        with repeating(at_most_one_primary, 0.2):
+            return restore(database, nodes)
+    finally:
+        for node in nodes:
+            crash(node)
+
+
+def restore(database, nodes):
+    def stop(node):
+        nodes[node].child.terminate()
+        nodes[node].child.wait()
+
+    stale = settled("start")
+    primary, other = (stale + 1) % 3, (stale + 2) % 3
+    database.etcdctl("snapshot", "save", "backup.db", program=os.environ["QUORATECTL"])
+    run("patronictl", "--config-file=pg0.yaml", "switchover", f"--candidate=pg{primary}", "--force")
+    assert settled("switchover") == primary
+    stop(stale)
+    assert query(primary, "insert into steps values ('missed') returning 1")
+
+    [member] = database.members
+    with database.without(member):
+        stop(other)
+        stop(primary)
+        os.rename(member.name, "old")
+        identity = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
+        output = run(member.command[0], "restore", "--from=backup.db", "--without-leased-keys", *identity,
+                     stderr=subprocess.STDOUT)
+        assert "/service/test/leader" in output, output
+    nodes[primary].start()
+    recovery_s = seconds_until_primary()
+    nodes[stale].start()
+    nodes[other].start()
+    assert settled("restore") == primary
+    assert query(stale, "select count(*) from steps where name = 'missed'")
+    return {"primary after the restore, s": recovery_s}

@@ -33,9 +33,11 @@ scenario = {
     "tenants": tenants.check,
     "patroni-v2": lambda program: postgres.check(program, "etcd"),
     "patroni-v3": lambda program: postgres.check(program, "etcd3"),
+    "patroni-restore-v2": lambda program: postgres.check_restore(program, "etcd"),
+    "patroni-restore-v3": lambda program: postgres.check_restore(program, "etcd3"),
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
-                "kubernetes-trial", "kubernetes-verification", "tenants"]
+                "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2", "patroni-restore-v3", "tenants"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

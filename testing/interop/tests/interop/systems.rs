@@ -123,6 +123,12 @@ fn patroni_v3() {
 }
 
 #[test]
+fn patroni_keeps_its_primary_after_a_restore() {
+    run_patroni("patroni-restore-v2");
+    run_patroni("patroni-restore-v3");
+}
+
+#[test]
 fn coredns() {
     run_with("coredns", COREDNS);
 }
