@@ -9,7 +9,8 @@
 //! If a member responds, the cluster exists. The server sends it an [`Application`], and the member
 //! proposes `MemberChange::Join`. The leader checks that no live member has that name, and the
 //! store that the cluster has room. The server always gets a new member id: whatever it has voted
-//! for or acknowledged under an old one is lost with its old directory.
+//! for or acknowledged under an old one is lost with its old directory. If members of two clusters
+//! respond, and both clusters have a leader, the server waits.
 //!
 //! # Forming
 //!

@@ -140,6 +140,8 @@ pub struct Joiner {
     first_round: Option<Monotonic>,
     /// Since when only members without a leader have responded.
     leaderless_since: Option<Monotonic>,
+    /// The clusters that have recently had a leader: the name of a member, and the last such round.
+    clusters: BTreeMap<u64, (String, Monotonic)>,
 }
 
 impl Directory {
@@ -194,6 +196,7 @@ impl Joiner {
             applications: 0,
             first_round: None,
             leaderless_since: None,
+            clusters: BTreeMap::new(),
         }
     }
 
@@ -229,12 +232,8 @@ impl Joiner {
         others.cloned().collect()
     }
 
-    /// Whether a round may end with this response, without waiting for silent addresses.
-    pub fn is_conclusive(&self, status: &ServerStatus) -> bool {
-        matches!(status.standing, Standing::Member { cluster, has_leader: true, .. } if self.may_join(cluster))
-    }
-
-    /// Takes the responses of a round, which began after the previous step had ended.
+    /// Takes the responses of a round, which began after the previous step had ended. A round must
+    /// not end at the first response: a slower one may come from another cluster.
     pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> JoinStep {
         self.met.retain(|_, at| now.0 < at.0 + MEMORY_MS);
         probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
@@ -244,7 +243,7 @@ impl Joiner {
         let is_listening = now.0 < self.first_round.get_or_insert(now).0 + self.settings.listen_ms;
         // JOIN-1: even one member without a quorum has data that a new cluster would hide.
         let leaderless_since = self.leaderless_since.take().unwrap_or(now);
-        match self.approach_members(probes) {
+        match self.approach_members(now, probes) {
             // An election is no reason to advise a recovery.
             Some(JoinStep::Wait(WaitReason::NoQuorum(name))) => {
                 self.leaderless_since = Some(leaderless_since);
@@ -350,7 +349,7 @@ impl Joiner {
     }
 
     /// The next step, if any member has responded.
-    fn approach_members(&mut self, probes: &[Probe]) -> Option<JoinStep> {
+    fn approach_members(&mut self, now: Monotonic, probes: &[Probe]) -> Option<JoinStep> {
         let (mut reason, mut candidates) = (None, Vec::new());
         for Probe { url, status, .. } in probes {
             let Standing::Member { cluster, members, has_leader, .. } = &status.standing else {
@@ -365,9 +364,19 @@ impl Joiner {
                     let (ours, theirs) = (*ours, *cluster);
                     reason.get_or_insert(WaitReason::OtherCluster { ours, theirs });
                 }
-                _ if *has_leader => candidates.push((url.clone(), *cluster)),
+                _ if *has_leader => {
+                    self.clusters.entry(*cluster).or_insert((status.name.clone(), now)).1 = now;
+                    candidates.push((url.clone(), *cluster));
+                }
                 _ => reason = Some(WaitReason::NoQuorum(status.name.clone())),
             }
+        }
+        // Only the operator can choose a side. An election or a lost response must not do that, so
+        // a cluster counts for a while after its last leader.
+        self.clusters.retain(|_, (_, at)| now.0 < at.0 + MEMORY_MS);
+        let mut names = self.clusters.values().map(|(name, _)| name.clone());
+        if let (Some(one), Some(other)) = (names.next(), names.next()) {
+            return Some(JoinStep::Wait(WaitReason::TwoClusters(one, other)));
         }
         // One member may be cut off, and not know it yet. So each application goes to the next.
         self.applications += 1;

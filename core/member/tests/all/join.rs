@@ -4,7 +4,7 @@ use quorate_log::MemoryDisk;
 use quorate_member::Monotonic;
 use quorate_member::join::{
     Agreement, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe, ServerStatus,
-    WaitReason,
+    Standing, WaitReason,
 };
 
 const ROUND_MS: u64 = 1_000;
@@ -122,4 +122,32 @@ fn one_of_several_servers_without_ordinals_does_not_form_a_cluster_of_one() {
     let alpha_status = alpha.status();
     assert!(matches!(round(&mut alpha, 0, &[&alpha_status, &beta.status()]), JoinStep::Wait(_)));
     assert!(matches!(round(&mut alpha, 1, &[&alpha_status]), JoinStep::Record(Some(_))));
+}
+
+#[test]
+fn an_empty_server_waits_while_two_clusters_have_had_a_leader_recently() {
+    let member = |name: &str, cluster, has_leader| ServerStatus {
+        standing: Standing::Member {
+            cluster,
+            member: cluster,
+            members: vec![cluster],
+            has_leader,
+            has_removed_caller: false,
+            log_end: (1, 1),
+        },
+        ..server(name, cluster).status()
+    };
+    let (new, old, remnant) =
+        (member("q-1", 1, true), member("q-2", 2, true), member("q-2", 2, false));
+    let joins_new =
+        |step| matches!(step, JoinStep::Apply(_, application) if application.cluster == 1);
+    let mut empty = server("q-0", 9);
+    assert!(joins_new(round(&mut empty, 0, &[&remnant, &new])));
+
+    let wait = JoinStep::Wait(WaitReason::TwoClusters("q-1".to_owned(), "q-2".to_owned()));
+    assert_eq!(round(&mut empty, 1, &[&old, &new]), wait);
+    // Neither a lost response nor an election chooses a side.
+    assert_eq!(round(&mut empty, 2, &[&old]), wait);
+    assert_eq!(round(&mut empty, 3, &[&remnant, &new]), wait);
+    assert!(joins_new(round(&mut empty, 60_000, &[&remnant, &new])));
 }

@@ -113,12 +113,7 @@ impl WaitingServer {
         let (mut round, mut probes) =
             (Round::begin(tls, &config.member.join_urls, learned, &local_status), Vec::new());
         while let Some(probe) = round.next().await {
-            let is_conclusive = self.joiner().is_conclusive(&probe.status);
             probes.push(probe);
-            // Do not wait for unreachable servers to time out once the outcome is known.
-            if is_conclusive {
-                break;
-            }
         }
         let failures = round.failures.iter().map(|(url, reason)| format!("{url}: {reason}"));
         (self.joiner().decide(self.now(), &probes), failures.collect::<Vec<_>>().join("; "))

@@ -177,10 +177,7 @@ impl Site {
             }
         }
         let server = self.server(index);
-        let joiner = server.joiner.as_ref();
-        let is_conclusive = joiner
-            .is_some_and(|joiner| probes.iter().any(|probe| joiner.is_conclusive(&probe.status)));
-        if !requests.is_empty() && now_ms < server.due_ms && !is_conclusive {
+        if !requests.is_empty() && now_ms < server.due_ms {
             return server.exchange = Exchange::Round(local_status, requests, probes);
         }
         self.server(index).due_ms = now_ms + 100 + self.rng.below(300);
