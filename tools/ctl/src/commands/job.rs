@@ -218,12 +218,13 @@ pub(super) fn next_step(job: &inspect::Job) -> Option<String> {
     let (id, command) = (JobId(job.id), &job.command);
     match job.step() {
         Step::Copying | Step::Aborted if job.kind() == Kind::MoveIn => Some(format!(
-            "continue with `{command}`, or delete the copy with `quoratectl job cancel {id}`"
+            "continue with `{command}`. If the old cluster still has the tenant, you can delete \
+             the copy with `quoratectl job cancel {id}`"
         )),
         Step::Prepared => Some(format!(
             "fetch the outcome from the old cluster with `{command}`. If that cluster is \
-             permanently lost, serve the copy with `quoratectl job finish {id} --force`, or delete \
-             it with `quoratectl job cancel {id} --force`"
+             permanently lost, this may be the tenant's only copy: serve it with `quoratectl job \
+             finish {id} --force`"
         )),
         Step::Delivering if job.outcome() == Outcome::Done => Some(format!(
             "deliver the outcome with `{command}`: until then, the tenant may be unavailable. If \

@@ -82,8 +82,8 @@ fn resume(tenant: &Tenant, jobs: &[Job]) -> String {
     let last_move = jobs.iter().rfind(is_move);
     match last_move.filter(|job| job.outcome() != Outcome::Done) {
         Some(job) => format!(
-            "first check the other cluster in job {}: a restore or force-new-cluster may have lost \
-             the move's commit. If the tenant is there, delete it here and never resume it. If \
+            "first check the other cluster in job {}: a restore or a rescue may have lost the \
+             move's commit. If the tenant is there, never resume it here. If \
              not, {resume}",
             JobId(job.id)
         ),

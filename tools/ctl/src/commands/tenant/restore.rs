@@ -173,7 +173,8 @@ impl Restore {
         match problem {
             Some(problem) if self.force => note(problem),
             Some(problem) => {
-                let advice = "To restore it anyway, add --force";
+                let advice = "To restore it anyway, add --force; `quoratectl tenant clone` can \
+                              save the current data first";
                 return Err(failed(format!("{problem}. {advice}")));
             }
             None => {}

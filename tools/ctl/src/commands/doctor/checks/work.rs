@@ -11,12 +11,14 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         "log" => (
             format!("writing the log on {name}"),
             "its disk is stalled, so the cluster tolerates one fewer failure: check the volume, \
-             and do not stop any other member. If it does not recover, replace the member",
+             and do not stop any other member. If it does not recover, keep the volume; \
+             `quoratectl status` shows whether the others work without it",
         ),
         "read-log" => (
             format!("reading the log on {name}"),
             "its disk is stalled, so it cannot bring other members up to date: check the volume. \
-             If it does not recover, replace the member",
+             If it does not recover, keep the volume; `quoratectl status` shows whether the others \
+             work without it",
         ),
         "purge" => (
             format!("purging compacted history on {name}"),
@@ -40,8 +42,8 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         ),
         work => (
             format!("the {work} on {name}"),
-            "check its disk: the log grows until this succeeds. If the disk is stalled, replace \
-             the member",
+            "check its disk: the log grows until this succeeds. If the disk is stalled, keep \
+             the volume; `quoratectl status` shows whether the others work without it",
         ),
     };
     let state = match problem.failures {
