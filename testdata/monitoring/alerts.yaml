@@ -30,6 +30,9 @@ tests:
       - {series: 'quorate_disk_stalls_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_work_stuck_seconds{job="quorate", instance="a", work="purge"}', values: '0+60x300'}
       - {series: 'quorate_work_failures{job="quorate", instance="a", work="purge"}', values: '0x300'}
+      - {series: 'quorate_split_brain_peers{job="quorate", instance="a"}', values: '2x300'}
+      - {series: 'quorate_last_write_revision{job="quorate", instance="a", side="other"}', values: '0x300'}
+      - {series: 'quorate_backup_newer_revision{job="quorate", instance="a"}', values: '24x300'}
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_values_repaired_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_states_rebuilt_total{job="quorate", instance="a"}', values: '0x300'}
@@ -58,6 +61,8 @@ tests:
           - {labels: '{alertname="QuorateDiskFull"}', value: 1}
           - {labels: '{alertname="QuorateDiskStalls"}', value: 1}
           - {labels: '{alertname="QuorateBackgroundWorkStuck"}', value: 1}
+          - {labels: '{alertname="QuorateSplitBrain"}', value: 1}
+          - {labels: '{alertname="QuorateBehindBackup"}', value: 1}
           - {labels: '{alertname="QuorateMemberQuarantined"}', value: 1}
           - {labels: '{alertname="QuorateCorruptionRepaired"}', value: 1}
           - {labels: '{alertname="QuorateCertificateExpires"}', value: 1}
@@ -120,6 +125,9 @@ tests:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="a"}', values: '700x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '1000x60'}
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '0x60'}
+      - {series: 'quorate_split_brain_peers{job="quorate", instance="a"}', values: '0x60'}
+      - {series: 'quorate_last_write_revision{job="quorate", instance="a", side="other"}', values: '0x60'}
+      - {series: 'quorate_backup_newer_revision{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", flag="cert-file"}', values: '90000000x60'}
       - {series: 'quorate_backup_enabled{job="quorate", instance="a"}', values: '1x60'}

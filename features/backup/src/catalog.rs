@@ -151,8 +151,12 @@ impl Catalog {
 
     /// Index of the newest entry in any object; 0 if there is none.
     pub fn last_index(&self) -> u64 {
-        let copied = self.copies.last().map(|copy| copy.point.index);
-        let logged = self.log.last().map(|chunk| chunk.end.index);
-        copied.max(logged).unwrap_or(0)
+        self.end().index
+    }
+
+    /// The newest state in any object; zeros if there is none.
+    pub(crate) fn end(&self) -> Point {
+        let copied = self.copies.last().map(|copy| copy.point);
+        copied.max(self.log.last().map(|chunk| chunk.end)).unwrap_or_default()
     }
 }

@@ -26,15 +26,15 @@ pub enum BackupError {
     NoConditionalWrites(String),
     /// Another cluster has written this object to claim an empty location.
     #[error(
-        "another cluster is claiming this location: set --backup-to to an empty location, or \
-         delete the object {0} if that cluster is no longer running"
+        "another cluster is claiming this location: set --backup-to to a new location, or delete \
+         the object {0} if that cluster is no longer running; it contains no data"
     )]
     Contested(String),
     /// BACKUP-7.
     #[error(
         "the key file {} {}, but a restore needs the key this server started with: put that key \
-         back, or restart all members with the new key and an empty --backup-to \
-         location", .0.display(), .1
+         back, or restart all members with the new key and a new --backup-to location. Keep the \
+         old key for the old location", .0.display(), .1
     )]
     KeyChanged(PathBuf, String),
     /// The key file or a directory cannot be used.
@@ -54,17 +54,25 @@ pub enum BackupError {
     Newer(String),
     /// BACKUP-4.
     #[error(
-        "this location contains backups of another cluster, or of this one from before a restore, \
-         --force-new-cluster or data loss: set --backup-to to an empty location, or restore \
-         with --new-generation"
+        "this location contains backups of another cluster, or of this one from before a restore \
+         or data loss. Keep them: `quorate rescue --data-dir=DIR` compares them with this \
+         cluster, and changes nothing. To back up this cluster as it is, set --backup-to to a new \
+         location, or restore with --new-generation"
     )]
     OtherCluster,
+    /// BACKUP-4: the location is this cluster's, but has another log, which ends at this state.
+    #[error(
+        "the backup has newer writes than this cluster, up to {0}. Keep the backup, and run \
+         `quorate rescue --data-dir=DIR` on a member's host, which changes nothing without --apply"
+    )]
+    NewerWrites(String),
     /// A restored cluster has a full copy in the first of these generations. Uploads to the second
     /// one continue.
     #[error(
         "a restore would use the newer generation {0} at this location, but this cluster is \
-         writing generation {1}: stop this cluster if it was replaced, or set --backup-to to an \
-         empty location"
+         writing generation {1}: this cluster may have been replaced. Compare the two with \
+         `quorate rescue --data-dir=DIR`, which changes nothing. To keep both, set --backup-to to \
+         a new location"
     )]
     NewerGeneration(u64, u64),
     /// Two clusters were restored at the same time.

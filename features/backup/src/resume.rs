@@ -124,7 +124,7 @@ impl Comparison {
     }
 
     /// # Errors
-    /// [`BackupError::OtherCluster`] if the repository has entries that this cluster has not.
+    /// [`BackupError::NewerWrites`] if the repository has entries that this cluster has not.
     pub(crate) fn step(&mut self, response: StoreResult, backlog: &Backlog) -> ComparisonStep {
         let last_index = self.catalog.last_index();
         match self.state {
@@ -145,7 +145,7 @@ impl Comparison {
                 let content = last_index.to_le_bytes().to_vec();
                 if response?.object().is_some_and(|found| found == content) {
                     self.distrusts_log = true;
-                    return Err(BackupError::OtherCluster);
+                    return Err(BackupError::NewerWrites(self.end().to_string()));
                 }
                 if is_proven {
                     self.state = ComparisonState::PutConflict;
@@ -156,8 +156,14 @@ impl Comparison {
                 self.distrusts_log = true;
                 self.start_new_log()
             }
-            ComparisonState::PutConflict => response.and(Err(BackupError::OtherCluster)),
+            // The conflict matters more than a failure to record it, which the next round retries.
+            ComparisonState::PutConflict => Err(BackupError::NewerWrites(self.end().to_string())),
         }
+    }
+
+    /// The newest state in the repository.
+    pub(crate) fn end(&self) -> Point {
+        self.catalog.end()
     }
 
     fn get_next_chunk(&mut self, backlog: &Backlog) -> ComparisonStep {

@@ -22,6 +22,8 @@ pub struct Progress {
     pub(crate) busy_since: Option<Duration>,
     /// Why the last round has failed; empty if it has succeeded.
     pub error: String,
+    /// See [`WriterStatus::newer_write`].
+    pub(crate) newer_write: Option<Point>,
 }
 
 /// The state of the backup when this member last wrote it (BACKUP-8). All numbers are 0 if it knows
@@ -34,6 +36,8 @@ pub struct WriterStatus {
     pub end: Point,
     /// Why uploads fail; empty if they succeed.
     pub error: String,
+    /// The end of the backup, if that has writes that the cluster lacks.
+    pub newer_write: Option<Point>,
 }
 
 impl Progress {
@@ -51,6 +55,6 @@ impl Progress {
         if error.is_empty() && busy > STALL_TIMEOUT {
             error = format!("no upload has finished for {} s", busy.as_secs());
         }
-        WriterStatus { copy, end, error }
+        WriterStatus { copy, end, error, newer_write: self.newer_write }
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct Uploader {
     directories: Vec<u128>,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
+    /// The end of the repository, if the last comparison has found writes that the cluster lacks.
+    pub(crate) newer_write: Option<Point>,
 }
 
 /// What the uploader knows about the repository.
@@ -194,6 +196,9 @@ impl Uploader {
                 if comparison.distrusts_log {
                     self.damaged_index = member.applied.index;
                 }
+                if matches!(step, Err(BackupError::NewerWrites(_))) {
+                    self.newer_write = Some(comparison.end());
+                }
                 match step? {
                     Exchange::Send(request) => return send(request),
                     Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member)?,
@@ -272,7 +277,7 @@ impl Uploader {
         end: Point,
         member: &MemberView<'_>,
     ) -> Result<Phase, BackupError> {
-        self.has_passed_check = true;
+        (self.has_passed_check, self.newer_write) = (true, None);
         self.write_error.take().map_or(Ok(()), Err)?;
         // BACKUP-8: after a gap, the copy no longer leads to the entries that are uploaded next.
         let reaches_end = |last: Point| end.index <= last.index || planted!(IgnoresGapInBackup);

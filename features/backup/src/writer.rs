@@ -134,6 +134,7 @@ impl BackupWriter {
         } else {
             // Only the leader reports failures.
             self.progress.error.clear();
+            self.progress.newer_write = None;
             return Effect::Wait(self.config.follower_interval);
         }
         self.continue_round(Ok(Response::Done), member)
@@ -216,6 +217,7 @@ impl BackupWriter {
             Some(_) | None => {}
         }
         self.progress.error = error.unwrap_or_default();
+        self.progress.newer_write = self.uploader.newer_write;
         self.progress.busy_since = None;
     }
 }

@@ -4,12 +4,12 @@ import { call, session } from "./api.js";
 import { duration, percent, plural, size } from "./format.js";
 import { store } from "./state.js";
 
-const UNKNOWN = { header: {}, members: null, alarms: [], isPartial: false, isTenant: false, error: null };
+const UNKNOWN = { header: {}, members: null, alarms: [], reported: [], isPartial: false, isTenant: false, error: null };
 
 /**
  * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the
  * user may not see the state of the members, only their names. Each member then has `is_unknown`.
- * `isTenant`: no user may, because this is the console of a tenant.
+ * `isTenant`: no user may, because this is the console of a tenant. `reported`: its `problems`.
  */
 export const cluster = store(UNKNOWN);
 // The next user may have fewer rights.
@@ -44,9 +44,9 @@ async function load(signal) {
 
 export async function refresh(signal) {
   try {
-    const { header, members = [], alarms = [], advice, dataBytes, isPartial, isTenant } = await load(signal);
+    const { header, members = [], alarms = [], problems: reported = [], advice, dataBytes, isPartial, isTenant } = await load(signal);
     members.sort((a, b) => nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }));
-    cluster.set({ header, members, alarms, advice, dataBytes, isPartial, isTenant, error: null });
+    cluster.set({ header, members, alarms, reported, advice, dataBytes, isPartial, isTenant, error: null });
   } catch (error) {
     if (!signal.aborted) cluster.set((old) => ({ ...old, error }));
   }
@@ -72,11 +72,13 @@ function refusal({ member_id: id, name, cause }, members) {
 }
 
 /** One sentence about whether the cluster works, and what it can still lose. */
-export function verdict({ members, alarms, advice, isPartial, isTenant }) {
+export function verdict({ members, alarms, reported = [], advice, isPartial, isTenant }) {
   const voters = members.filter((member) => !member.is_learner);
   const up = voters.filter((member) => member.is_reachable).length;
   const quorum = Math.floor(voters.length / 2) + 1;
   const spare = up - quorum;
+  const conflict = reported.find((problem) => problem.is_conflict);
+  if (conflict) return { state: "bad", title: conflict.name, text: "This cluster may lack acknowledged writes that exist elsewhere." };
   if (!members.some((member) => member.is_leader)) {
     const text = `Writes are unavailable until ${plural(quorum, "member")} can reach each other.${advice ? ` ${advice}` : ""}`;
     return { state: "bad", title: "No leader", text };
@@ -114,7 +116,9 @@ export function memberProblems(member, alarms) {
   const add = (cause, action) => found.push({ name, cause, action });
   if (member.is_unknown) return found;
   if (!member.is_reachable) {
-    add("is not responding.", "Restart it. If its disk is lost, remove the member and add a new one.");
+    const { cause, is_alive: isAlive } = member.failure ?? {};
+    const action = isAlive ? "It is running and may have newer writes. Keep its data, and fix this cause." : "Start it, or run quoratectl status for the next step.";
+    add(`is not responding${cause ? `: ${cause}` : ""}.`, action);
     return found;
   }
   if (status.quarantine) {
@@ -162,11 +166,12 @@ export function backupProblems({ members }) {
 }
 
 /** Everything that needs attention, each with its cause and the next step. */
-export function problems({ members, alarms }) {
+export function problems({ members, alarms, reported = [] }) {
   const found = alarms.map(({ member_id: id, name, cause, action }) => {
     const member = members.find((one) => one.id === id);
     return { name: member ? `${nameOf(member)}: ${name}.` : `${name}.`, cause: sentence(cause), action: sentence(action) };
   });
+  found.unshift(...reported.map(({ name, cause, action }) => ({ name: `${name}:`, cause: `${cause}.`, action: sentence(action) })));
   found.push(...members.flatMap((member) => memberProblems(member, alarms)), ...backupProblems({ members }));
   const status = members.find((member) => member.status)?.status ?? {};
   const [used, quota] = [Number(status.db_size_in_use ?? 0), Number(status.quota ?? 0)];

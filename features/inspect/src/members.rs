@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use quorate_member::join::{MAX_CLUSTER_SIZE, RECOVERY_ADVICE};
+use quorate_member::join::MAX_CLUSTER_SIZE;
+use quorate_node::diagnosis;
 use quorate_proto::inspect::{
     Alarm, Member, MemberStatus, MembersResponse, ResizeRequest, ResizeResponse,
 };
@@ -46,13 +47,22 @@ impl ClusterInspectApi<'_> {
                 entries_behind: applied.map_or(0, |applied| committed.saturating_sub(applied)),
                 status,
                 clock_ahead_ms,
+                failure: inspector.dial_failure(member.id).filter(|_| !is_reachable),
             }
         });
         let members: Vec<_> = members.collect();
+        let problems = diagnosis::problems(&members);
+        let advice = match diagnosis::quorum_advice(&members) {
+            Some(advice) => advice.to_owned(),
+            // Further servers should not join before the operator has chosen a history.
+            None if problems.iter().any(|problem| problem.is_conflict) => String::new(),
+            None => size_advice(size, &members),
+        };
         MembersResponse {
             header: self.api.latest_header(),
             alarms: self::alarms(&alarms, &members),
-            advice: advice(size, &members),
+            advice,
+            problems,
             size,
             members,
         }
@@ -80,18 +90,14 @@ impl ClusterInspectApi<'_> {
     }
 }
 
-/// What an operator can do about a cluster of this size; nothing if it has none.
-fn advice(size: u32, members: &[Member]) -> String {
+/// What an operator can do about a cluster with a quorum and this size; nothing if it has none.
+fn size_advice(size: u32, members: &[Member]) -> String {
     let voters = members.iter().filter(|member| !member.is_learner);
     let (count, reachable) =
         (voters.clone().count(), voters.filter(|one| one.is_reachable).count());
     // The arms are ordered by urgency, and only the first problem is reported.
     match size as usize {
         0 => String::new(),
-        _ if reachable <= count / 2 => format!(
-            "{RECOVERY_ADVICE}. If the other members are \
-            running, check this member's log to see why they are unreachable."
-        ),
         size if count < size => format!(
             "Start empty servers with --join, or run `quoratectl cluster resize {count}`. If a \
              server is waiting to join, its log and /readyz show why."
@@ -165,8 +171,9 @@ fn alarms(raised: &BTreeMap<quorate_store::Alarm, AlarmBy>, members: &[Member]) 
 const CORRUPT: (&str, &str) = (
     "the members have different data and no majority agrees, so all writes are rejected",
     "compare the members with `quoratectl endpoint hashkv --cluster`, and again with --tenant \
-     for each tenant; keep the member with the correct data, remove the others, and re-add them \
-     with empty data directories; then run `quoratectl alarm disarm`",
+     for each tenant; choose the member to keep, and `quoratectl member remove` the others. On \
+     these, run `quorate util move-aside --data-dir=DIR`, which keeps their files, and add them \
+     again; then run `quoratectl alarm disarm`",
 );
 
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {

@@ -1,6 +1,7 @@
 //! What operators use: monitoring and debugging over HTTP.
 
 mod debug;
+mod diagnosis;
 mod health;
 mod metrics;
 mod process;
@@ -25,6 +26,7 @@ pub(crate) async fn respond(
 ) -> Response<Body> {
     match path {
         b"/version" => version(request.method()),
+        b"/diagnosis" => diagnosis::respond(node, request.method()).await,
         b"/debug/vars" => debug::vars(node, request).await,
         b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
         _ => {

@@ -19,7 +19,7 @@ pub mod join;
 pub mod learner;
 mod members;
 mod metered;
-mod peers;
+pub(crate) mod peers;
 mod route;
 mod target;
 

@@ -201,9 +201,9 @@ impl<H: Handler> Port<H> {
             Err(HandshakeError::Closed) => results.gone.increment(),
             Err(HandshakeError::TimedOut) => results.late.increment(),
             Err(HandshakeError::Cleartext) => results.cleartext.increment(),
-            Err(HandshakeError::Failed(_) | HandshakeError::Secret(_)) => {
-                results.failed.increment()
-            }
+            Err(
+                HandshakeError::Failed(_) | HandshakeError::Refused(..) | HandshakeError::Secret(_),
+            ) => results.failed.increment(),
         }
         let endpoint = match self.role {
             Role::Client | Role::Metrics => "client",

@@ -16,7 +16,7 @@ use std::time::Instant;
 use quorate_backup::{Backlog, BackupError, Input, MemberRole, Progress, Verified, WriterStatus};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_net::redact;
-use quorate_proto::inspect::BackupStatus;
+use quorate_proto::inspect::{BackupStatus, LastWrite};
 
 use crate::base::Base;
 use crate::mutex::Mutex;
@@ -60,7 +60,7 @@ impl Backups {
     pub fn backup_status(&self) -> Option<BackupStatus> {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let (now, wall) = (self.started.elapsed(), wall_clock());
-        let WriterStatus { copy, end, error } = self.progress.lock().status(now, wall);
+        let WriterStatus { copy, end, error, newer_write } = self.progress.lock().status(now, wall);
         Some(BackupStatus {
             url: location.url.clone(),
             is_encrypted: location.key_file.is_some(),
@@ -68,6 +68,11 @@ impl Backups {
             complete_at: end.time.0,
             copied_at: copy.time.0,
             error: redact(&error).into_owned(),
+            newer_write: newer_write.map(|end| LastWrite {
+                revision: end.revision,
+                written_at: end.time.0,
+                ..LastWrite::default()
+            }),
         })
     }
 

@@ -145,6 +145,19 @@ pub(crate) fn is_of_etcd(path: &Path) -> bool {
         && !entries.any(|entry| is_data_file(&entry.path()))
 }
 
+/// The subdirectories with the files of earlier members, and their sizes in bytes.
+pub(crate) fn moved_directories(path: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
+    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+    let is_moved = |entry: &fs::DirEntry| {
+        entry.file_name().to_string_lossy().starts_with(MOVED)
+            && entry.file_type().is_ok_and(|kind| kind.is_dir())
+    };
+    entries(path).filter(is_moved).map(move |entry| {
+        let files = entries(&entry.path()).filter_map(|file| file.metadata().ok());
+        (entry.path(), files.map(|file| file.len()).sum())
+    })
+}
+
 /// Whether an entry of a data directory is not part of its member.
 fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();

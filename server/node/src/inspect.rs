@@ -11,12 +11,19 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
-use quorate_proto::inspect::{Capacity, Certificate, LimitRefusals, MemberStatus, WorkProblem};
+use quorate_member::handshake::Lineage;
+use quorate_proto::inspect::{
+    Capacity, Certificate, DialFailure, LastWrite, LimitRefusals, MemberStatus, MovedDirectory,
+    WorkProblem,
+};
+use quorate_store::Store;
 use quorate_store::tenant::Limit;
 use tokio::time::timeout;
 
 use crate::backup::Backups;
 use crate::base::Base;
+use crate::contacts::Contacts;
+use crate::data_dir::moved_directories;
 use crate::links::RequestKind;
 use crate::mutex::Mutex;
 use crate::process::wall_clock;
@@ -33,6 +40,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of [`LimitRefusals`] in a status.
 const MAX_REFUSALS: usize = 100;
+/// The number of [`MovedDirectory`] items in a status.
+const MAX_MOVED: usize = 100;
+/// How long a status reports a slow sync.
+const SLOW_SYNC_MEMORY: Duration = Duration::from_secs(15);
 const DAY_S: i64 = 24 * 60 * 60;
 
 /// The answer of another member to a request for its status.
@@ -50,6 +61,7 @@ pub struct Inspector {
     base: Arc<Base>,
     backups: Arc<Backups>,
     pub(crate) background: Mutex<Background>,
+    pub(crate) contacts: Mutex<Contacts>,
     disk_usage: Arc<DiskUsage>,
 }
 
@@ -60,6 +72,7 @@ struct DiskUsage {
     measuring: Arc<tokio::sync::Mutex<()>>,
     directory_bytes: Mutex<Option<u64>>,
     free_bytes: Mutex<Option<u64>>,
+    moved: Mutex<Vec<MovedDirectory>>,
 }
 
 impl DiskUsage {
@@ -98,6 +111,7 @@ impl Inspector {
             base: base.clone(),
             backups: backups.clone(),
             background: Mutex::default(),
+            contacts: Mutex::default(),
             disk_usage: Arc::default(),
         })
     }
@@ -109,8 +123,16 @@ impl Inspector {
 
     /// Measures the data directory and the free space. Gives up if the disk is slow or hangs.
     pub async fn measure_disk(&self) {
-        let space = self.base.space.clone();
-        let measure = move || (space.directory_bytes(), space.free_bytes());
+        let (space, usage) = (self.base.space.clone(), self.disk_usage.clone());
+        let path = self.base.process.config().data_dir.clone();
+        let measure = move || {
+            let moved = moved_directories(&path).take(MAX_MOVED);
+            let moved = moved
+                .map(|(path, bytes)| MovedDirectory { path: path.display().to_string(), bytes });
+            let moved = moved.collect();
+            *usage.moved.lock() = moved;
+            (space.directory_bytes(), space.free_bytes())
+        };
         self.disk_usage.clone().update(measure).await;
     }
 
@@ -127,6 +149,35 @@ impl Inspector {
     /// What this member has lacked since its start.
     pub fn shortages(&self) -> &Shortages {
         &self.base.space.shortages
+    }
+
+    /// The last write that this member has applied to the default store.
+    pub async fn last_write(&self) -> LastWrite {
+        self.base
+            .state
+            .view(|state_machine| self.last_write_of(state_machine.default_store()))
+            .await
+    }
+
+    /// What the members of other histories have claimed that this member has recently met.
+    pub fn other_histories(&self) -> Vec<LastWrite> {
+        self.contacts.lock().others(Instant::now())
+    }
+
+    /// Why this member's recent dials of a peer have failed.
+    pub fn dial_failure(&self, peer: u64) -> Option<DialFailure> {
+        self.contacts.lock().failure(Instant::now(), peer)
+    }
+
+    fn last_write_of(&self, store: &Store) -> LastWrite {
+        // The revision of a restored store may have no change.
+        let change = store.changes(store.revision()).next();
+        LastWrite {
+            cluster_id: self.base.process.cluster_id(),
+            member_id: self.base.process.member_id(),
+            revision: store.revision().get(),
+            written_at: change.map_or(0, |change| change.wall.0),
+        }
     }
 
     /// This member's status.
@@ -167,7 +218,13 @@ impl Inspector {
         let (raft, config) = (self.base.cluster.status(), self.base.process.config());
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let live_bytes = self.base.state.read(thread).default_store().live_bytes();
+        let state_machine = self.base.state.read(thread);
+        let store = state_machine.default_store();
+        let (live_bytes, last_write) = (store.live_bytes(), self.last_write_of(store));
+        let lineage = Lineage::of(state_machine.membership().members().values());
+        drop(state_machine);
+        let long_sync = &self.base.process.disk_times().log.long_sync;
+        let since = Instant::now().checked_sub(SLOW_SYNC_MEMORY);
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let [memory, disk, connections] = self.capacities(free_bytes);
         MemberStatus {
@@ -192,6 +249,11 @@ impl Inspector {
             backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
             work_problems: (self.background().problems.into_iter()).map(work_problem).collect(),
+            last_write: Some(last_write),
+            lineage: lineage.encode(),
+            other_histories: self.other_histories(),
+            slow_sync_ms: since.map_or(0, |since| ms(long_sync.share_since(since))),
+            moved_directories: self.disk_usage.moved.lock().clone(),
             refusals: self.refusals(),
             memory,
             disk,

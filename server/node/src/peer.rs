@@ -15,6 +15,7 @@ mod peers;
 mod sockets;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum_core::body::Body;
 use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
@@ -28,7 +29,7 @@ use crate::inbox::PeerInput;
 pub(crate) use admission::Admission;
 pub(crate) use connect::has_leader;
 pub use connect::{EtcdMember, confirm_leader, is_etcd};
-pub use hello::{LEADER, LINK, PULL_STATE, STATE};
+pub use hello::{LEADER, LINK, PULL_STATE, STATE, write_last_write};
 pub use peers::Peers;
 pub use quorate_member::handshake::PeerRefusal;
 pub(crate) use sockets::{Pipe, Sockets};
@@ -58,8 +59,15 @@ pub async fn accept(
         return Err(refusal);
     }
     let theirs = theirs.filter(|_| is_upgrade(headers));
-    let ours = peers.admission.accept(theirs.as_ref(), hello::read_urls(headers)).await?;
-    let theirs = theirs.expect("an invalid hello is refused");
+    let result = peers.admission.accept(theirs.as_ref(), hello::read_urls(headers)).await;
+    if let Some(theirs) = &theirs
+        && result.as_ref().is_err_and(PeerRefusal::is_other_cluster)
+    {
+        let theirs = hello::read_last_write(headers, theirs.member);
+        peers.inspector.contacts.lock().note_other(Instant::now(), theirs);
+    }
+    let (ours, theirs) = (result?, theirs.expect("an invalid hello is refused"));
+    let last_write = peers.inspector.last_write().await;
     // The paths are named from the caller's side, so the direction is reversed here.
     let purpose = match request.uri().path() {
         STATE => Purpose::ReceiveState,
@@ -78,6 +86,7 @@ pub async fn accept(
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     hello::write(&ours, headers);
+    write_last_write(headers, &last_write);
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
     Ok(response)

@@ -15,6 +15,9 @@ pub mod convert;
 pub mod duration;
 
 #[warn(missing_docs, clippy::all)]
+mod last_write;
+
+#[warn(missing_docs, clippy::all)]
 pub mod list;
 
 pub mod method;
@@ -32,6 +35,7 @@ pub mod size;
 #[warn(missing_docs, clippy::all)]
 pub mod time;
 
+pub use last_write::SPLIT_BRAIN_ADVICE;
 pub use reason::Reason;
 
 /// All of the .proto files as a `FileDescriptorSet`, for the JSON gateway, which finds fields by

@@ -21,7 +21,8 @@ use sha2::{Digest as _, Sha256};
 pub struct Lineage(BTreeMap<u64, u64>);
 
 impl Lineage {
-    pub(super) fn of<'a>(members: impl Iterator<Item = &'a MemberInfo>) -> Self {
+    /// The lineage of a cluster with these members.
+    pub fn of<'a>(members: impl Iterator<Item = &'a MemberInfo>) -> Self {
         let mut lineage = Self::default();
         for member in members.filter(|member| member.storage.directory != 0) {
             lineage.insert(member.id, member.storage.directory);
@@ -36,7 +37,7 @@ impl Lineage {
     }
 
     /// Returns a member that the two know with different directories.
-    pub(super) fn conflict(&self, other: &Self) -> Option<u64> {
+    pub fn conflict(&self, other: &Self) -> Option<u64> {
         let differs = |id: &u64| other.0.get(id).is_some_and(|hash| *hash != self.0[id]);
         self.0.keys().copied().find(differs)
     }

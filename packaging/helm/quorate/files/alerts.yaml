@@ -12,7 +12,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} members are down"
-          action: Check their logs, then restart or replace them.
+          action: Run `quoratectl status` for the cause, and check their logs. Keep their data.
       - alert: etcdInsufficientMembers
         expr: |
           sum by (job) (up{job=~".*(etcd|quorate).*", role!="replica"})
@@ -196,6 +196,21 @@ groups:
 
   - name: quorate-state
     rules:
+      - alert: QuorateSplitBrain
+        expr: |
+          quorate_last_write_revision{job=~".*(etcd|quorate).*", side="other"}
+            and ignoring (side) quorate_split_brain_peers{job=~".*(etcd|quorate).*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }}: {{ $labels.instance }} has met another cluster, at revision {{ printf "%.0f" $value }}'
+          action: Run `quoratectl status` for the last write of each side, and compare them with `quorate rescue`.
+      - alert: QuorateBehindBackup
+        expr: max by (job) (quorate_backup_newer_revision{job=~".*(etcd|quorate).*"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.job }}: the backup has writes up to revision {{ printf "%.0f" $value }} that the cluster lacks'
+          action: Keep the backup. Run `quoratectl status` for the time, and `quorate rescue` for a plan to bring them back.
       - alert: QuorateMemberQuarantined
         expr: quorate_quarantined{job=~".*(etcd|quorate).*"} == 1
         for: 5m
@@ -210,7 +225,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} found corrupt data and repaired it from another member"
-          action: No data was lost, but the disk or memory is probably faulty. Replace it soon.
+          action: Its disk or memory may be faulty. Check its log, and run `quoratectl doctor`, which lists any files that it kept.
       - alert: QuorateCertificateExpires
         expr: |
           quorate_certificate_expiry_timestamp_seconds{job=~".*(etcd|quorate).*"} - time()

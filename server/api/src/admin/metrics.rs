@@ -35,6 +35,7 @@ pub(super) async fn respond(node: &Node, config: &Config, port: Role) -> Respons
     node.view_cluster(|replicated| state(&mut out, &node, replicated, &tenants)).await;
     out.gauge("quorate_data_format", reader.format().await);
     out.gauge("quorate_state_holds", node.state().hold_count().await);
+    split_brain(&mut out, &node).await;
     if port == Role::Metrics {
         tenants.render(&mut out, config.metrics_tenant_names);
     }
@@ -99,6 +100,21 @@ fn member(out: &mut Text, node: &Node) {
     out.info("quorate_build_info", &build);
 }
 
+async fn split_brain(out: &mut Text, node: &Node) {
+    let (ours, others) = (node.inspector().last_write().await, node.inspector().other_histories());
+    out.gauge("quorate_split_brain_peers", others.len());
+    let theirs = others.into_iter().max_by_key(|write| write.revision).unwrap_or_default();
+    let sides = [("local", ours), ("other", theirs)];
+    out.family("quorate_last_write_revision", "gauge");
+    for (side, write) in sides {
+        out.sample(&[("side", side)], write.revision);
+    }
+    out.family("quorate_last_write_timestamp_seconds", "gauge");
+    for (side, write) in sides {
+        out.sample(&[("side", side)], write.written_at as f64 / 1e3);
+    }
+}
+
 fn background(out: &mut Text, node: &Node) {
     let background = node.inspector().background();
     let is_receiving = u8::from(background.running.contains(&Work::ReceiveState));
@@ -129,6 +145,9 @@ fn backup(out: &mut Text, node: &Node) {
     let status = status.unwrap_or_default();
     out.gauge("quorate_backup_failing", u8::from(!status.error.is_empty()));
     out.gauge("quorate_backup_revision", status.revision);
+    let newer = status.newer_write.unwrap_or_default();
+    out.gauge("quorate_backup_newer_revision", newer.revision);
+    out.gauge("quorate_backup_newer_timestamp_seconds", newer.written_at as f64 / 1e3);
     let [complete_s, copied_s] = [status.complete_at, status.copied_at].map(|ms| ms as f64 / 1e3);
     out.gauge("quorate_backup_timestamp_seconds", complete_s);
     out.gauge("quorate_backup_full_copy_timestamp_seconds", copied_s);

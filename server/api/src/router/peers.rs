@@ -11,6 +11,7 @@ use crate::web::{method_not_allowed, not_found, text_response, with_reason};
 use quorate_node::Node;
 use quorate_node::peer::{self, PeerRefusal};
 use quorate_proto::Reason;
+use quorate_proto::inspect::LastWrite;
 
 /// Answers a request to the peer port.
 pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
@@ -18,11 +19,16 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
         "/version" => version(request.method()),
         "/members" => peer_members(node, request.method()).await,
         peer::LINK | peer::STATE | peer::PULL_STATE => {
-            let accepted = peer::accept(node.peers(), request).await;
-            accepted.unwrap_or_else(|reason| {
-                let status = StatusCode::from_u16(reason.status());
-                refuse(&reason, status.unwrap_or(StatusCode::BAD_REQUEST))
-            })
+            match peer::accept(node.peers(), request).await {
+                Ok(response) => response,
+                Err(reason) if reason.is_other_cluster() => {
+                    refuse_other_history(&node.inspector().last_write().await, &reason.to_string())
+                }
+                Err(reason) => {
+                    let status = StatusCode::from_u16(reason.status());
+                    refuse(&reason, status.unwrap_or(StatusCode::BAD_REQUEST))
+                }
+            }
         }
         peer::LEADER => text_response(peer::confirm_leader(node.reader()).await, ""),
         // Web pages may send GET requests under any host name (ORIGIN-1).
@@ -37,6 +43,13 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
 }
 
 fn refuse(reason: &PeerRefusal, status: StatusCode) -> Response<Body> {
-    let response = text_response(status, format!("{reason}\n"));
-    with_reason(response, reason.is_other_cluster().then_some(Reason::OtherCluster))
+    text_response(status, format!("{reason}\n"))
+}
+
+/// The response to a member whose history is not this server's. That member keeps running, logs
+/// `text`, and reports a split brain with the cluster, the revision and the time of `ours`.
+pub fn refuse_other_history(ours: &LastWrite, text: &str) -> Response<Body> {
+    let mut response = text_response(StatusCode::PRECONDITION_FAILED, format!("{text}\n"));
+    peer::write_last_write(response.headers_mut(), ours);
+    with_reason(response, Some(Reason::OtherCluster))
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
+use rustls::{AlertDescription, CertificateError};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -56,6 +57,10 @@ pub(crate) enum HandshakeError {
     /// A certificate was not accepted, or the handshake was malformed.
     #[error("{0}")]
     Failed(String),
+    /// The server that this member has dialled, or this member, has refused the other one. The
+    /// second text is from [`refusal_cause`].
+    #[error("{0}")]
+    Refused(String, &'static str),
     /// The peer did not prove a join secret.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -65,6 +70,14 @@ impl HandshakeError {
     /// Converts the error of a handshake with the join secret.
     fn with_secret(error: io::Error) -> Self {
         SecretError::of(&error).map_or_else(|| error.into(), Self::Secret)
+    }
+
+    /// Converts the error of a handshake with certificates, which this member has begun.
+    fn with_certificates(error: io::Error) -> Self {
+        let cause = refusal_cause(&error);
+        let failed = Self::from(error);
+        let text = failed.to_string();
+        cause.map_or(failed, |cause| Self::Refused(text, cause))
     }
 }
 
@@ -91,9 +104,10 @@ impl From<HandshakeError> for io::Error {
         let kind = match refused {
             HandshakeError::TimedOut => io::ErrorKind::TimedOut,
             HandshakeError::Closed => io::ErrorKind::UnexpectedEof,
-            HandshakeError::Cleartext | HandshakeError::Failed(_) | HandshakeError::Secret(_) => {
-                io::ErrorKind::InvalidData
-            }
+            HandshakeError::Cleartext
+            | HandshakeError::Failed(_)
+            | HandshakeError::Refused(..)
+            | HandshakeError::Secret(_) => io::ErrorKind::InvalidData,
         };
         Self::new(kind, refused)
     }
@@ -103,6 +117,39 @@ impl From<HandshakeError> for io::Error {
 pub fn is_other_secret(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<HandshakeError>());
     matches!(cause, Some(HandshakeError::Secret(SecretError::Mismatch)))
+}
+
+/// Why TLS with a running peer has failed; `None` for an error of the network. The text contains
+/// nothing that the peer has sent, and no secret.
+pub fn peer_refusal(error: &io::Error) -> Option<String> {
+    match error.get_ref()?.downcast_ref() {
+        Some(HandshakeError::Secret(error)) => Some(error.to_string()),
+        Some(HandshakeError::Refused(_, cause)) => Some((*cause).to_owned()),
+        // With TLS 1.3, the server's alert arrives after the client has finished its handshake.
+        Some(_) | None => refusal_cause(error).map(str::to_owned),
+    }
+}
+
+fn refusal_cause(error: &io::Error) -> Option<&'static str> {
+    use CertificateError::{ExpiredContext, NotValidYetContext};
+    let cause = match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => {
+            "its certificate has expired or is not valid yet: renew it, or correct the clock of \
+             the queried member"
+        }
+        rustls::Error::InvalidCertificate(_) => {
+            "its certificate is not accepted: check its host names and --peer-trusted-ca-file"
+        }
+        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            "it refuses the certificate of the queried member as expired or not valid yet: renew \
+             that certificate, or correct the clocks"
+        }
+        rustls::Error::AlertReceived(_) => {
+            "it refuses the certificate or the TLS settings of the queried member: see its log"
+        }
+        _ => "it does not respond with TLS: check the scheme and the port of its peer URL",
+    };
+    Some(authority_error(error).unwrap_or(cause))
 }
 
 /// A thread with its own runtime. It starts when it is first used, and stops when this is dropped.
@@ -281,7 +328,8 @@ pub(super) async fn connect(
     let stream = TcpStream::from_std(stream)?;
     let steps = async {
         let connector = TlsConnector::from(endpoint.client()?);
-        let mut stream = connector.connect(name, Socket::new(stream)).await?;
+        let connected = connector.connect(name, Socket::new(stream)).await;
+        let mut stream = connected.map_err(HandshakeError::with_certificates)?;
         let socket = stream.get_mut().0.leave()?;
         Ok((stream, socket))
     };

@@ -1,8 +1,9 @@
 //! Connects to another member and exchanges hellos.
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CONNECTION, HOST, UPGRADE};
@@ -12,14 +13,15 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_member::handshake::{Dial, Hello, PROTOCOL, PeerRefusal};
 
-use super::admission::Admission;
 use super::hello;
+use super::peers::Peers;
 use crate::data_dir::WipeAdvice;
 use crate::inbox::Connected;
 use crate::reader::Reader;
-use quorate_net::tls::Tls;
+use quorate_net::tls::{Tls, peer_refusal};
 use quorate_net::{Url, dns};
 use quorate_proto::Reason;
+use quorate_proto::inspect::DialFailure;
 
 /// Timeout for connecting to a peer, from the end of the DNS lookup to its hello.
 pub(super) const CONNECT_TIMEOUT: Duration =
@@ -54,6 +56,47 @@ pub(crate) enum LinkError {
     /// One of the two has refused the other as a member of another cluster.
     #[error("{0}. If this member is the one with the wrong data, stop it. {1}")]
     OtherCluster(Box<Self>, WipeAdvice),
+}
+
+impl LinkError {
+    /// The error of a dial of `url` for operators. Unlike the log, it repeats nothing that the peer
+    /// has sent, because clients see it without a login.
+    pub(super) fn failure(&self, url: &str) -> DialFailure {
+        let io_error = match self {
+            Self::Io(error) => Some(error),
+            Self::Http(error) => std::iter::successors(error.source(), |&error| error.source())
+                .find_map(|error| error.downcast_ref()),
+            _ => None,
+        };
+        if let Some(cause) = io_error.and_then(peer_refusal) {
+            return DialFailure { cause, is_alive: true };
+        }
+        let closed = "it closes the connection: see its log";
+        let (is_alive, cause) = match self {
+            Self::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                (false, "nothing listens at its peer URL")
+            }
+            // A proxy does that, too, if the member behind it is down. But it cannot finish TLS.
+            Self::Io(error) if error.kind() == io::ErrorKind::InvalidData => (false, closed),
+            Self::Http(_) => (url.starts_with("https:"), closed),
+            Self::NoAddress | Self::Io(_) => {
+                (false, "its address does not resolve or has no route: check DNS and its peer URL")
+            }
+            Self::TimedOut => (false, "connections time out: check its host and the network"),
+            Self::OtherCluster(..) => (true, "it belongs to another cluster"),
+            Self::Refused { status: 412, .. }
+            | Self::WrongMember(PeerRefusal::WrongMember { .. }) => {
+                (false, "another member responds at its address: check its peer URL")
+            }
+            Self::Refused { status: 500.., .. } => {
+                (false, "the server at its address is not a member: its log and /readyz say why")
+            }
+            Self::Refused { .. } | Self::WrongMember(_) | Self::NotQuorate => {
+                (true, "it and the queried member refuse each other: see their logs")
+            }
+        };
+        DialFailure { cause: cause.to_owned(), is_alive }
+    }
 }
 
 fn what_broke(error: &hyper::Error) -> &'static str {
@@ -130,14 +173,13 @@ pub async fn confirm_leader(reader: &Reader) -> StatusCode {
 
 /// Connects to the peer at `url` for the stream at `path`. Also returns the peer's hello.
 pub(super) async fn connect(
-    admission: &Admission,
-    tls: &Arc<Tls>,
+    peers: &Peers,
     dial: &Dial,
     url: &str,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
     let url = resolve(url).await?;
-    let connecting = exchange_hellos(admission, tls, dial, &url, path);
+    let connecting = exchange_hellos(peers, dial, &url, path);
     tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::TimedOut))
 }
 
@@ -148,7 +190,7 @@ async fn resolve(url: &str) -> io::Result<Url> {
     Ok(url)
 }
 
-fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn invalid(error: impl Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
@@ -161,13 +203,12 @@ async fn open(tls: &Arc<Tls>, url: &Url) -> Result<http1::SendRequest<Empty<Byte
 }
 
 async fn exchange_hellos(
-    admission: &Admission,
-    tls: &Arc<Tls>,
+    peers: &Peers,
     dial: &Dial,
     url: &Url,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
-    let mut sender = open(tls, url).await?;
+    let (admission, mut sender) = (&peers.admission, open(peers.tls(), url).await?);
     let mut request = Request::get(path)
         .header(HOST, url.authority())
         .header(CONNECTION, "upgrade")
@@ -176,8 +217,11 @@ async fn exchange_hellos(
         .map_err(invalid)?;
     hello::write(&dial.hello, request.headers_mut());
     hello::write_urls(request.headers_mut(), &admission.peer_urls().await);
+    hello::write_last_write(request.headers_mut(), &peers.inspector.last_write().await);
     let mut response = sender.send_request(request).await?;
+    let last_write = hello::read_last_write(response.headers(), dial.hello.recipient);
     let other_cluster = |error| {
+        peers.inspector.contacts.lock().note_other(Instant::now(), last_write);
         let advice = WipeAdvice::new(&admission.base.process.config().data_dir);
         LinkError::OtherCluster(Box::new(error), advice)
     };

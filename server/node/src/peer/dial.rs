@@ -1,6 +1,6 @@
 //! One attempt to connect to a member, and the reaction to its refusal.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_driver::{Peer, Purpose};
 use quorate_member::handshake::{Dial, PeerRefusal, Reaction};
@@ -32,10 +32,15 @@ impl Peers {
         let admission = &self.admission;
         let dial = admission.decide(|handshake, view| handshake.dial(view, member));
         let dial = dial.await;
-        let error = match connect(admission, &self.base.tls, &dial, url, path).await {
-            Ok((connected, theirs)) => return Ok((connected, (&theirs).into())),
+        let contacts = &self.inspector.contacts;
+        let error = match connect(self, &dial, url, path).await {
+            Ok((connected, theirs)) => {
+                contacts.lock().note_connected(member);
+                return Ok((connected, (&theirs).into()));
+            }
             Err(error) => error,
         };
+        contacts.lock().note_failure(Instant::now(), member, url, error.failure(url));
         if purpose == Purpose::Link
             && let Some(reason) = self.stop_reason(&dial, url, &error).await
         {

@@ -5,6 +5,7 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use quorate_member::handshake::{Hello, Lineage};
+use quorate_proto::inspect::LastWrite;
 use quorate_store::StorageId;
 
 /// Path for frames between members.
@@ -34,6 +35,8 @@ const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
 const KEEPALIVES: HeaderName = HeaderName::from_static("x-quorate-keepalives");
+const REVISION: HeaderName = HeaderName::from_static("x-quorate-revision");
+const WRITTEN_AT: HeaderName = HeaderName::from_static("x-quorate-written-at");
 
 /// Writes a hello to the headers of a request or a response.
 pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
@@ -82,6 +85,25 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
             None => Lineage::default(),
         },
     })
+}
+
+/// Writes the sender's cluster and last write to a hello or a refusal, for the operator of a peer
+/// that has another history.
+pub fn write_last_write(headers: &mut HeaderMap, ours: &LastWrite) {
+    for (name, number) in
+        [(CLUSTER, ours.cluster_id), (REVISION, ours.revision), (WRITTEN_AT, ours.written_at)]
+    {
+        let value = HeaderValue::from_str(&format!("{number:x}"));
+        headers.insert(name, value.expect("a number is visible text"));
+    }
+}
+
+/// The last write of the member with this id. Fields that it has not sent are 0.
+pub(super) fn read_last_write(headers: &HeaderMap, member_id: u64) -> LastWrite {
+    let number = |name| u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok();
+    let [cluster_id, revision, written_at] =
+        [CLUSTER, REVISION, WRITTEN_AT].map(|name| number(name).unwrap_or(0));
+    LastWrite { cluster_id, member_id, revision, written_at }
 }
 
 pub(super) fn write_urls(headers: &mut HeaderMap, urls: &[String]) {

@@ -143,10 +143,17 @@ fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> 
     wait_for_copies(3);
 
     write(&member, &mut rng)?;
+    let revision = member.revision();
     member.kill();
     fs::remove_dir_all(&data)?;
     fs::rename(old, data)?;
     member.restart();
-    wait_for_output(&member, "verify", "or data loss");
+    wait_for_output(&member, "verify", "has newer writes");
+    for command in ["status", "doctor"] {
+        let text = member.ctl(&[command]).failure();
+        ensure!(text.contains(&format!("newer writes, up to revision {revision} at 2")), "{text}");
+        ensure!(text.contains("quorate rescue") && !text.contains("location"), "{text}");
+    }
+    ensure!(member.metric("quorate_backup_newer_revision") == Some(revision as f64));
     Ok(())
 }

@@ -10,7 +10,7 @@ fn an_unreachable_advertised_url_is_not_a_missing_leader() {
         member.put("a", "b");
         let text = member.ctl(&["doctor"]).failure();
         assert!(text.contains("m0 is running but unreachable"), "{text}");
-        assert!(!text.contains("no leader") && !text.contains("force-new"));
+        assert!(!text.contains("no leader") && !text.contains("rescue"));
         member.ctl(&["upgrade", "check", "0.1.0"]).success();
     }
 }
@@ -41,7 +41,7 @@ fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
     expect("CORRUPT alarm");
     second.kill();
     expect("No quorum");
-    expect("--force-new-cluster");
+    expect("quorate rescue");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn doctor_works_without_a_quorum() {
 fn endpoints_of_different_clusters_are_reported() {
     let ([one], [other]) = (cluster(&[]), cluster(&[]));
     let endpoints = format!("--endpoints={},{}", one.url(), other.url());
-    for command in ["endpoint health", "endpoint status", "doctor"] {
+    for command in ["endpoint health", "endpoint status", "doctor", "status"] {
         let text = run(program("quoratectl").arg(&endpoints).args(command.split(' '))).failure();
         assert!(text.contains("belong to 2 different clusters"), "{command}: {text}");
     }

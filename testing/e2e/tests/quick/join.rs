@@ -155,7 +155,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     });
     let command = "quorate util force-new-cluster";
     wait_until("advice in the status", || {
-        servers[2].ctl(&["cluster", "status"]).text.contains(command)
+        servers[2].ctl(&["cluster", "status"]).text.contains("quorate rescue")
     });
     servers[2].process().wait_for_log(command);
     recover(&servers[2]).success();

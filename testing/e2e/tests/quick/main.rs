@@ -6,6 +6,7 @@ mod bad_input;
 mod conformance;
 mod damage;
 mod deletions;
+mod diagnosis;
 mod doctor;
 mod du;
 mod etcdutl;

@@ -101,7 +101,7 @@ impl BackupWorld {
         for _ in 0..MAX_CATCH_UP_ROUNDS {
             self.write_to_both();
             let status = |id: usize| self.members[id].status(self.now);
-            let are_refused = [0, 1].map(|id| status(id).error.contains("of another cluster"));
+            let are_refused = [0, 1].map(|id| status(id).error.contains("has newer writes"));
             if are_refused != since.1 {
                 since = (self.now, are_refused);
             } else if are_refused[0] != are_refused[1] && self.now >= since.0 + stable_ms {

@@ -198,6 +198,7 @@ impl BackupWorld {
                         && self.now - history.entry(status.copy.index).time_ms <= max_age_ms
                 }
                 (true, false) if status.error.contains("newer generation") => true,
+                (true, false) if status.newer_write.is_some() => true,
                 (true, false) => status.error.contains("backups of another cluster"),
                 (false, _) => member.role(self.now) == MemberRole::Follower,
             }
@@ -243,7 +244,8 @@ impl BackupWorld {
         for _ in 0..2 {
             self.run_rounds(3);
             let status = self.members[0].status(self.now);
-            assert!(status.error.contains("or data loss"), "BACKUP-4: {status:?}");
+            let end = status.newer_write.map(|end| end.index);
+            assert!(end >= Some(log_end), "BACKUP-4: {status:?}");
             for _ in 0..3 {
                 let wall = self.members[0].wall(self.now);
                 self.histories[cluster].commit(&Operation::Tick, self.now, wall);

@@ -1,5 +1,6 @@
 //! The size of a cluster that manages itself.
 
+pub(super) mod diagnosis;
 mod kube_api;
 mod pods;
 mod rollout;
@@ -10,8 +11,8 @@ use std::time::{Duration, Instant};
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
 use quorate_client::Reason;
-use quorate_proto::duration;
-use quorate_proto::inspect::{Member, MembersRequest, MembersResponse, ResizeRequest};
+use quorate_proto::inspect::{Member, MembersRequest, MembersResponse, Problem, ResizeRequest};
+use quorate_proto::{SPLIT_BRAIN_ADVICE, duration};
 
 use crate::context::Context;
 
@@ -66,20 +67,19 @@ impl Cluster {
 }
 
 pub(super) async fn status(context: &Context) -> Result<(), Failure> {
-    let status = context.inspect(MembersRequest {}).await;
-    let status = status.map_err(explain_login)?;
+    let client = &context.client;
+    let (status, split) =
+        tokio::join!(context.inspect(MembersRequest {}), diagnosis::split_endpoints(client));
+    let mut status = match status {
+        Ok(status) => status,
+        Err(failure) => return Err(diagnosis::explain_login(client, failure).await),
+    };
+    if let Some(cause) = split {
+        let (name, action) = ("Split brain".to_owned(), SPLIT_BRAIN_ADVICE.to_owned());
+        status.problems.push(Problem { name, cause, action, is_conflict: true });
+    }
     context.print.response(&status, |out| out.line(describe(&status)))?;
     problems(&status).is_empty().then_some(()).ok_or(Failure::exit(1))
-}
-
-/// Adds advice to the error of a request that only needs a quorum in order to log in.
-pub(super) fn explain_login(mut failure: Failure) -> Failure {
-    if matches!(failure.reason, Some(Reason::LoginTimedOut | Reason::NoLeader)) {
-        failure.text += ". Logging in requires a quorum: see the member's log for what to do";
-    } else if failure.reason == Some(Reason::NoUser) {
-        failure.text += ". Log in with --user";
-    }
-    failure
 }
 
 /// Sets the size. With a timeout, also waits until the cluster has it.
@@ -189,23 +189,21 @@ fn describe(status: &MembersResponse) -> String {
 fn problems(status: &MembersResponse) -> Vec<String> {
     let (count, up) = (voters(status), responding_voters(status));
     let mut lines = Vec::new();
-    // The server only gives advice for clusters that use --join.
-    let mut advice = "";
     if up <= count / 2 {
         lines.push("No quorum: the cluster cannot accept writes.".to_owned());
-        advice = "Start the missing members. If their data is lost, restart one survivor with \
-                  --force-new-cluster. Any writes that never reached that survivor will be lost.";
     } else if !status.members.iter().any(|member| member.is_leader) {
         lines.push("No leader. If this persists, run `quoratectl doctor`.".to_owned());
-    } else if up < count {
-        advice = "Start the missing members. If one is already running, read its log first: it may \
-            belong to another cluster and have newer writes. To replace a member that lost its \
+    }
+    for problem in &status.problems {
+        lines.push(format!("{}: {}\n  {}", problem.name, problem.cause, problem.action));
+    }
+    if !status.advice.is_empty() {
+        lines.push(status.advice.clone());
+    } else if up < count && status.problems.is_empty() {
+        // The server has no advice for a static cluster with a quorum.
+        let advice = "Start the missing members. If one is already running, read its log first: it \
+            may belong to another cluster and have newer writes. To replace a member that lost its \
             data, run `quoratectl member remove` and `quoratectl member add`.";
-    }
-    if status.size > 0 {
-        advice = &status.advice;
-    }
-    if !advice.is_empty() {
         lines.push(advice.to_owned());
     }
     for alarm in &status.alarms {
@@ -227,5 +225,7 @@ fn line(member: &Member) -> String {
         Member { is_learner: true, .. } => "is a learner",
         Member { .. } => "is a follower",
     };
-    format!("  {} ({:x}, {}) {role}", member.name, member.id, member.peer_urls.join(","))
+    let cause = member.failure.as_ref().map(|failure| format!(": {}", failure.cause));
+    let (urls, cause) = (member.peer_urls.join(","), cause.unwrap_or_default());
+    format!("  {} ({:x}, {urls}) {role}{cause}", member.name, member.id)
 }

@@ -17,11 +17,12 @@ use quorate_proto::inspect::{Certificate, MembersRequest};
 use quorate_proto::time::unix_ms;
 use serde_json::json;
 
-use super::{alarm, cluster::explain_login, member::members};
+use super::cluster::diagnosis::{explain_login, split_endpoints, without_login};
+use super::{alarm, member::members};
 use crate::context::Context;
 use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
-use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
+use checks::{Cluster, Finding, Member, NEEDS_QUORATE, finding};
 
 /// Diagnose problems and suggest fixes.
 ///
@@ -41,6 +42,12 @@ impl Doctor {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let (cluster, skipped) = collect(client).await?;
         let mut findings = cluster.check();
+        if skipped.is_some()
+            && let Some(text) = without_login(client).await
+        {
+            let (problem, action) = text.rsplit_once('\n').unwrap_or(("there is no leader", &text));
+            findings.push(finding("members", problem.replace('\n', "\n    "), action));
+        }
         findings.extend(migration::check(client).await);
         let (tenants, jobs) = tokio::join!(tenants::check(client), jobs::check(client));
         findings.extend(tenants.into_iter().chain(jobs));
@@ -50,6 +57,7 @@ impl Doctor {
         if self.skip.iter().any(|check| check == "capacity") {
             notes.clear();
         }
+        notes.extend(cluster.moved_directories());
         show(*print, &findings, &notes, skipped.as_deref())?;
         findings.is_empty().then_some(()).ok_or(Failure::exit(1))
     }
@@ -58,9 +66,12 @@ impl Doctor {
 /// Also returns why the checks that need Quorate are not possible.
 pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>), Failure> {
     // Not linearizable, because there may be no leader.
-    let known = members(client, true).await.map_err(explain_login)?;
+    let known = match members(client, true).await {
+        Ok(known) => known,
+        Err(failure) => return Err(explain_login(client, failure).await),
+    };
     let cluster_id = known.header.map_or(0, |header| header.cluster_id);
-    let endpoints = identify_endpoints(client).await;
+    let (endpoints, split) = tokio::join!(identify_endpoints(client), split_endpoints(client));
     let members = known.members.into_iter();
     let members = members.map(|member| query_member(client, member, cluster_id, &endpoints));
     let members = join_all(members).await;
@@ -83,6 +94,7 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
     let has_guests = skipped.is_none() && has_users == Some(true) && has_guests(client).await;
     let cluster = Cluster {
         endpoints: endpoints.collect(),
+        split,
         members,
         inspected,
         alarms,

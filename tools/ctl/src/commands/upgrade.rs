@@ -177,7 +177,7 @@ fn backup_warning(releases: &[Release], cluster: &Cluster, target: Release) -> O
         let (old, new) = (target.version, newest.version);
         return Some(format!(
             "warning: {old} cannot read the continuous backup once all members have run {new}. \
-             Point --backup-to at an empty location when you downgrade, and keep a {new} binary to \
+             Point --backup-to at a new location when you downgrade, and keep a {new} binary to \
              restore from the current location"
         ));
     }
@@ -185,7 +185,7 @@ fn backup_warning(releases: &[Release], cluster: &Cluster, target: Release) -> O
         let (old, new) = (oldest.version, target.version);
         format!(
             "warning: {old} will not be able to read the continuous backup once all members run \
-             {new}. A later downgrade will need an empty --backup-to location"
+             {new}. A later downgrade will need a new --backup-to location"
         )
     })
 }
@@ -218,6 +218,7 @@ mod tests {
         };
         Cluster {
             endpoints: Vec::new(),
+            split: None,
             members: (1..).zip(metrics).map(member).collect(),
             inspected: Default::default(),
             alarms: Ok(Vec::new()),

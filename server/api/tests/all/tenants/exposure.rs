@@ -48,8 +48,14 @@ fn the_default_store_needs_a_login_from_the_network_while_tenants_exist() {
         let member = start_with(|_| ()).await;
         let (remote, local) = (remote(&member.node), router(&member.node));
         let basic = format!("Basic {}", base64("root:pw"));
-        let requests =
-            [RANGE, "GET /v2/keys/", "GET /metrics", "GET /v2/stats/self", "GET /debug/vars"];
+        let requests = [
+            RANGE,
+            "GET /v2/keys/",
+            "GET /metrics",
+            "GET /v2/stats/self",
+            "GET /debug/vars",
+            "GET /diagnosis",
+        ];
         let is_fast =
             || matches!(remote.parse_fast(b"GET /v2/keys HTTP/1.1\r\n\r\n"), Parsed::Complete(..));
         let expect = async |router, authorization, requests: &[&str], text: &str| {

@@ -7,6 +7,7 @@ mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_proto::SPLIT_BRAIN_ADVICE;
 use quorate_proto::inspect::{BackupStatus, Certificate, MemberStatus, MembersResponse};
 
 use crate::commands::endpoint::different_clusters;
@@ -72,7 +73,12 @@ impl Cluster {
             self.even_voters(),
             self.cleartext_passwords(),
         ];
-        let all = all.into_iter().flatten().chain(self.alarms());
+        let problems = self.inspected.problems.iter().map(|problem| {
+            let check = if problem.is_conflict { "history" } else { "members" };
+            finding(check, format!("{}: {}", problem.name, problem.cause), &problem.action[..])
+        });
+        let all = problems.chain(all.into_iter().flatten()).chain(self.alarms());
+        let all = all.chain(self.dial_failures());
         let all = all.chain(each).chain(inspected).chain(self.differences());
         let all = all.chain(self.work_problems()).chain(exposure::check(self));
         let all = all.chain(limits::check(self));
@@ -86,6 +92,39 @@ impl Cluster {
         });
         let all = [self.different_clusters(), self.no_leader()].into_iter().chain(each);
         all.flatten().chain(self.alarms()).collect()
+    }
+
+    /// Describes the directories that servers have moved aside. They are no problem.
+    pub(crate) fn moved_directories(&self) -> impl Iterator<Item = String> {
+        self.inspected.members.iter().flat_map(move |member| {
+            let directories = member.status.iter().flat_map(|status| &status.moved_directories);
+            directories.map(move |moved| {
+                let (name, path, size) = (self.name(member.id), &moved.path, size(moved.bytes));
+                format!(
+                    "{name} keeps {path} ({size}): its files from before a rejoin, a repair or a \
+                     rescue. They may have writes that the cluster lacks; `quorate rescue` reads \
+                     them"
+                )
+            })
+        })
+    }
+
+    /// Why the queried member cannot reach its peers.
+    fn dial_failures(&self) -> impl Iterator<Item = Finding> {
+        let queried = self.name(self.inspected.header.map_or(0, |header| header.member_id));
+        self.inspected.members.iter().filter_map(move |member| {
+            let (name, failure) = (self.name(member.id), member.failure.as_ref()?);
+            let problem =
+                format!("the queried member, {queried}, cannot reach {name}: {}", failure.cause);
+            let action = if failure.is_alive {
+                "it is running, and may have newer writes: keep its data, and fix this cause"
+            } else {
+                "start it; if it is running, fix this cause"
+            };
+            // A member that has never started has its own finding.
+            (failure.is_alive || !member.name.is_empty())
+                .then(|| finding("members", problem, action))
+        })
     }
 
     fn work_problems(&self) -> impl Iterator<Item = Finding> {
@@ -116,11 +155,8 @@ impl Cluster {
 
     fn different_clusters(&self) -> Option<Finding> {
         let endpoints = self.endpoints.iter().map(|(endpoint, id)| (endpoint, *id));
-        let action = "if this should be one cluster, some servers first started with missing or \
-                      different settings: fix --initial-cluster on those servers, delete their \
-                      data directories, and restart them";
-        let problem = different_clusters(endpoints)?;
-        Some(finding("members", problem, action))
+        let problem = self.split.clone().or_else(|| different_clusters(endpoints))?;
+        Some(finding("members", problem, SPLIT_BRAIN_ADVICE))
     }
 
     fn has_leader(&self) -> bool {
@@ -158,7 +194,10 @@ impl Cluster {
     /// running.
     fn never_started(&self, member: &Member) -> Option<Finding> {
         let id = member.member.id;
-        if !member.member.name.is_empty() || self.is_running(member) {
+        let inspected = self.inspected.members.iter().filter(|one| one.id == id);
+        // In another history, it may have started long ago, and have the only copy of the data.
+        let is_alive = inspected.flat_map(|one| &one.failure).any(|failure| failure.is_alive);
+        if !member.member.name.is_empty() || self.is_running(member) || is_alive {
             return None;
         }
         let name = member.name();
@@ -182,8 +221,8 @@ impl Cluster {
 
     fn no_leader(&self) -> Option<Finding> {
         let action = "start the members that are down: writes need a majority of the voters. If \
-                      the majority is permanently lost, see `quorate util force-new-cluster \
-                      --help`";
+                      they are lost, run `quorate rescue --data-dir=DIR` on a remaining member's \
+                      host; it changes nothing without --apply";
         let action =
             Some(&self.inspected.advice[..]).filter(|advice| !advice.is_empty()).unwrap_or(action);
         // If no member has reported anything, there may well be one.
@@ -245,7 +284,8 @@ impl Cluster {
                     let name = alarm.alarm().as_str_name();
                     let problem = format!("{name}{} is active", of(alarm.member_id));
                     let action = "fix the cause (NOSPACE: compact, then defragment; CORRUPT: \
-                        replace the member), then run `alarm disarm`";
+                        compare `endpoint hashkv --cluster`, and keep a copy of the data of any \
+                        member that you replace), then run `alarm disarm`";
                     finding("alarms", problem, action)
                 });
                 alarms.collect()
@@ -290,9 +330,12 @@ pub(crate) fn backups(cluster: &MembersResponse) -> Vec<Finding> {
         members.filter_map(|member| Some((member.name.clone(), member.status.as_ref()?)));
     let statuses: BTreeMap<_, _> = statuses.collect();
     let failing = statuses.iter().filter_map(|(name, status)| {
-        let BackupStatus { url, error, .. } = status.backup.as_ref()?;
+        let BackupStatus { url, error, newer_write, .. } = status.backup.as_ref()?;
         let problem = format!("{name} cannot write the backup to {url}: {error}");
-        let action = "fix the cause; the backup will resume automatically";
+        let action = match newer_write {
+            Some(_) => "new writes are not backed up until this is resolved",
+            None => "fix the cause; the backup will resume automatically",
+        };
         (!error.is_empty()).then(|| finding("backups", problem, action))
     });
     let target = |status: &&MemberStatus| match &status.backup {

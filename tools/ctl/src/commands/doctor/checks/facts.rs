@@ -19,6 +19,8 @@ pub(crate) struct Finding {
 pub(crate) struct Cluster {
     /// The endpoints that the user has named, with the ids of their clusters.
     pub(crate) endpoints: Vec<(String, u64)>,
+    /// The histories of these endpoints, if they differ and Quorate reports them.
+    pub(crate) split: Option<String>,
     pub(crate) members: Vec<Member>,
     /// Empty if the servers are etcd.
     pub(crate) inspected: MembersResponse,

@@ -49,6 +49,7 @@ pub(super) fn healthy() -> Cluster {
     };
     Cluster {
         endpoints: (1..=3).map(|id| (format!("10.0.0.{id}:2379"), 7)).collect(),
+        split: None,
         members: (1..=3).map(member).collect(),
         inspected: MembersResponse {
             members: (1..=3).map(inspected).collect(),
@@ -83,7 +84,16 @@ fn a_healthy_cluster_has_no_problems() {
 #[test]
 fn each_problem_is_detected_independently() {
     type Change = fn(&mut Cluster);
-    let cases: [(Change, &str, &str); 18] = [
+    let cases: [(Change, &str, &str); 19] = [
+        (
+            |c| {
+                let cause = "its certificate has expired".to_owned();
+                c.inspected.members[1].failure =
+                    Some(inspect::DialFailure { cause, is_alive: true });
+            },
+            "members",
+            "cannot reach m2: its certificate has expired",
+        ),
         (
             |c| {
                 let text = "quorate_keys_memory_bytes 81\nquorate_keys_memory_bytes_bound 100\n\

@@ -1,0 +1,46 @@
+//! `/diagnosis`: why this member has no quorum, and whether it knows of another history.
+//!
+//! A login needs a quorum, so this path needs no login, unless `/metrics` does. Like that, it shows
+//! ids and numbers, but no names or addresses. It sends no requests to other members.
+
+use axum_core::body::Body;
+use http::{Method, Response, StatusCode};
+use quorate_node::{Node, diagnosis};
+use quorate_proto::inspect::Member;
+
+use crate::web::{method_not_allowed, text_response};
+
+/// Responds with lines of text, of which the last one says what to do; with none if all is well.
+pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
+    if method != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let (inspector, leader) = (node.inspector(), node.cluster().status().leader);
+    let mut ids: Vec<_> = node.view_cluster(|state| state.membership().voters().collect()).await;
+    let is_learner = !ids.contains(&node.member_id());
+    ids.retain(|id| *id != node.member_id());
+    let peers = ids.into_iter().map(|id| {
+        let is_reachable = node.peers().links().is_up(id);
+        let failure = inspector.dial_failure(id).filter(|_| !is_reachable);
+        Member { id, is_reachable, failure, ..Member::default() }
+    });
+    let (id, status) = (node.member_id(), Some(inspector.local_status().await));
+    let local = Member { id, is_learner, is_reachable: true, status, ..Member::default() };
+    let mut members: Vec<_> = peers.chain([local]).collect();
+    members.iter_mut().for_each(|member| member.is_leader = leader == Some(member.id));
+
+    let advice = diagnosis::quorum_advice(&members);
+    let mut text = String::new();
+    for Member { id, failure, .. } in members.iter().filter(|_| advice.is_some()) {
+        text.extend(
+            failure
+                .iter()
+                .map(|failure| format!("member {id:x} is not responding: {}\n", failure.cause)),
+        );
+    }
+    for problem in diagnosis::problems(&members) {
+        text += &format!("{}: {}\n{}\n", problem.name, problem.cause, problem.action);
+    }
+    text.extend(advice.map(|advice| format!("{advice}\n")));
+    text_response(StatusCode::OK, text)
+}

@@ -1,0 +1,101 @@
+//! What a member has learned from connections that failed: members of other histories, and why its
+//! own dials fail. Has no clock and no I/O.
+//!
+//! Refused peers call again about twice a second, so each record expires soon after the last call.
+//!
+//! CONTACTS-1: anybody can claim to be another cluster. A claim is only reported, consists of
+//!     numbers, and takes bounded memory.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use quorate_proto::inspect::{DialFailure, LastWrite};
+
+/// How long a record lasts. It exceeds the time that a dial may take.
+const MEMORY: Duration = Duration::from_secs(10);
+/// Maximum number of members of other histories.
+const MAX_OTHERS: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct Contacts {
+    /// By member id.
+    others: BTreeMap<u64, (LastWrite, Instant)>,
+    /// By member id and URL.
+    failures: BTreeMap<(u64, String), (DialFailure, Instant)>,
+}
+
+impl Contacts {
+    /// Notes a member of another history, which has refused this one or was refused by it.
+    pub(crate) fn note_other(&mut self, now: Instant, theirs: LastWrite) {
+        self.expire(now);
+        if self.others.len() < MAX_OTHERS || self.others.contains_key(&theirs.member_id) {
+            self.others.insert(theirs.member_id, (theirs, now));
+        }
+    }
+
+    pub(crate) fn note_failure(
+        &mut self,
+        now: Instant,
+        peer: u64,
+        url: &str,
+        failure: DialFailure,
+    ) {
+        self.expire(now);
+        self.failures.insert((peer, url.to_owned()), (failure, now));
+    }
+
+    /// Notes that a dial has succeeded.
+    pub(crate) fn note_connected(&mut self, peer: u64) {
+        self.others.remove(&peer);
+        self.failures.retain(|(id, _), _| *id != peer);
+    }
+
+    pub(crate) fn others(&mut self, now: Instant) -> Vec<LastWrite> {
+        self.expire(now);
+        self.others.values().map(|(theirs, _)| *theirs).collect()
+    }
+
+    /// Why a peer cannot be reached. A sign of life at one of its URLs counts more than the others.
+    pub(crate) fn failure(&mut self, now: Instant, peer: u64) -> Option<DialFailure> {
+        self.expire(now);
+        let failures = self.failures.iter().filter(|((id, _), _)| *id == peer);
+        let failures = failures.map(|(_, (failure, _))| failure);
+        failures.max_by_key(|failure| failure.is_alive).cloned()
+    }
+
+    fn expire(&mut self, now: Instant) {
+        self.others.retain(|_, (_, at)| now < *at + MEMORY);
+        self.failures.retain(|_, (_, at)| now < *at + MEMORY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// CONTACTS-1
+    #[test]
+    fn claims_of_other_histories_are_bounded_and_expire() {
+        let (mut contacts, start) = (Contacts::default(), Instant::now());
+        let claim = |member_id, revision| LastWrite { member_id, revision, ..LastWrite::default() };
+        (0..100 * MAX_OTHERS as u64).for_each(|id| contacts.note_other(start, claim(id, 1)));
+        contacts.note_other(start + MEMORY / 2, claim(0, 2));
+        assert_eq!(contacts.others(start + MEMORY / 2).len(), MAX_OTHERS);
+        assert_eq!(contacts.others(start + MEMORY), [claim(0, 2)]);
+        contacts.note_connected(0);
+        assert_eq!(contacts.others(start + MEMORY), []);
+    }
+
+    #[test]
+    fn a_sign_of_life_lasts_until_the_same_url_shows_none() {
+        let (mut contacts, now) = (Contacts::default(), Instant::now());
+        for (url, is_alive, expected) in
+            [("a", true, true), ("b", false, true), ("a", false, false)]
+        {
+            contacts.note_failure(now, 1, url, DialFailure { cause: String::new(), is_alive });
+            assert_eq!(contacts.failure(now, 1).map(|failure| failure.is_alive), Some(expected));
+        }
+        assert_eq!(contacts.failure(now, 2), None);
+        assert_eq!(contacts.failure(now + MEMORY, 1), None);
+    }
+}

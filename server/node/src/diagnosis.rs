@@ -1,0 +1,193 @@
+//! Derives from the members' reports what endangers a cluster's data or its quorum, and what an
+//! operator should do next. Has no I/O.
+//!
+//! The texts contain no paths, URLs or keys, so `/diagnosis` can show them without a login.
+//!
+//! DIAGNOSIS-1: a rescue is advised for a lost quorum only if the intact voters are no majority,
+//!     and no missing voter shows life.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::SPLIT_BRAIN_ADVICE;
+use quorate_proto::inspect::{LastWrite, Member, MemberStatus, Problem};
+
+const ALIVE: &str = "A missing member is running, and may have newer writes. Keep its data, and \
+    fix the cause that is shown for it.";
+const LOST: &str = "Start the missing members. If they or their data are lost, run `quorate rescue \
+    --data-dir=DIR` on a remaining member's host; it changes nothing without --apply.";
+const DAMAGED: &str = "Too few members have intact data to elect a leader. Start any that are \
+    missing. If that does not help, run `quorate rescue --data-dir=DIR` on a member's host; it \
+    changes nothing without --apply.";
+const ELECTING: &str = "A majority of the members responds, so keep them running. If they elect no \
+    leader, check their disks and the network between them, or raise --election-timeout.";
+
+/// What to do about the quorum; `None` if there is one, and no missing voter shows life.
+pub fn quorum_advice(members: &[Member]) -> Option<&'static str> {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let responding = || voters().filter(|voter| voter.is_reachable);
+    let is_intact = |voter: &&Member| voter.status.iter().all(|one| one.quarantine.is_empty());
+    let half = voters().count() / 2;
+    if voters().flat_map(|voter| &voter.failure).any(|failure| failure.is_alive) {
+        Some(ALIVE)
+    } else if voters().next().is_none() {
+        // A new member has not received its first state yet.
+        None
+    } else if responding().count() <= half {
+        Some(LOST)
+    } else if has_leader(members) {
+        None
+    } else if responding().filter(is_intact).count() <= half {
+        Some(DAMAGED)
+    } else {
+        Some(ELECTING)
+    }
+}
+
+/// The other histories that the members know of and, without a leader, what keeps them from
+/// electing one.
+pub fn problems(members: &[Member]) -> Vec<Problem> {
+    let statuses = || members.iter().flat_map(|member| &member.status);
+    let writes = statuses().filter_map(|status| status.last_write);
+    let ours = writes.max_by_key(|write| write.revision).unwrap_or_default();
+    let mut clusters = BTreeMap::<u64, BTreeMap<u64, LastWrite>>::new();
+    for theirs in statuses().flat_map(|status| &status.other_histories) {
+        clusters.entry(theirs.cluster_id).or_default().insert(theirs.member_id, *theirs);
+    }
+    let splits = clusters.values().map(|theirs| split_brain(members, ours, theirs));
+    let backup = statuses().find_map(|status| status.backup.as_ref()?.newer_write);
+    let obstacles = members.iter().filter(|_| !has_leader(members));
+    let obstacles =
+        obstacles.filter_map(|one| obstacle(&name(members, one.id), one.status.as_ref()?));
+    splits.chain(backup.map(|end| newer_backup(ours, end))).chain(obstacles).collect()
+}
+
+fn has_leader(members: &[Member]) -> bool {
+    members.iter().any(|member| member.is_leader)
+}
+
+fn name(members: &[Member], id: u64) -> String {
+    let member = members.iter().find(|member| member.id == id && !member.name.is_empty());
+    member.map_or_else(|| format!("member {id:x}"), |member| member.name.clone())
+}
+
+/// `others` are the members of one other cluster, by id.
+fn split_brain(members: &[Member], ours: LastWrite, others: &BTreeMap<u64, LastWrite>) -> Problem {
+    let theirs = others.values().max_by_key(|write| write.revision).copied().unwrap_or_default();
+    let names: Vec<_> = others.keys().map(|id| name(members, *id)).collect();
+    let cluster = match theirs.cluster_id {
+        0 => "another cluster".to_owned(),
+        id if id == ours.cluster_id => "another cluster with the same ID".to_owned(),
+        id => format!("another cluster ({id:x})"),
+    };
+    Problem {
+        name: "Split brain".to_owned(),
+        cause: format!(
+            "{cluster} is running on {}. Its last write is {theirs}; that of this cluster ({:x}) \
+             is {ours}",
+            names.join(", "),
+            ours.cluster_id
+        ),
+        action: SPLIT_BRAIN_ADVICE.to_owned(),
+        is_conflict: true,
+    }
+}
+
+fn newer_backup(ours: LastWrite, end: LastWrite) -> Problem {
+    Problem {
+        name: "Newer backup".to_owned(),
+        cause: format!(
+            "the backup has newer writes, up to {end}, which this cluster lacks; its own last \
+             write is {ours}. Its disks may have been rolled back, or a copy of it may be running"
+        ),
+        action: "Stop the clients if you can, and keep the backup. To compare the two and bring \
+                 those writes back, run `quorate rescue --data-dir=DIR` on a member's host; it \
+                 changes nothing without --apply"
+            .to_owned(),
+        is_conflict: true,
+    }
+}
+
+/// Why a running member is of no use in an election.
+fn obstacle(member: &str, status: &MemberStatus) -> Option<Problem> {
+    let stalls = status.work_problems.iter().filter(|problem| problem.work == "log");
+    let sync_ms = stalls.map(|problem| problem.stuck_ms).fold(status.slow_sync_ms, u64::max);
+    let timeout_ms = status.election_timeout_ms;
+    let (name, cause, action) = if !status.quarantine.is_empty() {
+        let cause = format!("{member} is quarantined: {}", status.quarantine);
+        ("Damaged member", cause, "Keep its files: they may have the only copy of some writes")
+    // An election waits for two syncs in a row: the candidate's, and a voter's.
+    } else if sync_ms > timeout_ms / 2 {
+        let cause = format!(
+            "a write to the disk of {member} has taken {sync_ms} ms, and an election times out \
+             after {timeout_ms} ms"
+        );
+        ("Slow disk", cause, "Check its volume, or raise --election-timeout on all members")
+    } else {
+        return None;
+    };
+    Some(Problem { name: name.to_owned(), cause, action: action.to_owned(), is_conflict: false })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::inspect::DialFailure;
+
+    use super::*;
+
+    /// Voters by letter: Leader, Follower, Quarantined, Slow, Down, or Refusing its peers.
+    fn voters(letters: &str) -> Vec<Member> {
+        let member = |(id, letter)| {
+            let is_reachable = !"DR".contains(letter);
+            let status = MemberStatus {
+                quarantine: if letter == 'Q' { "its log is damaged" } else { "" }.to_owned(),
+                slow_sync_ms: if letter == 'S' { 2_000 } else { 500 },
+                election_timeout_ms: 1_000,
+                last_write: Some(LastWrite { cluster_id: 7, revision: id, ..LastWrite::default() }),
+                ..MemberStatus::default()
+            };
+            let failure = DialFailure { cause: String::new(), is_alive: letter == 'R' };
+            Member {
+                id,
+                name: format!("m{id}"),
+                is_leader: letter == 'L',
+                is_reachable,
+                status: is_reachable.then_some(status),
+                failure: (!is_reachable).then_some(failure),
+                ..Member::default()
+            }
+        };
+        (1..).zip(letters.chars()).map(member).collect()
+    }
+
+    /// DIAGNOSIS-1
+    #[test]
+    fn members_that_show_life_are_not_called_lost() {
+        for (letters, advice, names) in [
+            ("LSD", None, ""),
+            ("LFR", Some(ALIVE), ""),
+            ("FDD", Some(LOST), ""),
+            ("FRD", Some(ALIVE), ""),
+            ("SSF", Some(ELECTING), "Slow disk, Slow disk"),
+            ("FQD", Some(DAMAGED), "Damaged member"),
+        ] {
+            let members = voters(letters);
+            assert_eq!(quorum_advice(&members), advice, "{letters}");
+            let found: Vec<_> = problems(&members).into_iter().map(|one| one.name).collect();
+            assert_eq!(found.join(", "), names, "{letters}");
+        }
+    }
+
+    #[test]
+    fn a_split_brain_is_reported_once_with_the_last_write_of_each_side() {
+        let mut members = voters("LFD");
+        for (member, (member_id, revision)) in members.iter_mut().zip([(3, 9), (0xa, 8)]) {
+            let theirs = LastWrite { cluster_id: 7, member_id, revision, written_at: 1_000 };
+            member.status.as_mut().unwrap().other_histories.push(theirs);
+        }
+        let causes: Vec<_> = problems(&members).into_iter().map(|one| one.cause).collect();
+        let expected = "another cluster with the same ID is running on m3, member a. Its last \
+            write is revision 9 at 1970-01-01T00:00:01.000Z; that of this cluster (7) is \
+            revision 2";
+        assert_eq!(causes, [expected]);
+    }
+}
