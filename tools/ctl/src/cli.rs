@@ -3,7 +3,6 @@
 //! Each flag can be set by the variable `ETCDCTL_` plus its name; the command line wins.
 
 use std::ffi::OsString;
-use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
@@ -68,15 +67,9 @@ pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
     })
 }
 
-/// Whether this process was called as `etcdctl`, also with a suffix such as `-3.7`.
-pub(crate) fn is_etcdctl() -> bool {
-    let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).file_name().is_some_and(|name| name.to_string_lossy().contains("etcdctl"))
-}
-
 /// The command line definition, with the name that this process was called by.
 fn command() -> Command {
-    let root = if is_etcdctl() {
+    let root = if crate::context::is_etcdctl() {
         // etcdctl 3 has no --version.
         Cli::command().name("etcdctl").bin_name("etcdctl")
     } else {

@@ -69,3 +69,11 @@ pub(crate) async fn with_min_timeout(
     client.connect().await?;
     Ok(client.with_timeout(timeout.max(client.settings().request_timeout)))
 }
+
+/// Whether this process was called as `etcdctl`, also with a suffix such as `-3.7`.
+pub(crate) fn is_etcdctl() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    std::path::Path::new(&program)
+        .file_name()
+        .is_some_and(|name| name.to_string_lossy().contains("etcdctl"))
+}

@@ -57,7 +57,7 @@ impl Snapshot {
             Self::Status { words } => ("status", words),
             Self::Restore { words } => ("restore", words),
         };
-        let is_etcdctl = crate::cli::is_etcdctl();
+        let is_etcdctl = crate::context::is_etcdctl();
         let sibling = |name: &str| {
             let path = std::env::current_exe().ok()?.with_file_name(name);
             path.is_file().then_some(path)
