@@ -6,10 +6,10 @@ use std::sync::mpsc::channel;
 
 use quorate_member::{
     Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, NotDone, Purged, Quarantine,
-    Reclaim, Reclaimed, Task, Upkeep, Walk,
+    Reclaim, Reclaimed, StateMachine, Task, Upkeep, Walk,
 };
 use quorate_planted::planted;
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, StoreId};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation, StoreId};
 
 use crate::connections::Connections;
 use crate::host::{Event, Host, Turn};
@@ -239,6 +239,9 @@ impl Driver {
     /// Passes the results of tasks to the `Member`, and starts the tasks that are due.
     fn schedule(&mut self, host: &mut impl Host, finished: Vec<Finished>) -> Result<bool, Halt> {
         for Finished(outcome) in finished {
+            if let Outcome::Receive(Ok(Some(received)), _) = &outcome {
+                check_history(host, received)?;
+            }
             self.finish_job(host, outcome);
         }
         let (done, mut effects) = (take(&mut self.done), Vec::new());
@@ -659,4 +662,19 @@ impl Driver {
             Work::Join => "waiting for the new member to start and catch up".into(),
         }
     }
+}
+
+/// FORK-1 for a member that is so far behind that the leader cannot compare their logs: a later
+/// state must have this one's last writes.
+fn check_history(host: &mut impl Host, received: &StateMachine) -> Result<(), Halt> {
+    // A state that is known to differ, or that an entry has changed in part, proves nothing.
+    if host.member(|member, _| member.consensus().quarantine().is_some()) {
+        return Ok(());
+    }
+    let (applied, writes) = host.read(|local| (local.applied().0, LastWrites::of(local.state())));
+    let (index, term) = received.applied();
+    if index >= applied && writes.are_missing_from(received.state()) {
+        return Err(Halt::Contradiction { index, term });
+    }
+    Ok(())
 }

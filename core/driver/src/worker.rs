@@ -69,6 +69,12 @@ pub trait Worker: Shared {
     /// If the connection has ended, or a frame cannot be decompressed.
     fn receive(&mut self) -> Result<Option<Bytes>, TransferError>;
 
+    /// Keeps the member's files as they are now, beside the data directory's own.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    fn keep_files(&mut self) -> Result<(), LogError>;
+
     /// Reports that the job has begun to receive the state at this index.
     fn report_receiving(&mut self, index: u64);
 }

@@ -132,7 +132,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     }
 
     /// The batch at `offset`, if its checksum is right.
-    fn batch_at(&mut self, offset: u32) -> Result<Option<Batch>, DiskError> {
+    pub(crate) fn batch_at(&mut self, offset: u32) -> Result<Option<Batch>, DiskError> {
         let Some(room) = self.segment_bytes.checked_sub(offset) else {
             return Ok(None);
         };

@@ -140,6 +140,7 @@ mod replay;
 mod reserve;
 mod rewind;
 mod salvage;
+mod scan;
 mod segment;
 mod verify;
 mod window;
@@ -158,5 +159,6 @@ pub use read_checkpoint::{CheckpointReader, NewestCheckpoint, newest_checkpoint}
 pub use record::{CopiedValue, Entry, EntryKind, HardState, MAX_NUMBER};
 pub use replay::{CopyLocation, Recovered, Torn};
 pub use reserve::{Batches, RESERVE_SEGMENTS, Reserve, ReserveState, prepare_segment};
+pub use scan::{FoundEntry, Remains, Run, directory_id, scan};
 pub use segment::{segment_name, segment_number};
 pub use verify::{CheckpointReport, Report, SegmentReport, verify};

@@ -129,7 +129,7 @@ impl<D: Disk> CheckpointReader<D> {
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the head is corrupt.
-    pub(crate) fn open(disk: D, directory: DirectoryId, index: u64) -> Result<Self, LogError> {
+    pub fn open(disk: D, directory: DirectoryId, index: u64) -> Result<Self, LogError> {
         let name = checkpoint_name(index);
         check_file_head(&disk, directory, index, &name)?;
         let length = disk.len(&name)?;

@@ -16,7 +16,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskErrorKind};
 use crate::error::{Corrupt, LogError};
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD};
-use crate::record::{Entry, HardState, Record};
+use crate::record::{CopiedValue, Entry, HardState, Record};
 use crate::segment::{check_segment, list_segments, seal_bytes, segment_name};
 
 /// The contents of the journal after a checkpoint.
@@ -51,6 +51,21 @@ pub struct CopyLocation {
     pub len: u32,
     /// Its CRC32C.
     pub crc: u32,
+}
+
+impl CopyLocation {
+    pub(crate) fn of(copy: &CopiedValue, at: EntryAt) -> Self {
+        Self {
+            store: copy.store,
+            // A slice would keep the whole batch in memory.
+            key: Bytes::copy_from_slice(&copy.key),
+            revision: copy.revision,
+            at,
+            len: u32::try_from(copy.data.len()).expect("it lies within its segment"),
+            // The record has no checksum, but reads of the value will need one.
+            crc: crc_fast::crc32_iscsi(&copy.data),
+        }
+    }
 }
 
 /// An invalid last batch: a write whose sync never finished.
@@ -157,7 +172,7 @@ pub(crate) fn replay<D: Disk>(
     }
 }
 
-fn missing(segment: u32) -> LogError {
+pub(crate) fn missing(segment: u32) -> LogError {
     Corrupt::new(segment_name(segment), 0, "the segment is missing").into()
 }
 
@@ -318,16 +333,7 @@ impl ReplayState {
                 }
                 Record::CopiedValue(copy, data_offset) => {
                     self.tail.last_needed = segment;
-                    self.moved.push(CopyLocation {
-                        store: copy.store,
-                        // A slice would keep the whole batch in memory.
-                        key: Bytes::copy_from_slice(&copy.key),
-                        revision: copy.revision,
-                        at: at(batch.offset_of(data_offset)),
-                        len: u32::try_from(copy.data.len()).expect("it lies within its segment"),
-                        // The record has no checksum, but reads of the value will need one.
-                        crc: crc_fast::crc32_iscsi(&copy.data),
-                    });
+                    self.moved.push(CopyLocation::of(&copy, at(batch.offset_of(data_offset))));
                 }
                 Record::Sealed => return Ok(true),
             }

@@ -298,14 +298,6 @@ impl Consensus {
         }
     }
 
-    /// Term and index of the last log entry; zeros if the state cannot be trusted.
-    pub(crate) fn log_end(&self) -> (u64, u64) {
-        match self.repair.quarantine {
-            Some(_) => (0, 0),
-            None => (self.raft.last_term(), self.raft.last_index()),
-        }
-    }
-
     /// Term, vote and commit index, for a log that continues after a received state.
     pub fn hard(&self) -> quorate_log::HardState {
         self.raft.hard()
@@ -365,6 +357,8 @@ impl Consensus {
         } else if let Input::Reachable { member, format } = input {
             self.down.remove(&member);
             self.formats.insert(member, format);
+            // FORK-2: it may have been rolled back while it was away.
+            self.raft.history.is_confirmed &= self.raft.leader() != Some(member);
         }
         match input {
             Input::Stopping => self.begin_stop(now, out),
@@ -373,8 +367,7 @@ impl Consensus {
         }
         // REPAIR-2: such a member neither votes nor acknowledges.
         if let Some(Quarantine::Lost { .. }) = self.repair.quarantine {
-            self.step_lost(now, &input, out);
-            return Ok(());
+            return self.step_lost(now, &input, out);
         }
         match input {
             Input::Tick => self.tick(now, out)?,
@@ -552,10 +545,11 @@ impl Consensus {
             Frame::ReadIndexRequest(round) if self.raft.is_leader() => {
                 self.receive_read_request(now, from, round, out);
             }
-            Frame::ReadIndexResponse(round, index) => {
+            // FORK-2. The request is repeated.
+            Frame::ReadIndexResponse(round, index) if self.raft.history.is_confirmed => {
                 self.reads.receive_response(now, from, (round, index));
             }
-            Frame::ReadIndexRequest(_) => {}
+            Frame::ReadIndexRequest(_) | Frame::ReadIndexResponse(..) | Frame::Fingerprint(_) => {}
             Frame::DigestRequest(index) => {
                 self.repair.agreement.note_request(from, index);
                 self.repair.send_digest(out);

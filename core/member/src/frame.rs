@@ -42,6 +42,9 @@ pub(crate) enum Frame {
     StopResponse(Presence),
     /// The sender's memory for its state, in bytes.
     Memory(u64),
+    /// The fingerprint of the leader's entry that a [`Self::StateRequest`] has named; 0 if it has
+    /// no such entry, or no longer knows it.
+    Fingerprint(u64),
 }
 
 wire! {
@@ -60,6 +63,7 @@ wire! {
         13 => StopRequest(index),
         14 => StopResponse(presence),
         15 => Memory(bytes),
+        16 => Fingerprint(fingerprint),
     } else "kind of frame"
 }
 

@@ -18,8 +18,8 @@
 //! number of its starts, and the entries that it has acknowledged. These refusals stop the caller.
 //!
 //! [`Handshake`] makes these decisions, and chooses the peers to connect to. Its owner has the
-//! sockets. [`Startup`] creates the records, and [`Force`] and [`restored_cluster_id`] give a
-//! cluster that is made from old data a new id.
+//! sockets. [`Startup`] creates the records, and [`restored_cluster_id`] gives a cluster that is
+//! restored a new id.
 //!
 //! HANDSHAKE-1: members with different histories exchange no messages. A wiped directory is another
 //!     history, and so is a copy that is at least two starts behind the recorded one.
@@ -48,7 +48,7 @@ use quorate_planted::planted;
 use quorate_store::command::FORMAT;
 use quorate_store::{MemberInfo, Membership, Refusal, Role, StorageId};
 
-pub use self::force::{FORCE_MARKER, Force, ForceError, ForceFlag};
+pub use self::force::{FORCE_MARKER, is_force_armed, record_force_flag};
 use self::hello::proof;
 pub use self::hello::{Hello, PROTOCOL, PeerRefusal};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};

@@ -29,12 +29,11 @@
 //! second server for each member of a quorum, which looks like the loss of all disks.
 //!
 //! JOIN-1: a cluster forms only if all founders are empty, and no member responds.
-//! JOIN-2: a directory is moved aside only when its own cluster has admitted the server again.
+//! JOIN-2: a directory is moved aside only when its own cluster, or the one that a rescue has made
+//!     of it, has admitted the server.
 //! JOIN-3: a server replaces only a member of its name that has long been silent.
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
-//! JOIN-8: of the survivors that respond, exactly one may be recovered. It has the newest log.
-//!     None may beside a leader, a member of another cluster, or a backup with newer writes.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.
@@ -44,14 +43,12 @@ mod joiner;
 mod member;
 mod messages;
 mod reason;
-mod recovery;
 
 pub use self::forming::{AGREEMENT_FILE, Agreement, Forming, RestorePoint};
 pub use self::joiner::{Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe};
 pub use self::member::{consider, is_searching, member_status, note_status};
 pub use self::messages::{Application, ServerStatus, Standing, Verdict};
 pub use self::reason::WaitReason;
-pub use self::recovery::{RECOVERY_ADVICE, RecoveryRefusal, check_backup, check_recovery};
 
 /// The largest size of a cluster. Each further voter slows down writes.
 pub const MAX_CLUSTER_SIZE: u32 = 15;

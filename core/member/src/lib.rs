@@ -176,6 +176,7 @@ mod leases;
 mod log_writer;
 mod logged;
 mod member;
+mod obstacle;
 mod open;
 mod ordinal;
 mod progress;
@@ -202,7 +203,10 @@ pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
-pub use open::{OpenError, Opened, begin_restored, has_no_state, write_genesis, write_rows};
+pub use obstacle::{FENCE_FILE, Fence, Obstacle};
+pub use open::{
+    OpenError, Opened, begin_restored, has_no_state, load_checkpoint, write_genesis, write_rows,
+};
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
 pub use quorate_store::Purged;
@@ -242,8 +246,7 @@ pub enum Halt {
     /// The leader has committed entries that this member acknowledged, but does not have.
     #[error(
         "the data directory has lost acknowledged entries: the leader has committed entry \
-         {commit}, but this member's log ends at {last}; remove the member and add it again with \
-         an empty directory"
+         {commit}, but this member's log ends at {last}"
     )]
     LostEntries {
         /// The leader's commit index.
@@ -254,10 +257,9 @@ pub enum Halt {
     /// The leader has a different entry where this member has a committed one, or one that cannot
     /// follow those here.
     #[error(
-        "the leader's entry {index} of term {term} conflicts with this member's committed entries. \
-         If the disks of a majority were rolled back, this member may have the only copy of \
-         acknowledged writes: keep a copy of its data directory. To continue without them, remove \
-         the member and add it again with an empty directory"
+        "the leader has another history than this member: its entry {index} of term {term} \
+         contradicts this member's log. If the disks of a majority were rolled back, this member \
+         may have the only copy of acknowledged writes"
     )]
     Contradiction {
         /// Index of the entry.
@@ -273,10 +275,7 @@ pub enum Halt {
     #[error("cannot write the checkpoint for a state transfer: {0}")]
     SaveState(quorate_log::LogError),
     /// The cluster has removed this member.
-    #[error(
-        "the member has been permanently removed from the cluster; to rejoin, add it again and \
-         start it with an empty data directory"
-    )]
+    #[error("the member has been permanently removed from the cluster")]
     Removed,
     /// The Raft library rejected a valid call.
     #[error("raft: {0}")]

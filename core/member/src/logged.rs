@@ -103,6 +103,11 @@ impl LoggedEntries {
         Ok(found.ok_or(StorageError::Compacted)?.0)
     }
 
+    /// The location, length and checksum of an entry's data, if it is tracked here.
+    pub(crate) fn location(&self, index: u64) -> Option<ValueAt> {
+        Some(self.entries.get(self.slot(index)?)?.1)
+    }
+
     fn slot(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.start.0 + 1)?).ok()
     }

@@ -10,8 +10,7 @@ use quorate_log::{
     newest_checkpoint, segment_name,
 };
 use quorate_store::{
-    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Purged, ReplicatedState, ValueError,
-    Values,
+    ClusterTime, Cursor, Head, Loader, MemberInfo, Purged, ReplicatedState, ValueError, Values,
 };
 
 use crate::Halt;
@@ -22,7 +21,7 @@ use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, log_bytes};
 use crate::state_machine::{FIRST_FORMAT, Recipients, StateMachine};
-use crate::storage::RaftStorage;
+use crate::storage::{RaftStorage, fingerprint_of};
 use crate::timers::{JobTimers, Timers};
 
 /// Why a data directory cannot be opened.
@@ -37,14 +36,13 @@ pub enum OpenError {
     /// The log cannot be applied, and other members cannot send their state.
     #[error(
         "{0}; the other members cannot replace this member's state because they have no quorum \
-         without it, or because its vote and last entry are unreadable: remove the member and add \
-         it again with an empty directory, or restore a backup"
+         without it, or because its vote and last entry are unreadable"
     )]
     Corrupt(Corrupt),
     /// Entries are missing between the state and the log.
     #[error(
         "the log continues at entry {first}, but no valid checkpoint covers the earlier \
-         entries{reason}: restore this member from a backup"
+         entries{reason}"
     )]
     Gap {
         /// Index of the first entry in the log after the state.
@@ -174,7 +172,8 @@ impl<D: Disk> Opened<D> {
         let newest = newest_checkpoint(&disk, directory)?;
         let head = newest.reader.as_ref().map(|reader| reader.head().clone());
         // Without a checkpoint there is no state yet: the others will send the first one.
-        let mut state_machine = newest.reader.map_or(Ok(StateMachine::default()), load)?;
+        let mut state_machine =
+            newest.reader.map_or(Ok(StateMachine::default()), load_checkpoint)?;
         let checkpoint = state_machine.applied().0;
         let last_value_segment = state_machine.state().bytes_by_segment().into_keys().max();
         let mut storage = RaftStorage::after(state_machine.applied(), recent_bytes);
@@ -270,24 +269,6 @@ impl<D> Opened<D> {
         CheckpointSchedule::new(min_growth, newest, self.position.clone(), replayed)
     }
 
-    /// As [`Self::boot`], but the member continues as the only one, regardless of the members in
-    /// its state (`--force-new-cluster`). Entries that may have been committed are kept, up to the
-    /// first membership change, which could add the others again. [`MemberChange::Alone`] must be
-    /// the first command that it proposes.
-    ///
-    /// [`MemberChange::Alone`]: quorate_store::MemberChange::Alone
-    pub fn boot_alone(&mut self, settings: Settings) -> Boot {
-        let changes_members = |(entry, _): &(Entry, EntryAt)| Command::changes_members(&entry.data);
-        let entries = &mut self.recovered.entries;
-        // `boot` then sees only these entries. The next append replaces the others on disk (LOG-2).
-        if let Some(change) = entries.iter().position(changes_members) {
-            entries.truncate(change);
-        }
-        let mut boot = self.boot(settings);
-        (boot.voters, boot.learners) = (vec![settings.member], Vec::new());
-        boot
-    }
-
     /// The initial state for [`crate::Consensus::new`]. Moves the recovered entries out of `self`.
     pub fn boot(&mut self, settings: Settings) -> Boot {
         let mut boot = Boot::after(&self.state_machine, self.recovered.hard, settings);
@@ -332,7 +313,13 @@ impl Boot {
     }
 }
 
-fn load<D: Disk>(mut reader: CheckpointReader<D>) -> Result<StateMachine, OpenError> {
+/// Reads the state of a checkpoint.
+///
+/// # Errors
+/// Those of the disk, and if the state is invalid.
+pub fn load_checkpoint<D: Disk>(
+    mut reader: CheckpointReader<D>,
+) -> Result<StateMachine, OpenError> {
     let head = reader.head().clone();
     let mut loader = Loader::default();
     while let Some(row) = reader.row()? {
@@ -381,10 +368,11 @@ fn open_lost<D: Disk>(
     let opened = Journal::open_corrupt(disk, directory, config, head)?;
     Ok(opened.and_then(|(journal, mut recovered)| {
         // The member may have acknowledged everything up to its last entry (REPAIR-2).
-        let (Entry { term, index, .. }, _) = recovered.entries.pop()?;
+        let (Entry { term, index, data, .. }, _) = recovered.entries.pop()?;
         // The entries after the state are not used, so none of them counts as committed here.
         recovered.hard.commit = state_machine.applied().0;
-        Some((journal, recovered, Quarantine::Lost { term, index }))
+        let fingerprint = fingerprint_of(&data);
+        Some((journal, recovered, Quarantine::Lost { term, index, fingerprint }))
     }))
 }
 

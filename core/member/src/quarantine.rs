@@ -14,6 +14,8 @@ pub enum Quarantine {
         term: u64,
         /// Index of that entry.
         index: u64,
+        /// Identifies that entry beyond its index and term; 0 if it is unknown.
+        fingerprint: u64,
     },
     /// Another member's state has replaced it, and some entries that were already applied must
     /// still be applied again.

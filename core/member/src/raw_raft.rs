@@ -14,6 +14,7 @@
 //!     command, the log takes no more entries.
 
 mod codec;
+mod history;
 mod ready;
 mod succession;
 mod window;
@@ -32,6 +33,7 @@ use raft::eraftpb::{
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
+use self::history::LeaderHistory;
 pub(crate) use self::ready::Outgoing;
 use self::ready::Outstanding;
 use self::window::Window;
@@ -84,6 +86,7 @@ pub(crate) struct RawRaft {
     skipped_elections: u32,
     /// Ticks for which the order of succession still counts (SUCCESSION-2).
     succession_ticks: usize,
+    pub(crate) history: LeaderHistory,
 }
 
 impl RawRaft {
@@ -135,6 +138,7 @@ impl RawRaft {
             non_electable: false,
             skipped_elections: 0,
             succession_ticks: 0,
+            history: LeaderHistory::after(boot.hard.commit),
         };
         raft.draw_election_timeout();
         Ok(raft)
@@ -395,12 +399,12 @@ impl RawRaft {
             // A lone voter wins at once; the next tick campaigns when nothing is being written.
             return Ok(None);
         }
-        if !planted!(AcceptsOldDirectory)
-            && let Err(halt) = self.check(&message)
-        {
+        let checked = if planted!(AcceptsOldDirectory) { Ok(()) } else { self.check(&message) };
+        let confirms_history = match checked.and_then(|()| self.compare_log(&message)) {
+            Ok(confirms_history) => confirms_history,
             // Only a member can have seen this one acknowledge entries that it no longer has.
-            return if is_unknown { Ok(None) } else { Err(halt) };
-        }
+            Err(halt) => return if is_unknown { Ok(None) } else { Err(halt) },
+        };
         // The caller sets its clock by this stamp. Read it now: `step` consumes the message.
         let mut newest_first = message.entries.iter().rev();
         let newest = newest_first.find_map(|entry| Command::stamp_of(&entry.data));
@@ -419,6 +423,7 @@ impl RawRaft {
             self.node.raft.msgs.truncate(queued);
         }
         self.note_role();
+        self.history.is_confirmed |= confirms_history;
         Ok(newest)
     }
 
@@ -669,6 +674,9 @@ impl RawRaft {
         // The library draws a timeout of its own in a new term or role. Replace it, so that a run
         // of the simulator depends only on its seed.
         if role != self.role {
+            if role.0 != self.role.0 {
+                self.history = LeaderHistory::after(self.committed());
+            }
             self.role = role;
             self.draw_election_timeout();
         }

@@ -3,10 +3,12 @@
 //! Holds all unapplied entries, and the newest few megabytes of applied ones. Of older entries it
 //! knows only the locations ([`LoggedEntries`]).
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
+use quorate_store::ValueAt;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
@@ -21,6 +23,8 @@ struct Slot {
     entry: Entry,
     /// Known once the entry is durable.
     location: Option<EntryAt>,
+    /// Computed when it is first needed: heartbeats ask for the same one again and again.
+    fingerprint: OnceCell<u64>,
 }
 
 /// The log, as far back as it can be sent to members that are behind.
@@ -108,7 +112,7 @@ impl RaftStorage {
             self.bytes -= replaced.entry.data.len();
         }
         self.bytes += entry.data.len();
-        self.slots.push_back(Slot { entry, location });
+        self.slots.push_back(Slot { entry, location, fingerprint: OnceCell::new() });
     }
 
     /// Notes the location of an entry.
@@ -162,7 +166,7 @@ impl RaftStorage {
             if self.bytes <= max_bytes || slot.entry.index > applied {
                 break;
             }
-            let Slot { entry, location } = self.slots.pop_front().expect("just seen");
+            let Slot { entry, location, .. } = self.slots.pop_front().expect("just seen");
             self.bytes -= entry.data.len();
             assert!(
                 location.is_some(),
@@ -180,6 +184,30 @@ impl RaftStorage {
         );
     }
 
+    /// Identifies the log up to `index` by its last command: commands have unique ids and times,
+    /// while the empty entry that begins a term has neither. 0 if that command is not available.
+    pub(crate) fn fingerprint(&self, index: u64) -> u64 {
+        let newest_first = (1..=index).rev();
+        let mut available = newest_first.map_while(|index| self.data_fingerprint(index));
+        available.find(|fingerprint| *fingerprint != 0).unwrap_or(0)
+    }
+
+    /// Whether the log has an entry of the same index and term, but with other data.
+    pub(crate) fn has_other_data(&self, entry: &Entry) -> bool {
+        let differs = |local| local != fingerprint_of(&entry.data);
+        self.term(entry.index) == Ok(entry.term)
+            && self.data_fingerprint(entry.index).is_some_and(differs)
+    }
+
+    /// The fingerprint of one entry's data, if that is available.
+    fn data_fingerprint(&self, index: u64) -> Option<u64> {
+        let Some(at) = self.slot(index) else {
+            return self.logged.location(index).map(fingerprint_at);
+        };
+        let slot = self.slots.get(at)?;
+        Some(*slot.fingerprint.get_or_init(|| fingerprint_of(&slot.entry.data)))
+    }
+
     /// The slot of an entry.
     fn slot(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.logged.end() + 1)?).ok()
@@ -188,6 +216,15 @@ impl RaftStorage {
     pub(crate) fn last(&self) -> u64 {
         self.logged.end() + self.slots.len() as u64
     }
+}
+
+/// The length and checksum of an entry's data as one number; 0 for an empty entry.
+pub(crate) fn fingerprint_of(data: &[u8]) -> u64 {
+    fingerprint_at(ValueAt::of(0, 0, data))
+}
+
+fn fingerprint_at(at: ValueAt) -> u64 {
+    u64::from(at.len) << 32 | u64::from(at.crc)
 }
 
 impl Storage for RaftStorage {

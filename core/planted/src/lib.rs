@@ -276,10 +276,6 @@ bugs! {
     ForgetsRefusal,
     /// A member refuses a leader that was added while it was down.
     RefusesNewLeader,
-    /// `--force-new-cluster` acts although the other members have a leader.
-    ForcesDespiteLeader,
-    /// `--force-new-cluster` keeps the cluster's id, so the others are refused as removed.
-    ForceKeepsClusterId,
     /// `--force-new-cluster` acts at every start while it is set.
     ForcesAtEveryStart,
     /// The NOSPACE alarm of a member that is down is never cleared.
@@ -308,8 +304,6 @@ bugs! {
     MovesForeignData,
     /// Founders do not wait for the calls of members that `--join` does not list.
     FormsWithoutListening,
-    /// A survivor is recovered although another one has a newer log.
-    RecoversOlderLog,
     /// A resize removes live members while those that stay are down.
     ShrinksBelowQuorum,
     /// Two stopping members each count on the other to stay.
@@ -369,6 +363,32 @@ bugs! {
     ReturnsWithExpiredLease,
     /// A copy keeps as many bytes in flight after the new cluster's queue was full.
     KeepsWindow,
+
+    // Forks and rescues.
+    /// A follower takes an entry with its own term and index for its own, without comparing them.
+    TrustsEqualTerms,
+    /// A rescue acts although the cluster can recover by itself.
+    ForcesDespiteLeader,
+    /// A rescue keeps the cluster's id, so old members and the new one accept each other.
+    ForceKeepsClusterId,
+    /// A rescue cannot read a directory whose identity file is damaged.
+    NeedsIdentityFile,
+    /// A rescue ignores a directory that has any damage.
+    SkipsDamagedSource,
+    /// A rescue prefers the longest log, whatever its term.
+    ComparesOnlyIndexes,
+    /// A rescue takes two histories of one cluster id for one.
+    MergesForks,
+    /// A rescue ignores the files that a server has moved aside.
+    IgnoresMovedFiles,
+    /// A rescue takes a member whose handshake fails for lost.
+    TakesFailedHandshakeForLoss,
+    /// A rescued cluster continues with the next revision.
+    RescueKeepsRevisions,
+    /// A rescue leaves the other survivors running.
+    SkipsFence,
+    /// A fenced member runs again after a restart.
+    ForgetsFence,
 }
 
 /// Whether this thread's runs have the bug.

@@ -64,10 +64,9 @@ impl Owner {
     }
 }
 
-/// Whether an owner in the repository has this cluster id, or none.
-pub(crate) fn may_be_cluster(stored: &[u8], cluster_id: u64) -> bool {
-    let id = stored.strip_prefix(CLUSTER_TAG);
-    id.is_none_or(|id| id.starts_with(&cluster_id.to_le_bytes()))
+/// The cluster id of an owner in the repository. Earlier builds wrote none.
+pub(crate) fn cluster_id(stored: &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(*stored.strip_prefix(CLUSTER_TAG)?.first_chunk()?))
 }
 
 /// Finds out whether conditional writes work, by creating the same object twice.

@@ -15,12 +15,9 @@
 //!     has made [`REVISION_BUMP`] writes that it did not upload.
 
 use quorate_planted::planted;
-use quorate_store::command::TENANT_FORMAT;
 
-use crate::catalog::{LogChunk, Point};
 use crate::error::BackupError;
 use crate::generation::{Generation, REGISTRY};
-use crate::log::LogEntries;
 use crate::object::{Request, Response, name};
 use crate::owner;
 use crate::repository::Repository;
@@ -44,7 +41,7 @@ pub struct Founding {
     /// Its first revision.
     pub revision: u64,
     /// The id on which its founders have agreed.
-    id: u64,
+    pub id: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -174,31 +171,6 @@ impl Repository {
         }
     }
 
-    /// Registers a cluster that was recovered from the cluster `old_id`, and whose id no other one
-    /// has had. A repeated call changes nothing.
-    ///
-    /// # Errors
-    /// [`BackupError::OtherCluster`] if the old cluster was not the last one of this location: a
-    /// restore would otherwise take the data of an unrelated cluster. As [`Self::register`].
-    pub fn register_recovered(
-        &self,
-        old_id: u64,
-        cluster_id: u64,
-    ) -> Result<Generation, BackupError> {
-        let (registrations, next) = self.registrations()?;
-        if let Some(registration) =
-            registrations.iter().rfind(|registration| registration.cluster_id == cluster_id)
-        {
-            return Ok(registration.founding.generation);
-        }
-        if self.is_last_cluster(&registrations, old_id)? {
-            // It continues the revisions of a cluster that the location already knows.
-            self.register_as(next, cluster_id, 0)
-        } else {
-            Err(BackupError::OtherCluster)
-        }
-    }
-
     /// Registers a cluster that an operator has restored, once for each member. `id` is that of
     /// [`Self::plan_restore`], and `revision` its first one.
     ///
@@ -221,7 +193,8 @@ impl Repository {
     /// The generation that a cluster writes.
     ///
     /// # Errors
-    /// As [`Self::end_of_cluster`].
+    /// [`BackupError::OtherCluster`] if it is not the last cluster of this location. Those of the
+    /// store.
     pub fn of_cluster(&self, cluster_id: u64) -> Result<Self, BackupError> {
         let (registrations, next) = self.registrations()?;
         if !self.is_last_cluster(&registrations, cluster_id)? {
@@ -230,43 +203,16 @@ impl Repository {
         Ok(self.generation(Generation(next.0 - 1)))
     }
 
-    /// The last restorable moment that the cluster has uploaded, if any, and whether any store may
-    /// have changed since the entry at `index`, when the default store was at `revision`. For the
-    /// stores of tenants, this downloads the log in between.
+    /// The id of the cluster that writes a generation, if that is known.
     ///
     /// # Errors
-    /// [`BackupError::OtherCluster`] if it is not the last cluster of this location. Those of the
-    /// store.
-    pub fn end_of_cluster(
-        &self,
-        cluster_id: u64,
-        (index, revision): (u64, u64),
-    ) -> Result<Option<(Point, bool)>, BackupError> {
-        let last = self.of_cluster(cluster_id)?;
-        let Some((_, end)) = last.tail()?.periods().pop() else {
-            return Ok(None);
-        };
-        let has_changed = end.index > index
-            && (end.revision > revision || last.may_change_tenants(index, end.index)?);
-        Ok(Some((end, has_changed)))
-    }
-
-    /// Whether the log after `index` has a command of tenants, or a gap before `end`.
-    fn may_change_tenants(&self, index: u64, end: u64) -> Result<bool, BackupError> {
-        let chunks = self.catalog()?.log_after(index);
-        if chunks.last().is_none_or(|last| last.end.index < end) {
-            return Ok(true);
+    /// Those of the store.
+    pub fn cluster_of(&self, generation: Generation) -> Result<Option<u64>, BackupError> {
+        if generation > Generation::FIRST {
+            return Ok(self.registration(generation)?.map(|registration| registration.cluster_id));
         }
-        let contents = self.get_all(chunks.iter().map(LogChunk::name));
-        for (chunk, content) in chunks.iter().zip(contents) {
-            let entries = (chunk.first..).zip(LogEntries::decode(chunk, content?)?.entries);
-            let mut later = entries.filter(|(at, _)| *at > index);
-            // A command begins with its format (TENANT-4).
-            if later.any(|(_, (_, command))| command.first() >= Some(&TENANT_FORMAT)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let stored = self.0.execute(Request::Get(owner::NAME.into()))?.object();
+        Ok(stored.and_then(|stored| owner::cluster_id(&stored)))
     }
 
     /// True also for a location that no cluster has used.
@@ -278,18 +224,7 @@ impl Repository {
         if let Some(last) = registrations.last() {
             return Ok(last.cluster_id == cluster_id);
         }
-        let stored = self.0.execute(Request::Get(owner::NAME.into()))?.object();
-        Ok(stored.is_none_or(|stored| owner::may_be_cluster(&stored, cluster_id)))
-    }
-
-    fn register_as(
-        &self,
-        generation: Generation,
-        cluster_id: u64,
-        revision: u64,
-    ) -> Result<Generation, BackupError> {
-        let founding = Founding { generation, revision, id: cluster_id };
-        self.register(founding, cluster_id).map(|()| generation)
+        Ok(self.cluster_of(Generation::FIRST)?.is_none_or(|id| id == cluster_id))
     }
 
     /// All registrations, oldest first, and the next free generation.

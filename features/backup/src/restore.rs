@@ -532,7 +532,8 @@ impl<'a, D: Disk> Recovery<'a, D> {
 }
 
 impl Restored {
-    pub(crate) fn latest(state_machine: StateMachine) -> Self {
+    /// The newest moment of a state.
+    pub fn latest(state_machine: StateMachine) -> Self {
         let revision = state_machine.default_store().revision();
         Self::at(state_machine, revision)
     }

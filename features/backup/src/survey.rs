@@ -1,5 +1,6 @@
 //! Lets the founders of a cluster agree on a moment to restore, and restores exactly that moment.
 
+use bytes::Bytes;
 use quorate_log::{Disk, Journal};
 use sha2::{Digest as _, Sha256};
 
@@ -7,6 +8,7 @@ use crate::catalog::{Catalog, LogChunk};
 use crate::error::BackupError;
 use crate::generation::Generation;
 use crate::heartbeat;
+use crate::log::LogEntries;
 use crate::object::{LOG, Request};
 use crate::repository::Repository;
 use crate::restore::{Restored, restore};
@@ -46,6 +48,14 @@ impl Repository {
         let hash = hash.chain_update(heartbeat.unwrap_or_default()).finalize();
         let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");
         Ok(Some(Survey { generation, index: end.index, activity: u64::from_le_bytes(*bytes) }))
+    }
+
+    /// The term and command of each entry in a log chunk of a generation.
+    ///
+    /// # Errors
+    /// Those of the store; [`BackupError::Corrupt`].
+    pub fn entries_of(&self, chunk: &LogChunk) -> Result<Vec<(u64, Bytes)>, BackupError> {
+        Ok(LogEntries::decode(chunk, self.get(&chunk.name())?)?.entries)
     }
 
     /// Lists the newest full copy of a generation, and the log from there on.

@@ -5,7 +5,7 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
 use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, DiskError};
-use quorate_member::{Committed, OpenError, Opened};
+use quorate_member::{Committed, OpenError, Opened, StateMachine};
 use quorate_store::{StoreId, Values};
 
 use super::file::Hashing;
@@ -59,31 +59,22 @@ pub struct Exported {
     pub bytes: u64,
     /// The names of the tenants that the exported store has. They are not in the file.
     pub tenants: Vec<String>,
-    /// Damage in the log. The file lacks all writes from there on.
-    pub damage: Option<Corrupt>,
 }
 
-/// Writes a snapshot of the data directory `disk`, whose id is `directory`, to an empty file, and
-/// syncs that. It has the store of `tenant`, or the default one. Does not change the directory.
+/// Writes a snapshot of a state to an empty file, and syncs that. It has the store of `tenant`, or
+/// the default one.
 ///
 /// # Errors
 /// [`ExportError`]; the file is unusable then.
-pub fn export<D: Disk>(
-    disk: D,
-    directory: DirectoryId,
+pub fn export(
+    (state_machine, values): (&StateMachine, &impl Values),
     tenant: Option<&str>,
     (path, file): (&Path, File),
 ) -> Result<Exported, ExportError> {
-    let values = DiskValues(disk.clone());
-    let (opened, damage) = read(disk, directory, &values)?;
-    let (state_machine, state) = (&opened.state_machine, opened.state_machine.state());
+    let state = state_machine.state();
     let find = |name: &str| {
         let store = state.find_by_name(name).and_then(|id| state.get(id));
-        store.ok_or_else(|| match damage.clone() {
-            // It may have been created after the damage.
-            Some(damage) => OpenError::Corrupt(damage).into(),
-            None => ExportError::NoTenant(name.to_owned()),
-        })
+        store.ok_or_else(|| ExportError::NoTenant(name.to_owned()))
     };
     let store = tenant.map_or(Ok(state.default_store()), find)?;
     let header = SnapshotHeader {
@@ -95,7 +86,7 @@ pub fn export<D: Disk>(
         return Err(ExportError::Incomplete);
     }
     let revision = header.head.revision.get();
-    let mut writer = SnapshotWriter::new((store, &values), header);
+    let mut writer = SnapshotWriter::new((store, values), header);
     let output = Hashing::new(BufWriter::with_capacity(1 << 20, file));
     let written = writer.write(output).and_then(|output| Ok(output.finish()?));
     written.map_err(|error| ExportError::Write { path: path.to_owned(), error })?;
@@ -105,7 +96,6 @@ pub fn export<D: Disk>(
         tenants: tenants.map(|tenant| tenant.name.clone()).collect(),
         revision,
         bytes: writer.bytes(),
-        damage,
     })
 }
 

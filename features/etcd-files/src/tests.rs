@@ -124,10 +124,9 @@ fn a_long_history_of_one_key_survives_import_and_export() {
     let case = Case::new();
     let database = case.file(&[(buckets::KEY, rows.collect())]);
     case.import(&database, Options::default()).unwrap();
-    let directory = Identity::load(&case.disk).unwrap().unwrap().directory;
+    let (state_machine, values) = case.opened().unwrap();
     let path = case.parent.path().join("exported");
-    crate::export(case.disk.clone(), directory, None, (&path, File::create(&path).unwrap()))
-        .unwrap();
+    crate::export((&state_machine, &values), None, (&path, File::create(&path).unwrap())).unwrap();
     let exported = open(&path, HashCheck::Required).unwrap();
     let mut expected = (2..=LAST).map(version);
     let mut history = crate::History::new(&exported).unwrap();

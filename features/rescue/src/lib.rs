@@ -1,7 +1,52 @@
 //! Starts a new cluster from the data that is left of an old one.
+//!
+//! While a majority of the voters has its disks, Raft loses nothing, and nobody needs this crate.
+//! After that, the acknowledged writes may be scattered: over damaged logs, stale members,
+//! directories that were moved aside, and the backup. [`rescue()`] collects them in six steps:
+//!
+//! 1. `survey` reads every *source* that it can reach. All go through one tolerant reader
+//!    ([`quorate_log::scan`]), and the files of other servers through [`Files`].
+//! 2. `history` sorts the sources into *histories*. Within one, the entry with the highest term
+//!    and index wins, as in an election. `chain` follows the log back from there, and takes the
+//!    entries that one source lacks from another. `rebuild` replays them on a checkpoint.
+//! 3. [`Plan`] lists what that loses, and what it brings back.
+//! 4. It refuses if the cluster can recover by itself, or a lost member shows life.
+//! 5. Every server that responds is *fenced*: it stops its member for good. Then everything is read
+//!    again, because only now can no further write be acknowledged.
+//! 6. `directory` writes the first member of a new cluster. Restores and imports use it, too.
+//!
+//! All functions block. They reach the world only through [`Site`], which the server implements
+//! with sockets and files, and the simulator with its own.
+//!
+//! RESCUE-1: if an acknowledged write and all before it are intact in the sources of the chosen
+//!     history, the new cluster has it. Other writes that a source shows are listed in the plan.
+//! RESCUE-2: no entry is skipped, and no two histories are merged.
+//! RESCUE-3: nothing changes if the intact voters are a quorum, or a silent voter shows life.
+//! RESCUE-4: the new cluster serves only after every server that has responded is fenced.
+//! RESCUE-5: each of its stores starts [`quorate_backup::REVISION_BUMP`] or more above any revision
+//!     that a source shows, with its history compacted.
+//!
+//! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 
+mod chain;
 mod directory;
+mod files;
+mod history;
+mod losses;
+mod plan;
+mod rebuild;
+mod rescue;
 mod restoration;
+mod server;
+mod source;
+mod survey;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
+pub use files::Files;
+pub use losses::Items;
+pub use plan::{Plan, Refusal};
+pub use rebuild::{Rebuilt, Segments};
+pub use rescue::{Outcome, rescue};
 pub use restoration::{Restoration, RestoreSettings};
+pub use server::{Activity, Host, Request, Transport, proof, respond};
+pub use survey::{Given, Mode, Options, Settings, Site};

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use axum_core::body::Body;
+use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use quorate_net::Url;
 use tracing::Level;
@@ -31,6 +33,8 @@ pub struct Config {
     pub console: Console,
     /// The pages of the console. Without them, `/ui/` does not exist.
     pub console_pages: Option<&'static dyn ConsolePages>,
+    /// Responds to rescues on the peer port.
+    pub survivor: Option<Arc<dyn Survivor>>,
     /// Changes the log level of the process.
     pub set_log_level: fn(Level),
 }
@@ -48,9 +52,17 @@ impl Default for Config {
             enable_grpc_gateway: true,
             console: Console::ReadLocally,
             console_pages: None,
+            survivor: None,
             set_log_level: |_| (),
         }
     }
+}
+
+/// A server whose files a rescue may read, whether or not its member runs.
+pub trait Survivor: std::fmt::Debug + Send + Sync {
+    /// Responds to an encoded request, and blocks meanwhile. `is_trusted`: the caller has proved
+    /// the join secret. Otherwise the request must prove that it may read all data.
+    fn respond(&self, request: Bytes, is_trusted: bool) -> Vec<u8>;
 }
 
 /// Who may use the console, and for what.

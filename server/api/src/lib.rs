@@ -28,9 +28,8 @@ mod v2;
 pub mod version;
 mod web;
 
-pub use config::{AllowList, Config, Console, ConsolePages};
+pub use config::{AllowList, Config, Console, ConsolePages, Survivor};
 pub use domain::TenantDomain;
-pub use router::peers::refuse_other_history;
 pub use router::{Router, accept, join, learner};
 
 /// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them

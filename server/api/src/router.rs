@@ -19,7 +19,7 @@ pub mod join;
 pub mod learner;
 mod members;
 mod metered;
-pub(crate) mod peers;
+mod peers;
 mod route;
 mod target;
 
@@ -94,6 +94,11 @@ impl Router {
         }
         if self.role == Role::Peer && join::is_trusted(&request) {
             return join::respond(node, request).await;
+        }
+        if let Some(survivor) = &self.config.survivor
+            && join::is_rescue(self.role, &request)
+        {
+            return join::respond_to_rescue(survivor.clone(), request).await;
         }
         let allowed_origin = match origin::check(&self.config, &request, || only_reads(&request)) {
             Ok(allowed_origin) => allowed_origin,

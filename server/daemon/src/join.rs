@@ -1,21 +1,20 @@
 //! `--join`: the sockets, clocks and files around [`quorate_member::join`], which decides.
 //!
 //! [`wait()`] runs a server until it is a member. While it is one, [`search`] looks for peers whose
-//! addresses have changed, and [`recovery`] waits for the command that ends a loss of the quorum.
+//! addresses have changed.
 
 mod address;
-mod probe;
-pub(crate) mod recovery;
+pub(crate) mod probe;
 mod wait;
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use quorate_member::join::RECOVERY_ADVICE;
-use quorate_node::Node;
+use quorate_member::Advice;
+use quorate_node::{Node, data_dir};
 
 pub(crate) use address::fill_defaults;
-pub(crate) use wait::{JoinError, WaitingServer, wait};
+pub(crate) use wait::{JoinError, WaitingServer, blocking, wait};
 
 /// Pause between two searches; it doubles up to [`LONGEST_PAUSE`] while peers stay away.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -51,11 +50,8 @@ pub(crate) async fn search(node: &Node) -> Infallible {
             && had_leader.elapsed() > ADVICE_AFTER_ELECTIONS * config.election_timeout
         {
             has_advised = true;
-            // Run the command's checks first, so that the log advises it only if they pass now.
-            match recovery::check(node).await {
-                Ok(()) => tracing::error!("the cluster has no quorum. {RECOVERY_ADVICE}"),
-                Err(refusal) => tracing::error!("this member has no leader: {refusal}"),
-            }
+            let advice = data_dir::advise(Advice::Rescue, &config.data_dir);
+            tracing::error!("this member has no leader: `quoratectl doctor` shows why. {advice}");
         }
         tokio::time::sleep(pause).await;
     }

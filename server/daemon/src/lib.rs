@@ -10,6 +10,7 @@ pub mod layout;
 pub mod local_request;
 pub mod logging;
 pub mod memory;
+pub mod rescue;
 pub mod restore;
 pub mod root_password;
 pub mod serve;

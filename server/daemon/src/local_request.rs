@@ -1,45 +1,33 @@
-//! Requests from `quorate util` to the server of a data directory.
+//! Requests from commands to the server of a data directory.
 //!
 //! A request is a file in that directory. These commands are for times when nobody can log in, so
 //! access to the data is the only authority that can be checked. The server writes the result to
 //! another file.
 //!
 //! The command locks its request while it waits. So a request has no effect if the command was
-//! interrupted before the server took it.
+//! interrupted before the server took it. The server locks the result until it is complete, so the
+//! command can wait for as long as the server works on it.
 
-use std::convert::Infallible;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
 
-use crate::layout;
-
-/// `quorate util force-new-cluster`. The request is empty, or contains [`IGNORE_BACKUP`].
-pub const FORCE_NEW_CLUSTER: LocalRequest = LocalRequest {
-    command: "force-new-cluster",
-    file: "recover",
-    success: "recovered",
-    no_response: "This command requires a member that was started with --join. If the server runs \
-        without --join, restart it once with --force-new-cluster instead. If it was removed from \
-        the cluster but has the only copy of the data, stop it, run `quorate util export`, and \
-        pass the snapshot to `quorate restore --from`",
-    no_server: "start it first. If it does not use --join, start it once with --force-new-cluster \
-        instead of running this command",
+/// `quorate rescue` and its relatives: see [`crate::rescue`].
+pub(crate) const RESCUE: LocalRequest = LocalRequest {
+    file: "rescue",
+    success: "result: ",
+    no_response: "It may still be starting: repeat the command, or stop the server first",
 };
-/// The request of `force-new-cluster --ignore-backup`.
-pub const IGNORE_BACKUP: &str = "ignore-backup";
 /// `quorate util reset-root-password`. The request is empty.
 pub const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
-    command: "reset-root-password",
     file: "reset-root-password",
     success: "root password reset from --root-password-file",
     no_response: "This command requires a member that was started with --root-password-file",
-    no_server: "start it first",
 };
 
 /// How often a command looks for the result.
@@ -48,50 +36,46 @@ const RESULT_INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a server to take the request.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for the result, which may need a restart of the member.
-const RESULT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// One kind of request.
 pub struct LocalRequest {
-    /// The subcommand of `quorate util`.
-    command: &'static str,
     /// Like `success`, this must not change: the server may be older than the command.
     file: &'static str,
     /// Begins the result of a request that has succeeded.
     pub(crate) success: &'static str,
     /// Advice for when the server does not take the request.
     no_response: &'static str,
-    /// Advice for when no server is running.
-    no_server: &'static str,
 }
 
 /// A request that the server has read. By now, its name may belong to a later request.
 pub(crate) struct Received {
     file: File,
-    pub content: String,
+    pub content: Vec<u8>,
 }
 
 impl Received {
     fn read(request: &Path) -> io::Result<Self> {
-        let file = File::open(request)?;
-        let content = io::read_to_string(&file)?;
+        let (mut file, mut content) = (File::open(request)?, Vec::new());
+        file.read_to_end(&mut content)?;
         Ok(Self { file, content })
     }
 }
 
 impl LocalRequest {
-    /// Sends the request to the server of a data directory, and returns the text for the operator.
+    /// Sends the request to the server whose files are in `path`, and returns the text for the
+    /// operator; `None` if no server uses the directory.
     ///
     /// # Errors
-    /// If no server takes the request in time, or the server rejects it.
-    pub fn send(&self, path: &Path, content: &str) -> Result<String, String> {
-        let path = &layout::files(path).map_err(|error| error.to_string())?;
-        data_dir::check(path)
-            .map_err(|error| format!("{error}: run this on a member that has data"))?;
+    /// If the server does not take the request in time, or rejects it.
+    pub fn send(&self, path: &Path, content: &[u8]) -> Result<Option<String>, String> {
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
-        // A running server holds this lock.
-        if DirLock::take(&disk).is_ok() {
-            return Err(format!("no server is using {}: {}", path.display(), self.no_server));
+        // A running server holds this lock, except for a moment while it restarts its member.
+        let is_unused = || {
+            let is_free = || DirLock::take_to_read(&disk).is_ok();
+            is_free() && (sleep(RESULT_INTERVAL), is_free()).1
+        };
+        if is_unused() {
+            return Ok(None);
         }
         let request = path.join(self.file);
         // Do not mistake an earlier command's result for this one's.
@@ -99,24 +83,29 @@ impl LocalRequest {
         let _lock = write_locked(&request, content)
             .map_err(|error| format!("{}: {error}", path.display()))?;
         let began = Instant::now();
-        while began.elapsed() < RESULT_TIMEOUT {
-            std::thread::sleep(RESULT_INTERVAL);
-            let result = fs::read_to_string(request.with_extension("result")).unwrap_or_default();
-            // The result is not written atomically. The final newline shows that it is complete.
-            match result.strip_suffix('\n') {
-                Some(text) if text.starts_with(self.success) => return Ok(text.to_owned()),
-                Some(text) => return Err(text.to_owned()),
-                None => {}
+        let mut result = loop {
+            sleep(RESULT_INTERVAL);
+            if let Ok(result) = File::open(request.with_extension("result")) {
+                break result;
             }
             // If the removal fails, the server has taken the request, so keep waiting.
             if began.elapsed() > ACCEPT_TIMEOUT && self.remove(path).is_ok() {
+                let advice = self.no_response;
                 return Err(format!(
-                    "the server did not respond, and nothing was changed. {}",
-                    self.no_response
+                    "the server did not respond, and nothing was changed. {advice}"
                 ));
             }
+            if began.elapsed() > 2 * ACCEPT_TIMEOUT {
+                return Err("another command has replaced this request: repeat it".to_owned());
+            }
+        };
+        let mut text = String::new();
+        let read = result.lock_shared().and_then(|()| result.read_to_string(&mut text));
+        match read.ok().and(text.strip_suffix('\n')) {
+            Some(text) if text.starts_with(self.success) => Ok(Some(text.to_owned())),
+            Some(text) => Err(text.to_owned()),
+            None => Err("the server exited before it finished: repeat the command".to_owned()),
         }
-        Err("timed out waiting for the server: check its log".to_owned())
     }
 
     /// Waits for a request.
@@ -132,54 +121,56 @@ impl LocalRequest {
         }
     }
 
-    /// Rejects every request, so that the command does not have to time out.
-    pub(crate) async fn reject_all(&'static self, path: &Path, reason: &'static str) -> Infallible {
-        loop {
-            self.receive(path).await;
-            let path = path.to_owned();
-            let _ = tokio::task::spawn_blocking(move || self.reject(&path, reason)).await;
+    /// Takes the request, and responds with the result of `work`, unless its command has withdrawn
+    /// it or has exited.
+    pub(crate) async fn serve(
+        &'static self,
+        path: &Path,
+        request: Received,
+        work: impl Future<Output = String>,
+    ) {
+        let path = path.to_owned();
+        let taken = tokio::task::spawn_blocking(move || self.take(&path, &request)).await;
+        let responded = match taken.map_err(io::Error::other).flatten() {
+            Ok(mut result) => {
+                let text = work.await + "\n";
+                let written =
+                    tokio::task::spawn_blocking(move || result.write_all(text.as_bytes()));
+                written.await.map_err(io::Error::other).flatten()
+            }
+            Err(error) => Err(error),
+        };
+        if let Err(error) = responded {
+            tracing::warn!(%error, request = self.file, "cannot respond to a command");
         }
     }
 
-    /// Informs the command that its request has no effect.
-    pub(crate) fn reject(&self, path: &Path, reason: &str) {
-        let _ = self.remove(path);
-        self.respond(path, &format!("request rejected, nothing was changed: {reason}"));
-    }
-
-    /// Takes the request. Fails if its command has withdrawn it, or has exited.
-    pub(crate) fn take(&self, path: &Path, request: &Received) -> io::Result<()> {
+    /// Returns the locked file for the result. That stays until the next request.
+    fn take(&self, path: &Path, request: &Received) -> io::Result<File> {
         self.remove(path)?;
         match request.file.try_lock_shared() {
-            Err(TryLockError::WouldBlock) => Ok(()),
+            Err(TryLockError::WouldBlock) => {
+                write_locked(&path.join(self.file).with_extension("result"), b"")
+            }
             Err(TryLockError::Error(error)) => Err(error),
-            Ok(()) => Err(io::Error::other("the command was interrupted: run it again")),
+            Ok(()) => Err(io::Error::other("the command was interrupted")),
         }
     }
 
     /// Removes the request. Only one of the server and the command can succeed.
-    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+    fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path.join(self.file))
-    }
-
-    /// Writes the result. It stays until the next request: several commands may wait for it.
-    pub(crate) fn respond(&self, path: &Path, text: &str) {
-        tracing::warn!("quorate util {}: {text}", self.command);
-        let result = path.join(self.file).with_extension("result");
-        if let Err(error) = fs::write(result, format!("{text}\n")) {
-            tracing::error!(%error, "failed to write command result");
-        }
     }
 }
 
-/// Creates a request atomically. It stays locked until the returned file is closed.
-fn write_locked(request: &Path, content: &str) -> io::Result<File> {
-    let unfinished = request.with_extension("tmp");
+/// Creates a file atomically. It stays locked until the returned file is closed.
+fn write_locked(request: &Path, content: &[u8]) -> io::Result<File> {
+    let unfinished = request.with_added_extension("tmp");
     // Truncate only under the lock: another command may be writing to the same file.
     let mut file = File::options().append(true).create(true).open(&unfinished)?;
     file.try_lock()?;
     file.set_len(0)?;
-    file.write_all(content.as_bytes())?;
+    file.write_all(content)?;
     // Not `replace_file`: the server may run as another user, and must be able to read it.
     file.set_permissions(fs::Permissions::from_mode(0o644))?;
     fs::rename(unfinished, request)?;
@@ -193,15 +184,15 @@ mod tests {
     #[test]
     fn a_later_command_does_not_revive_an_interrupted_request() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FORCE_NEW_CLUSTER.file);
-        let interrupted = write_locked(&path, IGNORE_BACKUP).unwrap();
+        let path = dir.path().join(RESCUE.file);
+        let interrupted = write_locked(&path, b"first").unwrap();
         let request = Received::read(&path).unwrap();
         interrupted.unlock().unwrap();
-        let _later = write_locked(&path, "").unwrap();
-        assert!(FORCE_NEW_CLUSTER.take(dir.path(), &request).is_err());
+        let _later = write_locked(&path, b"").unwrap();
+        assert!(RESCUE.take(dir.path(), &request).is_err());
 
-        let _repeated = write_locked(&path, "").unwrap();
+        let _repeated = write_locked(&path, b"").unwrap();
         let request = Received::read(&path).unwrap();
-        FORCE_NEW_CLUSTER.take(dir.path(), &request).unwrap();
+        RESCUE.take(dir.path(), &request).unwrap();
     }
 }

@@ -129,17 +129,6 @@ pub fn is_beyond_end(at: RecoveryTarget, catalog: &Catalog, delay: Duration) -> 
         && catalog.periods().iter().all(|(_, end)| end.time < time)
 }
 
-/// Gives the next generation to a cluster that was recovered from `old_id`, if that one wrote to
-/// the location, and returns its number. A repeated call returns the same number.
-pub(crate) fn begin_generation(
-    location: &Location,
-    old_id: u64,
-    cluster_id: u64,
-) -> Result<u64, RestoreError> {
-    // A missing directory may only be unmounted.
-    Ok(location.open()?.register_recovered(old_id, cluster_id)?.0)
-}
-
 /// The restorable periods, one on each line.
 #[must_use]
 pub fn periods(catalog: &Catalog) -> String {

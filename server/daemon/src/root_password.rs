@@ -21,7 +21,7 @@ use quorate_store::auth::{Change, ROOT, Refusal as AuthRefusal};
 use quorate_store::{Auth, Operation, Refusal, Requester};
 use tokio::task::spawn_blocking;
 
-use crate::local_request::{RESET_ROOT_PASSWORD, Received};
+use crate::local_request::RESET_ROOT_PASSWORD;
 
 /// bcrypt ignores further bytes.
 const MAX_BYTES: usize = 72;
@@ -142,31 +142,23 @@ impl RootPassword {
 /// Executes the requests of `quorate util reset-root-password`.
 pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible {
     let data_dir = &node.config().data_dir;
-    let Some(file) = file else {
-        let reason = "restart this server with --root-password-file first";
-        return RESET_ROOT_PASSWORD.reject_all(data_dir, reason).await;
-    };
-    // The request of a command that was interrupted while no member ran must not act much later.
-    let _ = RESET_ROOT_PASSWORD.remove(data_dir);
     loop {
         let request = RESET_ROOT_PASSWORD.receive(data_dir).await;
-        let text = match reset(node, request, file.to_owned()).await {
-            Ok(()) => RESET_ROOT_PASSWORD.success.to_owned(),
-            Err(error) => format!("cannot reset the root password: {error}"),
+        let work = async {
+            match reset(node, file).await {
+                Ok(()) => {
+                    tracing::warn!("{}", RESET_ROOT_PASSWORD.success);
+                    RESET_ROOT_PASSWORD.success.to_owned()
+                }
+                Err(error) => format!("cannot reset the root password: {error}"),
+            }
         };
-        let data_dir = data_dir.clone();
-        let _ = spawn_blocking(move || RESET_ROOT_PASSWORD.respond(&data_dir, &text)).await;
+        RESET_ROOT_PASSWORD.serve(data_dir, request, work).await;
     }
 }
 
-async fn reset(
-    node: &Node,
-    request: Received,
-    file: PathBuf,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let data_dir = node.config().data_dir.clone();
-    // Claim the request first. If the command has withdrawn it, nothing may change.
-    spawn_blocking(move || RESET_ROOT_PASSWORD.take(&data_dir, &request)).await??;
+async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let file = file.ok_or("restart this server with --root-password-file first")?.to_owned();
     // The file may have changed since the start.
     let password = spawn_blocking(move || RootPassword::read(&file)).await??;
     if let Err(error) = node.reader().read_index().await {

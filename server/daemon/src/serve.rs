@@ -2,33 +2,43 @@
 //!
 //! `quorate_net` serves the connections, and `quorate_api` answers the requests.
 //!
-//! A member goes through these phases. With `--join`, the process may repeat them.
+//! A member goes through these phases. The process may repeat them: after a rescue, or with
+//! `--join`.
 //!
 //! 1. `Server::run_once` locks the data directory, joins or bootstraps a cluster if the member is
-//!    new, and starts the member.
+//!    new, and starts the member. If that must not run, the server waits with open ports.
 //! 2. `become_ready` waits for a leader, and opens the client port.
-//! 3. `wait_for_end` waits for a halt, a stop or a recovery, which may also interrupt phase 2.
+//! 3. `wait_for_end` waits for a halt, a stop or a restart, which may also interrupt phase 2.
 //! 4. `shut_down` transfers leadership, and stops the member and its ports.
 
 mod ports;
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc;
-use quorate_member::join::{Agreement, Directory, RecoveryRefusal};
+use quorate_log::LogError;
+use quorate_member::Obstacle;
+use quorate_member::handshake::{FORCE_MARKER, is_force_armed};
+use quorate_member::join::{Agreement, Directory};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
-use quorate_node::{ForceError, MemberDir, Node, OpenError, Running};
+use quorate_node::{MemberDir, Node, OpenError, Running};
+use quorate_proto::inspect::LastWrite;
+use quorate_rescue::{Files, Rebuilt};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use self::ports::{Listeners, Ports};
 use crate::bootstrap::{self, BootError};
-use crate::config::{Config, Console};
-use crate::join::{self, JoinError, WaitingServer, recovery};
+use crate::config::{Config, Console, InitialCluster};
+use crate::join::{self, JoinError, WaitingServer};
 use crate::layout::{LayoutError, Takeover};
+use crate::rescue::{LocalServer, MemberState};
 use crate::root_password::{RootPassword, RootPasswordError, serve_resets};
 use crate::shutdown::{self, Phase};
 use crate::traces::{Provider, TracesError};
@@ -61,6 +71,12 @@ pub enum ServeError {
     /// The member did not start.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The data directory cannot be read or written.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// `--force-new-cluster` has failed, or was refused.
+    #[error("--force-new-cluster: {0}")]
+    Force(String),
     /// The member had to stop.
     #[error("the member stopped: {0}")]
     Halted(String),
@@ -86,7 +102,7 @@ impl ServeError {
             // member, and only has wrong settings.
             Self::Removed(_) => 0,
             // A retry would act as soon as the other members have an outage.
-            Self::Open(OpenError::Force(ForceError::HasLeader(_))) => 3,
+            Self::Force(_) => 3,
             // No retry can succeed.
             Self::Open(OpenError::Outdated(..)) => 3,
             _ => 1,
@@ -122,15 +138,15 @@ fn boxed<'a>(
 }
 
 /// How one run of a member has ended, without an error.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Eq, PartialEq)]
 enum End {
     /// The server was asked to stop.
     Stopped,
     /// With `--join`: the cluster no longer accepts the data directory.
     Expelled,
-    /// With `--join`: the member starts again as a new cluster.
-    Recover,
-    /// With `--join`: the member starts again, after a recovery was refused.
+    /// The member must not run with its files. It has made this last write, if it has run.
+    Blocked(Obstacle, Option<LastWrite>),
+    /// The next member may have other files.
     Restart,
 }
 
@@ -144,6 +160,12 @@ struct Server<'a> {
     threads: Arc<ClientThreads>,
     stop: Pin<&'a mut (dyn Future<Output = ()> + Send)>,
     ready: Option<Ready<'a>>,
+    /// Exists from the first time that the data directory is locked.
+    local: Option<Arc<LocalServer>>,
+    /// The task that serves the commands for it.
+    requests: JoinSet<Infallible>,
+    /// Signals a fence, or a decision to replace the member's files.
+    restarts: (watch::Sender<()>, watch::Receiver<()>),
 }
 
 async fn serve<'a>(
@@ -170,60 +192,65 @@ async fn serve<'a>(
         threads: Arc::new(threads.map_err(ServeError::Threads)?),
         stop,
         ready: Some(ready),
+        local: None,
+        requests: JoinSet::new(),
+        restarts: watch::channel(()),
     };
-    // With --join, an expelled member or a forced new cluster restarts within this process.
-    let mut end = None;
-    while end != Some(End::Stopped) {
-        end = Some(server.run_once(end).await?);
+    let mut end = End::Restart;
+    while end != End::Stopped {
+        end = server.run_once(end).await?;
     }
     Ok(())
 }
 
 impl Server<'_> {
-    /// Finds or creates the member, and runs it. `previous` is `None` at the process's start.
-    async fn run_once(&mut self, previous: Option<End>) -> Result<End, ServeError> {
-        let is_expelled = previous == Some(End::Expelled);
-        let is_recovery = previous == Some(End::Recover);
+    /// Finds or creates the member, and runs it.
+    async fn run_once(&mut self, previous: End) -> Result<End, ServeError> {
+        // The end of the previous member says nothing about files that were replaced since.
+        let previous =
+            if self.restarts.1.borrow_and_update().has_changed() { End::Restart } else { previous };
         // Bind the ports first, so that a second server fails before it touches the data directory.
         let mut listeners = Listeners::bind(&self.config)?;
         let mut takeover = Takeover::begin(&self.data_dir, &self.config)?;
         self.config.member.data_dir = takeover.files().to_owned();
-        let (mut settings, mut dir, tls) = open(&self.config, &self.data_dir)?;
-        // Only with the directory's lock: another server may be in the middle of a recovery.
-        if previous.is_none() {
-            recovery::report_interruption(&self.config);
+        let (settings, mut dir, tls) = open(&self.config, &self.data_dir)?;
+        let local = self.local.get_or_insert_with(|| {
+            let local =
+                LocalServer::new(self.config.clone(), tls.clone(), Some(self.restarts.0.clone()));
+            self.requests.spawn(local.clone().serve_requests());
+            local
+        });
+        let local = local.clone();
+        if is_force_due(&self.config, &dir)? {
+            if let Some(end) = self.force(&local, &tls, listeners).await? {
+                return Ok(end);
+            }
+            listeners = Listeners::bind(&self.config)?;
         }
-        if let Some(join) = &self.config.join
-            && let Some(directory) =
-                Directory::read(dir.disk(), is_expelled).map_err(JoinError::from)?
-        {
-            let server = Arc::new(WaitingServer::new(&self.config, join, directory));
-            let mut ports = Ports::new(&self.config, &tls, Arc::default(), self.threads.clone());
-            ports.listen_waiting(listeners, &server);
+        if let Some(server) = waiting_server(&self.config, &dir, previous)? {
+            let (server, threads) = (Arc::new(server), self.threads.clone());
+            let ports = Ports::waiting(&self.config, &tls, threads, &local, listeners, &server);
             // A supervisor must not give up on a server that waits for the others.
             systemd::notify_ready();
+            let restart = async { drop(self.restarts.1.changed().await) };
             let joined = tokio::select! {
-                joined = join::wait(&server, &self.config, &tls, dir) => joined,
+                joined = join::wait(&server, &self.config, &tls, dir, restart) => joined,
                 () = &mut self.stop => return Ok(End::Stopped),
             };
             // The waiting server's accept tasks own the sockets, so close them and bind again for
             // the member.
             ports.close().await;
-            (dir, listeners) = (joined?, Listeners::bind(&self.config)?);
-            // The member's files exist now, so a restart no longer needs the agreement.
-            Agreement::remove(dir.disk()).map_err(JoinError::from)?;
-        }
-        settings.force_new_cluster |= is_recovery;
-        let running = match start_in(&self.config, settings, dir, tls, Some(&mut takeover)).await {
-            // The peers may have come back since the request was checked. Resume as a normal
-            // member.
-            Err(ServeError::Open(OpenError::Force(error))) if is_recovery => {
-                let reason = match error {
-                    ForceError::HasLeader(url) => RecoveryRefusal::HasLeader(url).to_string(),
-                    other => other.to_string(),
-                };
-                recovery::refuse(&self.config, &reason);
+            local.set_member(MemberState::Changing);
+            let Some(joined) = joined? else {
                 return Ok(End::Restart);
+            };
+            (dir, listeners) = (joined, Listeners::bind(&self.config)?);
+            // The member's files exist now, so a restart no longer needs the agreement.
+            Agreement::remove(dir.disk())?;
+        }
+        let running = match start_in(&self.config, settings, dir, tls, Some(&mut takeover)).await {
+            Err(ServeError::Open(OpenError::Blocked(obstacle, _))) => {
+                return Ok(End::Blocked(obstacle, None));
             }
             started => started?,
         };
@@ -232,7 +259,38 @@ impl Server<'_> {
             return end;
         }
         drop(takeover);
-        self.run_member(running, listeners).await
+        local.set_member(MemberState::Running(running.node.clone()));
+        let end = self.run_member(running, &local, listeners).await;
+        local.set_member(MemberState::Changing);
+        end
+    }
+
+    /// Performs `--force-new-cluster`. Returns `None` if the member is a cluster of one already.
+    async fn force(
+        &mut self,
+        local: &Arc<LocalServer>,
+        tls: &Arc<Tls>,
+        listeners: Listeners,
+    ) -> Result<Option<End>, ServeError> {
+        // Another server may have the flag, too, and must see this one.
+        let reason = Some("--force-new-cluster is surveying the other members".to_owned());
+        let server = Arc::new(WaitingServer::new(&self.config, None, reason));
+        let ports =
+            Ports::waiting(&self.config, tls, self.threads.clone(), local, listeners, &server);
+        let forced = tokio::select! {
+            forced = local.force() => forced,
+            () = &mut self.stop => return Ok(Some(End::Stopped)),
+        };
+        ports.close().await;
+        local.set_member(MemberState::Changing);
+        let (outcome, text) = forced.map_err(|error| ServeError::Force(error.to_string()))?;
+        if outcome.cluster.is_none() && !outcome.is_alone {
+            return Err(ServeError::Force(format!("{text}\nRemove the flag to start the member")));
+        }
+        tracing::warn!(
+            "this member is the only one of its cluster; remove --force-new-cluster now"
+        );
+        Ok(outcome.cluster.map(|_| End::Restart))
     }
 
     /// Locks etcd out, unless an imported member fails or is stopped before it works (SWAP-2).
@@ -258,6 +316,7 @@ impl Server<'_> {
     async fn run_member(
         &mut self,
         running: Running,
+        local: &Arc<LocalServer>,
         listeners: Listeners,
     ) -> Result<End, ServeError> {
         let (config, node) = (&self.config, running.node.clone());
@@ -266,6 +325,7 @@ impl Server<'_> {
             node.peers().tls(),
             node.metrics().network.clone(),
             self.threads.clone(),
+            local.clone(),
         );
         let grpc = grpc::Api::new(node.clone(), config.member.watch_progress_interval)
             .with_inspect(quorate_inspect::handle);
@@ -282,11 +342,65 @@ impl Server<'_> {
             self.ready.take().into_iter().for_each(|ready| ready(&node));
         };
         let startup = become_ready(config, &running, self.root_password.as_ref(), open_client_port);
-        let end = wait_for_end(config, &node, self.stop.as_mut(), startup).await;
-        let is_restart = matches!(end, Ok(End::Expelled | End::Recover));
+        let end =
+            wait_for_end(config, &node, self.stop.as_mut(), &mut self.restarts.1, startup).await;
+        let is_restart = end.as_ref().is_ok_and(|end| *end != End::Stopped);
         shut_down(running, ports, is_restart).await;
         end
     }
+}
+
+/// Whether this start performs `--force-new-cluster` (FORCE-1).
+fn is_force_due(config: &Config, dir: &MemberDir) -> Result<bool, LogError> {
+    match (config.member.force_new_cluster, dir.has_member()) {
+        (false, _) => {}
+        (true, false) => {
+            tracing::warn!("--force-new-cluster is ignored: the data directory is new")
+        }
+        (true, true) if is_force_armed(dir.disk())? => return Ok(true),
+        (true, true) => tracing::warn!(
+            marker = %config.member.data_dir.join(FORCE_MARKER).display(),
+            "--force-new-cluster is ignored because it was also set on the previous start; remove \
+             the flag. To force a new cluster again, delete the marker file and restart"
+        ),
+    }
+    Ok(false)
+}
+
+/// The server that runs in place of a member, if the directory has none that may start.
+fn waiting_server(
+    config: &Config,
+    dir: &MemberDir,
+    previous: End,
+) -> Result<Option<WaitingServer>, ServeError> {
+    let (obstacle, fork) = match (Obstacle::read(dir.disk())?, previous) {
+        (Some(obstacle), _) => (obstacle, None),
+        (None, End::Blocked(obstacle, fork)) => (obstacle, fork),
+        (None, _) if config.join.is_none() => return Ok(None),
+        (None, previous) => {
+            let directory = Directory::read(dir.disk(), previous == End::Expelled)?;
+            return Ok(directory.map(|directory| WaitingServer::new(config, Some(directory), None)));
+        }
+    };
+    let error = OpenError::blocked(obstacle.clone(), &config.member.data_dir);
+    // Nobody would survey it, and an exit is what a supervisor notices.
+    if matches!(obstacle, Obstacle::Damage(_)) && !may_have_peers(config, dir) {
+        return Err(error.into());
+    }
+    tracing::error!("{error}");
+    let directory = obstacle.directory(dir.disk());
+    let mut server = WaitingServer::new(config, directory, Some(error.to_string()));
+    server.fork = fork;
+    Ok(Some(server))
+}
+
+fn may_have_peers(config: &Config, dir: &MemberDir) -> bool {
+    let is_alone =
+        matches!(&config.initial_cluster, InitialCluster::Static(named) if named.len() == 1);
+    let rebuilt = || Rebuilt::of_directory(Files::of(dir.disk().clone())).ok().flatten();
+    config.join.is_some()
+        || !is_alone
+        || rebuilt().is_some_and(|(rebuilt, _)| rebuilt.state_machine.members().len() > 1)
 }
 
 /// Publishes the member, and calls `open_client_port` once clients may be served.
@@ -326,6 +440,7 @@ async fn wait_for_end(
     config: &Config,
     node: &Node,
     stop: impl Future<Output = ()>,
+    restarts: &mut watch::Receiver<()>,
     startup: impl Future<Output = Result<(), ServeError>>,
 ) -> Result<End, ServeError> {
     let mut is_stopping = false;
@@ -347,7 +462,9 @@ async fn wait_for_end(
             ServeError::Open(OpenError::Refused(..)) if has_join => Ok(End::Expelled),
             error => Err(error),
         },
-        end = run_background_work(config, node) => Ok(end),
+        _ = restarts.changed() => Ok(End::Restart),
+        never = serve_resets(node, config.root_password_file.as_deref()) => match never {},
+        never = join::search(node), if has_join => match never {},
     };
     // The member may have ended for another reason while it waited for the quorum.
     end.map(|end| if is_stopping { End::Stopped } else { end })
@@ -355,32 +472,14 @@ async fn wait_for_end(
 
 /// What it means for the server that its member has halted.
 async fn end_of_halt(node: &Node, reason: String, has_join: bool) -> Result<End, ServeError> {
-    if node.members().is_expelled() && has_join {
+    if let Some(obstacle) = node.members().obstacle() {
+        Ok(End::Blocked(obstacle, Some(node.inspector().last_write().await)))
+    } else if node.members().is_expelled() && has_join {
         Ok(End::Expelled)
     } else if node.members().is_removed().await {
         Err(ServeError::Removed(reason))
     } else {
         Err(ServeError::Halted(reason))
-    }
-}
-
-/// Serves the operator's requests for a recovery or a password reset, and with `--join` searches
-/// for unreachable peers. Returns only for a recovery, which needs `--join`.
-async fn run_background_work(config: &Config, node: &Node) -> End {
-    let resets = serve_resets(node, config.root_password_file.as_deref());
-    if config.join.is_some() {
-        tokio::select! {
-            biased;
-            () = recovery::requested(config, node) => End::Recover,
-            never = resets => match never {},
-            never = join::search(node) => match never {},
-        }
-    } else {
-        tokio::select! {
-            biased;
-            never = recovery::reject_requests(config) => match never {},
-            never = resets => match never {},
-        }
     }
 }
 
@@ -436,7 +535,6 @@ async fn wait_for_quorum(node: &Node, limit: Duration) {
 /// [`ServeError`], also if the data is that of another cluster.
 async fn publish(config: &Config, running: &Running) -> Result<(), ServeError> {
     running.publish().await?;
-    recovery::finish(config, running.node.cluster_id()).await;
     if let Some(warning) = bootstrap::check_alone(config, &running.node).await? {
         tracing::warn!("{warning}");
     }

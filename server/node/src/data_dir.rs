@@ -1,18 +1,20 @@
-//! Recognizes Quorate's data directories, and creates new ones atomically.
+//! Recognizes Quorate's data directories, creates new ones atomically, and moves old files aside.
 //!
 //! `lost+found` is ignored, because a data directory may be a mount point.
 //!
 //! DATADIR-1: a new directory counts as a data directory only once its identity file exists. That
 //!     file is moved into place last.
 
+pub mod aside;
+
 use std::ffi::OsStr;
-use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use quorate_log::DiskError;
+use quorate_member::Advice;
 use quorate_member::join::AGREEMENT_FILE;
 use quorate_proto::shell;
 
@@ -25,8 +27,8 @@ const UNFINISHED: &str = "importing";
 const IDENTITY: &str = "identity";
 /// Begins the names of the subdirectories with the files of earlier members.
 const MOVED: &str = "removed-";
-/// Ends such a name until all files are moved.
-const MOVING: &str = ".moving";
+/// Begins the names of the requests and unfinished directories of a rescue.
+const RESCUE: &str = "rescue";
 
 /// Why a directory is not a data directory of Quorate.
 #[derive(Debug, thiserror::Error)]
@@ -72,30 +74,14 @@ pub enum CreateError {
     Disk(#[from] DiskError),
 }
 
-/// The sentence that tells how to empty a data directory. Runbooks for etcd delete only its
-/// subdirectory `member`, which only has an effect on files in [`NESTED`].
-#[derive(Debug)]
-pub struct WipeAdvice(PathBuf);
-
-impl WipeAdvice {
-    pub(crate) fn new(path: &Path) -> Self {
-        Self(path.to_owned())
-    }
+/// The value of `--data-dir` for the member whose files are in `path`, quoted for a shell.
+pub fn flag_value(path: &Path) -> String {
+    shell_word(path.ancestors().nth(2).filter(|_| path.ends_with(NESTED)).unwrap_or(path))
 }
 
-impl fmt::Display for WipeAdvice {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(member) = self.0.parent().filter(|_| self.0.ends_with(NESTED)) {
-            let member = shell_word(member);
-            return write!(out, "To empty the data directory, run `rm -r {member}`");
-        }
-        write!(
-            out,
-            "To empty the data directory, run `rm -r {}`; unlike etcd, Quorate does not keep its \
-             files in the `member` subdirectory",
-            shell_word(&self.0)
-        )
-    }
+/// The text of `advice` for the member whose files are in `path`.
+pub fn advise(advice: Advice, path: &Path) -> String {
+    advice.for_directory(&flag_value(path))
 }
 
 /// Returns the absolute path without a final slash, quoted if a shell would interpret it.
@@ -131,11 +117,6 @@ pub fn is_data_file(path: &Path) -> bool {
     path.ends_with(IDENTITY) || matches!(extension, Some("segment" | "checkpoint"))
 }
 
-/// Whether a restore or the forming of a cluster has begun in the directory.
-pub fn is_begun(path: &Path) -> bool {
-    path.join(UNFINISHED).exists() || path.join(AGREEMENT_FILE).exists()
-}
-
 /// Whether only etcd has used the directory. One of the parts is enough: etcd's log may be
 /// elsewhere (`--wal-dir`).
 pub(crate) fn is_of_etcd(path: &Path) -> bool {
@@ -145,70 +126,12 @@ pub(crate) fn is_of_etcd(path: &Path) -> bool {
         && !entries.any(|entry| is_data_file(&entry.path()))
 }
 
-/// The subdirectories with the files of earlier members, and their sizes in bytes.
-pub(crate) fn moved_directories(path: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
-    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
-    let is_moved = |entry: &fs::DirEntry| {
-        entry.file_name().to_string_lossy().starts_with(MOVED)
-            && entry.file_type().is_ok_and(|kind| kind.is_dir())
-    };
-    entries(path).filter(is_moved).map(move |entry| {
-        let files = entries(&entry.path()).filter_map(|file| file.metadata().ok());
-        (entry.path(), files.map(|file| file.len()).sum())
-    })
-}
-
 /// Whether an entry of a data directory is not part of its member.
 fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     ["lost+found", "lock", "fixtures", AGREEMENT_FILE].contains(&&name[..])
         || name.starts_with(MOVED)
-}
-
-/// Moves the files of a member into a subdirectory, and returns that. The data directory itself
-/// cannot be renamed, because it may be a mount point.
-pub(crate) fn move_aside(path: &Path, member: u64) -> io::Result<PathBuf> {
-    // An outdated copy of one member may be moved aside more than once.
-    let mut names = (1..u32::MAX).map(|number| format!("{MOVED}{member:x}-{number}"));
-    let name = names.find(|name| !path.join(name).exists()).unwrap_or_default();
-    // This directory records the intent: after a crash, the next start completes the move.
-    fs::create_dir(path.join(format!("{name}{MOVING}")))?;
-    sync(path)?;
-    finish_interrupted(path)?;
-    Ok(path.join(name))
-}
-
-/// Finishes [`move_aside`], and discards the files of a founder's incomplete restore.
-pub(crate) fn finish_interrupted(path: &Path) -> io::Result<()> {
-    let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
-    // Other directories and links are not the member's, and may be mounts.
-    let is_file = |entry: &&fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_file());
-    let files = entries.iter().filter(is_file).map(fs::DirEntry::file_name);
-    let files = files.filter(|name| !is_auxiliary(name));
-    let moving = entries.iter().find_map(|entry| {
-        let name = entry.file_name().into_string().ok()?;
-        let moved = name.strip_suffix(MOVING).filter(|name| name.starts_with(MOVED))?;
-        Some((entry.path(), path.join(moved)))
-    });
-    let has = |name| path.join(name).exists();
-    if let Some((moving, moved)) = moving {
-        for name in files {
-            fs::rename(path.join(&name), moving.join(&name))?;
-        }
-        // The moves must be durable before the rename removes the in-progress suffix.
-        sync(&moving)?;
-        sync(path)?;
-        fs::rename(moving, moved)?;
-        sync(path)?;
-    } else if has(AGREEMENT_FILE) && has(UNFINISHED) && !has(IDENTITY) {
-        for name in files {
-            fs::remove_file(path.join(name))?;
-        }
-        // Remove the marker last, so that the cleanup is repeated after another crash.
-        sync(path)?;
-        fs::remove_dir_all(path.join(UNFINISHED))?;
-    }
-    Ok(())
+        || name.starts_with(RESCUE)
 }
 
 fn sync(path: &Path) -> io::Result<()> {
@@ -281,7 +204,10 @@ fn put_in_place(unfinished: &Path, path: &Path) -> io::Result<()> {
     }
     // Without this sync, a crash could persist the identity file but not the data.
     sync(path)?;
-    fs::rename(unfinished.join(IDENTITY), path.join(IDENTITY))?;
+    // A rescue repeats these steps after a crash.
+    if unfinished.join(IDENTITY).exists() {
+        fs::rename(unfinished.join(IDENTITY), path.join(IDENTITY))?;
+    }
     fs::remove_dir(unfinished)?;
     // The data directory and its parents may be new.
     quorate_os::sync_parents(&path.join(IDENTITY))
@@ -321,23 +247,6 @@ mod tests {
         assert_eq!(shell_word(Path::new("/var/lib/q.etcd/")), "/var/lib/q.etcd");
         assert_eq!(shell_word(Path::new("/a b/it's*")), r"'/a b/it'\''s*'");
         assert!(shell_word(Path::new("data")).contains("/data"));
-    }
-
-    #[test]
-    fn moving_aside_keeps_all_files_and_continues_after_a_crash() {
-        let parent = tempfile::tempdir().unwrap();
-        let path = parent.path();
-        let read = |name: &str| fs::read_to_string(path.join(name)).unwrap();
-        fs::write(path.join(IDENTITY), "first").unwrap();
-        assert_eq!(move_aside(path, 0xab).unwrap(), path.join("removed-ab-1"));
-        // The second time, the process is killed after one of two files.
-        fs::create_dir(path.join("removed-ab-2.moving")).unwrap();
-        fs::write(path.join("removed-ab-2.moving/1.log"), "log").unwrap();
-        fs::write(path.join(IDENTITY), "second").unwrap();
-        finish_interrupted(path).unwrap();
-        assert_eq!(read("removed-ab-1/identity"), "first");
-        assert_eq!(read("removed-ab-2/identity") + &read("removed-ab-2/1.log"), "secondlog");
-        check_unused(path).unwrap();
     }
 
     /// DATADIR-1

@@ -14,7 +14,8 @@ use quorate_proto::inspect::{LastWrite, Member, MemberStatus, Problem};
 const ALIVE: &str = "A missing member is running, and may have newer writes. Keep its data, and \
     fix the cause that is shown for it.";
 const LOST: &str = "Start the missing members. If they or their data are lost, run `quorate rescue \
-    --data-dir=DIR` on a remaining member's host; it changes nothing without --apply.";
+    --data-dir=DIR` on a remaining member's host. Unlike force-new-cluster, it changes nothing \
+    without --apply.";
 const DAMAGED: &str = "Too few members have intact data to elect a leader. Start any that are \
     missing. If that does not help, run `quorate rescue --data-dir=DIR` on a member's host; it \
     changes nothing without --apply.";

@@ -17,6 +17,7 @@ mod sigbus;
 pub use crate::metrics::WriteStats;
 pub use files::ReserveOptions;
 pub use fs::FsDisk;
+pub(crate) use fs::refused;
 pub(crate) use load::spawn_load;
 pub use lock::{DirLock, LockError};
 pub use log_thread::{LogQueue, LogThread};

@@ -19,14 +19,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_driver::{Chunks, Driver, NetworkInput, Turn};
-use quorate_member::{Committed, Halt, Input};
+use quorate_member::{Committed, Halt, Input, Obstacle};
 use quorate_store::command::RequestId;
 use quorate_store::{Command, Outcome, Reply, Role, auth};
 use tokio::sync::oneshot;
 
 use crate::backup::Backups;
 use crate::base::Base;
-use crate::data_dir::WipeAdvice;
 use crate::disk::LogThread;
 use crate::inbox::PeerInput;
 use crate::inspect::Background;
@@ -154,11 +153,10 @@ impl EventLoop {
             Halt::Removed | Halt::LostEntries { .. } => {
                 self.peers.admission.expel(halt.to_string())
             }
-            Halt::Contradiction { .. } => {
-                let advice = WipeAdvice::new(&self.base.process.config().data_dir);
-                self.base.inbox.halt(format!("{halt}. {advice}"));
+            _ => {
+                let _ = self.peers.admission.obstacle.set(Obstacle::of_halt(halt));
+                self.base.inbox.halt(halt.to_string());
             }
-            _ => self.base.inbox.halt(halt.to_string()),
         }
     }
 

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use crate::backup::Backups;
 use crate::base::Base;
 use crate::contacts::Contacts;
-use crate::data_dir::moved_directories;
+use crate::data_dir::aside::moved_sizes;
 use crate::links::RequestKind;
 use crate::mutex::Mutex;
 use crate::process::wall_clock;
@@ -126,7 +126,7 @@ impl Inspector {
         let (space, usage) = (self.base.space.clone(), self.disk_usage.clone());
         let path = self.base.process.config().data_dir.clone();
         let measure = move || {
-            let moved = moved_directories(&path).take(MAX_MOVED);
+            let moved = moved_sizes(&path).take(MAX_MOVED);
             let moved = moved
                 .map(|(path, bytes)| MovedDirectory { path: path.display().to_string(), bytes });
             let moved = moved.collect();

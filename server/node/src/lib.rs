@@ -92,7 +92,7 @@ pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
 pub use node::Node;
-pub use open::{ForceError, MemberDir, OpenError, Plan, Running, common_command_bytes};
+pub use open::{MemberDir, OpenError, Plan, Running, common_command_bytes, journal_config};
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};
 pub use quarantine::describe;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_member::Obstacle;
 use quorate_member::join::{self, Application, ServerStatus, Verdict};
 use quorate_os::random;
 use quorate_store::{MemberChange, Operation, Refusal, Requester, Role};
@@ -30,6 +31,11 @@ impl Members {
     /// Whether this member has stopped because it was removed, or its data is outdated.
     pub fn is_expelled(&self) -> bool {
         self.admission.is_expelled.load(Ordering::Relaxed)
+    }
+
+    /// Why this member has stopped, if it must not start again with its data.
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        self.admission.obstacle.get()?.clone()
     }
 
     /// This member's status for other servers with `--join`: for the response to `caller`, or for

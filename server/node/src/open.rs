@@ -1,7 +1,6 @@
 //! Starts a member from its data directory.
 
 mod error;
-mod force;
 mod member_dir;
 mod replayed;
 
@@ -10,7 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_audit::AuditLog;
-use quorate_member::handshake::{OUTDATED_MARKER, Startup, is_outdated, mark_outdated};
+use quorate_member::handshake::{Startup, is_outdated, mark_outdated, record_force_flag};
+use quorate_member::{Advice, Obstacle};
 use quorate_net::tls::Tls;
 use quorate_store::Requester;
 use tokio::sync::oneshot;
@@ -18,13 +18,12 @@ use tokio::task::JoinHandle;
 
 use crate::backup::thread::BackupThread;
 use crate::config::{AuditConfig, Config};
-use crate::data_dir::WipeAdvice;
+use crate::data_dir::advise;
 use crate::disk::DirLock;
 use crate::error::Unavailable;
 use crate::node::Node;
 pub use error::OpenError;
-pub use member_dir::{MemberDir, Plan, common_command_bytes};
-pub use quorate_member::handshake::ForceError;
+pub use member_dir::{MemberDir, Plan, common_command_bytes, journal_config};
 use replayed::ReplayedMember;
 
 /// A running member with its tasks.
@@ -35,8 +34,6 @@ pub struct Running {
     driver: JoinHandle<()>,
     backup: Option<BackupThread>,
     startup: Startup,
-    /// Whether this start turns the member into a cluster of one.
-    is_forced: bool,
     /// Held as long as the member runs.
     _lock: DirLock,
 }
@@ -52,21 +49,22 @@ impl Running {
     /// If the directory has no member: see [`MemberDir::create_member`].
     pub async fn start(config: Config, dir: MemberDir, tls: Arc<Tls>) -> Result<Self, OpenError> {
         let began = Instant::now();
-        let MemberDir { disk, lock, journal, identity, has_state, others } = dir;
+        let MemberDir { disk, lock, journal, identity, others, .. } = dir;
+        if let Some(obstacle) = Obstacle::read(&disk)? {
+            return Err(OpenError::blocked(obstacle, &config.data_dir));
+        }
         let identity = identity.expect("the caller has created a member");
         // Check this before replaying or contacting peers: a member that lost data must not vote.
         if is_outdated(&disk)? {
-            let marker = config.data_dir.join(OUTDATED_MARKER).display().to_string();
-            return Err(OpenError::Outdated(marker, WipeAdvice::new(&config.data_dir)));
+            return Err(OpenError::Outdated(advise(Advice::Rescue, &config.data_dir)));
         }
         let audit_log = config.audit.as_ref().map(open_audit_log).transpose()?;
+        record_force_flag(&disk, config.force_new_cluster)?;
         let mut replayed = ReplayedMember::read(config, identity, disk, journal).await?;
         replayed.choose_syncs()?;
-        // This changes the cluster ID, so it must precede the handshake, which announces that ID.
-        let is_forced = replayed.force_new_cluster(&tls, has_state).await?;
-        let (handshake, startup) = replayed.introduce(others, is_forced);
+        let (handshake, startup) = replayed.introduce(others);
         replayed.log_opened(began);
-        let (member, driver) = replayed.boot(is_forced)?;
+        let (member, driver) = replayed.boot()?;
         let (node, event_loop) = replayed.assemble(member, handshake, tls, audit_log)?;
         let (stop, stopping) = oneshot::channel();
         let driver = tokio::spawn(event_loop.run(driver, stopping));
@@ -77,7 +75,6 @@ impl Running {
             stop,
             driver,
             startup,
-            is_forced,
             _lock: lock,
         })
     }
@@ -91,7 +88,7 @@ impl Running {
         let config = node.config();
         let refused = |refusal| {
             node.peers().admission.is_expelled.store(true, Relaxed);
-            OpenError::Refused(refusal, WipeAdvice::new(&config.data_dir))
+            OpenError::Refused(refusal, advise(Advice::Rejoin, &config.data_dir))
         };
         let (state, mut startup) = (&node.state(), self.startup.clone());
         let mut last_error = None;
@@ -106,7 +103,7 @@ impl Running {
             match node.proposer().propose(&Requester::Member, body).await {
                 Ok(outcome) => {
                     outcome.result.map_err(refused)?;
-                    startup.applied(state.segments.disk())?;
+                    startup.applied();
                 }
                 Err(Unavailable::Stopped) => return Err(Unavailable::Stopped.into()),
                 // Expected until a quorum is up, so keep retrying, and log only when the error
@@ -118,19 +115,6 @@ impl Running {
                     }
                     tokio::time::sleep(config.heartbeat_interval).await;
                 }
-            }
-        }
-        if self.is_forced {
-            tracing::warn!(
-                cluster_id = format!("{:x}", node.cluster_id()),
-                "permanently removed all other members; if you started this server with \
-                 --force-new-cluster, remove the flag now"
-            );
-            if node.has_tenants().await {
-                tracing::warn!(
-                    "this member may have missed a tenant move or deletion: check `quoratectl \
-                     tenant list` and delete any tenants that another cluster now serves"
-                );
             }
         }
         tracing::info!(name = config.name, "published local member to cluster through raft");

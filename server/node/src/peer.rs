@@ -27,7 +27,6 @@ use quorate_member::handshake::PROTOCOL;
 use crate::inbox::PeerInput;
 
 pub(crate) use admission::Admission;
-pub(crate) use connect::has_leader;
 pub use connect::{EtcdMember, confirm_leader, is_etcd};
 pub use hello::{LEADER, LINK, PULL_STATE, STATE, write_last_write};
 pub use peers::Peers;

@@ -30,8 +30,10 @@ Migrate to or from etcd:
   quorate util revert                Convert a data directory back to etcd's format, in place
 
 Restore and repair:
+  quorate rescue                     Bring back a cluster after quorum loss or damage
   quorate restore --from FILE|URL    Create a data directory from a snapshot or continuous backup
-  quorate util force-new-cluster     Form a new cluster from this member after quorum loss
+  quorate util move-aside            Keep a member's files, and let the server join anew
+  quorate util force-new-cluster     Rescue without a plan to review
   quorate util reset-root-password   Reset the root password from --root-password-file
   quorate util verify DIR            Check a data directory for corruption
   quorate util snapshot status FILE  Print a snapshot's hash, revision, key count and size

@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_daemon::config::{self, Config, ParsedFlags, Query, UsageError};
 use quorate_migrate::Migrate;
-use quorate_util::{RestoreBackup, Util, UtilCommand};
+use quorate_util::{Rescue, RestoreBackup, Util, UtilCommand};
 
 use crate::completion::command_line;
 use crate::help;
@@ -26,6 +26,8 @@ pub enum Invocation {
     Util(Box<UtilCommand>),
     /// Copy a running etcd.
     Migrate(Box<Migrate>),
+    /// Bring back a cluster from the data that is left.
+    Rescue(Box<Rescue>),
     /// Restore a snapshot or a continuous backup.
     Restore(Box<RestoreBackup>),
     /// Run a cluster of three to try out. All members get these flags.
@@ -61,6 +63,10 @@ pub fn parse(
         Some("migrate") => {
             let migrate = parse_command::<Migrate>(args)?;
             return Ok(migrate.map_or_else(Invocation::Help, |m| Invocation::Migrate(Box::new(m))));
+        }
+        Some("rescue") => {
+            let rescue = parse_command::<Rescue>(args)?;
+            return Ok(rescue.map_or_else(Invocation::Help, |r| Invocation::Rescue(Box::new(r))));
         }
         Some("restore") => {
             let restore = parse_command::<RestoreBackup>(args)?;
@@ -111,7 +117,7 @@ fn unknown_command(word: &str) -> UsageError {
 fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
     match topic.first().map(String::as_str) {
         None | Some("help" | "-h" | "--help") => Ok(vec!["-h".to_owned()]),
-        Some("demo" | "migrate" | "restore" | "util") => {
+        Some("demo" | "migrate" | "rescue" | "restore" | "util") => {
             // Stop at the first flag: it could take `--help` as its value, and run the command.
             let names = topic.iter().take_while(|word| !word.starts_with('-'));
             Ok(names.cloned().chain(["--help".to_owned()]).collect())

@@ -51,6 +51,7 @@ fn run_server_or_command() -> ExitCode {
             util::finish(util::execute(&command, quorate::command_line))
         }
         Ok(Invocation::Migrate(command)) => util::finish(migrate(&command)),
+        Ok(Invocation::Rescue(command)) => util::finish(util::rescue(&command)),
         Ok(Invocation::Restore(command)) => util::finish(util::restore(&command)),
         Ok(Invocation::Demo(flags)) => util::finish(demo(&flags)),
         Err(error) => {

@@ -175,6 +175,7 @@ pub fn router(node: &Node) -> Router {
     let grpc = grpc::Api::new(node.clone(), Duration::MAX).with_inspect(quorate_inspect::handle);
     let config = quorate_api::Config {
         console_pages: Some(&quorate_console::Pages),
+        survivor: None,
         ..quorate_api::Config::default()
     };
     Router::new(Role::Client, config, grpc)

@@ -4,18 +4,24 @@
 //! All run real members on the hosts of one [`site`]. Unlike in [`mod@crate::cluster`], the hosts
 //! may belong to several clusters, a connection carries frames only after its handshake, and a
 //! write is proposed only after its admission. [`peers`], [`writes`] and [`mod@join`] act as the
-//! operator.
+//! operator. In [`mod@disaster`], the [`operator`] knows only what the product tells it.
 
+mod audit;
 mod clients;
+mod disaster;
 mod host;
 mod join;
 mod links;
+mod operator;
 mod peers;
+mod promise;
+mod rescue;
 mod restore;
 mod servers;
 mod site;
 mod writes;
 
+pub use disaster::disaster;
 pub use join::join;
 pub use peers::peer_admission;
 pub use site::AdmissionStats;

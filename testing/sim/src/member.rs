@@ -16,7 +16,7 @@ use quorate_driver::{
     BackgroundJob, Driver, Event, NetworkInput, Peer, Purpose, Relocation, Turn, Work,
 };
 use quorate_log::LogError;
-use quorate_member::handshake::{ForceError, PeerUrls};
+use quorate_member::handshake::PeerUrls;
 use quorate_member::{
     Committed, Consensus, DiskValues, Halt, Input, LogRequest, LogWriter, Member, Now, OpenError,
     ReadId, Renewal, Resources, Space, StateLimits, StateMachine, Status,
@@ -29,7 +29,7 @@ use crate::network::{Dial, Socket};
 use crate::rng::Rng;
 use cold::SimLoader;
 use files::SimFiles;
-pub(crate) use open::{ALONE, Bootstrap, ForceRequest, RecoveredState, first_member};
+pub(crate) use open::{ALONE, Bootstrap, RecoveredState, first_member};
 use snapshot::Snapshot;
 use sockets::Sockets;
 
@@ -50,8 +50,6 @@ pub(crate) enum StopReason {
     Halt(#[from] Halt),
     #[error("{0}")]
     Open(#[from] OpenError),
-    #[error("{0}")]
-    Force(#[from] ForceError),
 }
 
 /// An externally visible action of a member.
@@ -109,8 +107,8 @@ pub(crate) struct SimMember {
     pub(crate) refusals: Space,
     /// The largest of them in each tenant whose quota is full, in bytes.
     pub(crate) tenant_refusals: BTreeMap<StoreId, u64>,
-    /// `--force-new-cluster` has acted at this start.
-    pub(crate) is_forced: bool,
+    /// Copies of its files from before repairs.
+    pub(crate) kept_disks: Vec<SimDisk>,
     log: LogWriter<SimDisk, SimFiles>,
     incarnation: u64,
     slice_keys: usize,

@@ -8,9 +8,7 @@ use quorate_store::UnixMs;
 use quorate_store::command::RequestId;
 
 use crate::disk::{Crash, SimDisk};
-use crate::member::{
-    Bootstrap, ForceRequest, MemberEvent, RecoveredState, SimMember, StopReason, TICK_MS,
-};
+use crate::member::{Bootstrap, MemberEvent, RecoveredState, SimMember, StopReason, TICK_MS};
 use crate::plan::Plan;
 use crate::rng::Rng;
 
@@ -27,7 +25,6 @@ pub(crate) type ReadKey = (u64, u64, u64);
 #[derive(Default)]
 pub(crate) struct SimNode {
     pub(crate) bootstrap: Bootstrap,
-    pub(crate) force: Option<ForceRequest>,
     pub(crate) disk: SimDisk,
     pub(crate) plan: Plan,
     pub(crate) member: Option<SimMember>,
@@ -134,8 +131,8 @@ impl SimNode {
         (self.next_tick_ms, self.last_turn_ms, self.last_disk_ms) = (now_ms, now_ms, now_ms);
         // Gives each start different election timeouts.
         let plan = Plan { seed: rng.next(), ..self.plan.clone() };
-        let (now, force) = (self.now(now_ms), self.force.as_ref());
-        let (mut member, found) = SimMember::open(&self.disk, &plan, now, &self.bootstrap, force)?;
+        let now = self.now(now_ms);
+        let (mut member, found) = SimMember::open(&self.disk, &plan, now, &self.bootstrap)?;
         member.is_corrupt = self.is_corrupt;
         self.member = Some(member);
         Ok(found)

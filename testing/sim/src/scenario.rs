@@ -5,7 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use quorate_planted::Bug;
 
-use crate::admission::{join, peer_admission, write_admission};
+use crate::admission::{disaster, join, peer_admission, write_admission};
 use crate::backup::{backup, backup_on_raft, backup_with_tenants};
 use crate::cluster::{jobs, keep_alive_streams};
 use crate::migration;
@@ -24,6 +24,8 @@ pub enum Scenario {
     Peers,
     /// Servers with `--join` that are wiped, duplicated, renamed, moved, resized and stopped.
     Join,
+    /// Members and backups that are damaged or lost, and an operator who follows all advice.
+    Rescue,
     /// Writes that fill the quota or a disk.
     Space,
     /// Watch streams of both APIs, while the state changes.
@@ -58,6 +60,7 @@ impl Scenario {
             Self::Tenants => runs::tenants(seed, without, trace).tally,
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
+            Self::Rescue => disaster(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
@@ -138,11 +141,22 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::DisplacesLiveMember => (Join, 7),
         Bug::ReadmitsRemovedName => (Join, 67),
         Bug::FormsWithoutListening => (Join, 8114),
-        Bug::RecoversOlderLog => (Join, 22),
         Bug::MovesForeignData => (Join, 339),
         Bug::ShrinksBelowQuorum => (Join, 1000),
         Bug::StopsWithAnother => (Join, 4259),
         Bug::ChecksLogOfKnownProcess => (Join, 213),
+
+        // Forks and rescues.
+        Bug::TrustsEqualTerms => (Rescue, 61),
+        Bug::NeedsIdentityFile => (Rescue, 793),
+        Bug::SkipsDamagedSource => (Rescue, 793),
+        Bug::ComparesOnlyIndexes => (Rescue, 820_002_207),
+        Bug::MergesForks => (Rescue, 70),
+        Bug::IgnoresMovedFiles => (Rescue, 320_000_338),
+        Bug::TakesFailedHandshakeForLoss => (Rescue, 10),
+        Bug::RescueKeepsRevisions => (Rescue, 247),
+        Bug::SkipsFence => (Rescue, 247),
+        Bug::ForgetsFence => (Rescue, 247),
 
         // Backup.
         Bug::GapAfterFirstCopy => (Backup, 15),

@@ -116,11 +116,12 @@ impl BackupLocation {
         let read = tokio::task::spawn_blocking(move || {
             let all = selected.location.open()?;
             let newest = all.newest_generation()?;
-            // No entry follows this index, so no log is downloaded.
-            match all.end_of_cluster(cluster_id, (u64::MAX, 0)) {
+            match all.of_cluster(cluster_id) {
                 Err(BackupError::OtherCluster) => Ok(None),
                 _ if selected.generation.is_some_and(|generation| generation != newest) => Ok(None),
-                end => Ok(Some(end?.map_or(0, |(end, _)| end.index))),
+                current => {
+                    Ok(Some(current?.catalog()?.periods().pop().map_or(0, |(_, end)| end.index)))
+                }
             }
         });
         let last: Result<_, BackupError> = read.await.map_err(failed)?;

@@ -35,23 +35,24 @@ pub enum UtilCommand {
         /// The server's --data-dir.
         data_dir: PathBuf,
     },
-    /// Form a new cluster from this member after quorum loss.
-    ///
-    /// Run this on the member's host while the server is running. The server restarts as a new
-    /// single-member cluster, which empty servers then join. Writes that never reached this member
-    /// are lost. The command fails if the other members have a leader, or if one of them or the
-    /// backup has newer data.
-    ///
-    /// If the server was not started with --join, this command will not work: restart the server
-    /// once with --force-new-cluster instead.
+    /// Like `quorate rescue --apply`, but treats all silent voters as lost.
     #[command(alias = "recover")]
     ForceNewCluster {
         /// The server's --data-dir.
         #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
         data_dir: PathBuf,
-        /// Proceed even if the backup has newer writes or is unreadable.
+        /// Neither read the server's backup nor continue it.
         #[arg(long)]
         ignore_backup: bool,
+    },
+    /// Move a member's files into a subdirectory, so that the server can join as a new member.
+    ///
+    /// Nothing is deleted, and `quorate rescue` still reads the files. A running server restarts
+    /// without its member. Unless it uses --join, remove the member and add it again first.
+    MoveAside {
+        /// The server's --data-dir.
+        #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
+        data_dir: PathBuf,
     },
     /// Reset the root password from the server's --root-password-file.
     ///

@@ -2,24 +2,25 @@
 //! certificates for new ones.
 
 use std::error::Error;
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::File;
 use std::path::Path;
 
-use quorate_daemon::local_request::{FORCE_NEW_CLUSTER, IGNORE_BACKUP, RESET_ROOT_PASSWORD};
+use quorate_daemon::local_request::RESET_ROOT_PASSWORD;
+use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;
 use quorate_daemon::{bootstrap, layout};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError};
-use quorate_log::{Identity, LogError};
+use quorate_log::LogError;
 use quorate_node::data_dir;
-use quorate_node::disk::{DirLock, FsDisk};
-use quorate_rescue::{Restoration, RestoreSettings};
+use quorate_node::disk::FsDisk;
+use quorate_rescue::{Mode, Options, Restoration, RestoreSettings};
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
+use crate::export::export;
 use crate::output::{Done, named, note, print};
-use crate::owner::{Owner, act_as_owner};
+use crate::owner::act_as_owner;
+use crate::rescue::perform;
 use crate::{certificates, secret};
 
 const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup. The new cluster \
@@ -44,11 +45,18 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             skip_hash_check,
         }) => restore_snapshot(file, (target, target.settings(false)), *skip_hash_check),
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
-            let request = if *ignore_backup { IGNORE_BACKUP } else { "" };
-            print(FORCE_NEW_CLUSTER.send(&act_as_owner(data_dir)?.dir, request)?)
+            let options = Options { ignores_backup: *ignore_backup, ..Options::default() };
+            perform(
+                data_dir,
+                &Task::Rescue(Options { mode: Mode::Force, applies: true, ..options }),
+            )
         }
+        UtilCommand::MoveAside { data_dir } => perform(data_dir, &Task::MoveAside),
         UtilCommand::ResetRootPassword { data_dir } => {
-            print(RESET_ROOT_PASSWORD.send(&act_as_owner(data_dir)?.dir, "")?)
+            let path = layout::files(&act_as_owner(data_dir)?.dir)?;
+            data_dir::check(&path)?;
+            let no_server = || format!("no server is using {}: start it first", data_dir.display());
+            print(RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?)
         }
         UtilCommand::Import(command) => import(command),
         UtilCommand::Export { data_dir, file, tenant } => {
@@ -201,65 +209,6 @@ fn revert(data_dir: &Path) -> Done {
         "{} is now an etcd data directory: start etcd on it without --wal-dir",
         data_dir.display()
     ))
-}
-
-fn export(owner: &Owner, tenant: Option<&str>, file: &Path) -> Done {
-    let data_dir = &layout::files(&owner.dir)?;
-    data_dir::check(data_dir)?;
-    let disk = FsDisk::open(data_dir)?;
-    // A running server could purge segments in the middle of the export.
-    let _lock = DirLock::take_to_read(&disk)?;
-    let identity = Identity::load(&disk)?.ok_or("the data directory has no identity file")?;
-    let exported = create_file(owner, file, |output| {
-        Ok(etcd_files::export(disk, identity.directory, tenant, (file, output))?)
-    })?;
-    if !exported.tenants.is_empty() {
-        note(format!(
-            "warning: the snapshot contains only the default store. Export each tenant with \
-             --tenant: {}",
-            exported.tenants.join(" ")
-        ));
-    }
-    // Keep the partial snapshot, but fail so that scripts do not take it for a complete one.
-    if let Some(damage) = exported.damage {
-        let (file, revision) = (file.display(), exported.revision);
-        return Err(format!(
-            "the log is corrupt ({damage}), so {file} stops at revision {revision} and may be \
-             missing later writes. If possible, export another member or restore a backup instead"
-        )
-        .into());
-    }
-    print(format!(
-        "{} holds revision {} ({} bytes)",
-        file.display(),
-        exported.revision,
-        exported.bytes
-    ))
-}
-
-/// Creates a private file, which `write` fills and syncs. It gets its name once it is complete.
-fn create_file<T>(
-    owner: &Owner,
-    path: &Path,
-    write: impl FnOnce(File) -> Result<T, Box<dyn Error>>,
-) -> Result<T, Box<dyn Error>> {
-    let part = path.with_added_extension("part");
-    let create = || {
-        if path.exists() {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
-        // A killed command may have left it.
-        let _ = fs::remove_file(&part);
-        File::options().write(true).create_new(true).mode(0o600).open(&part)
-    };
-    let publish = || fs::rename(&part, path).and_then(|()| quorate_os::sync_parents(path));
-    let output = owner.as_root(create).map_err(|error| named(path, &error))?;
-    let written = write(output).and_then(|written| {
-        owner.as_root(publish).map_err(|error| named(path, &error))?;
-        Ok(written)
-    });
-    // Report only the first error.
-    written.inspect_err(|_| drop(owner.as_root(|| fs::remove_file(&part))))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The commands that work on the files of a member: `quorate util`, `quorate restore` and
-//! `etcdutl`.
+//! The commands that work on the files of a member: `quorate util`, `quorate rescue`, `quorate
+//! restore` and `etcdutl`.
 //!
 //! They run on the member's host and need no cluster. All functions block, and print their results.
 
@@ -9,8 +9,10 @@ mod arguments;
 mod certificates;
 mod commands;
 pub mod etcdutl;
+mod export;
 mod output;
 mod owner;
+mod rescue;
 mod restore;
 mod secret;
 
@@ -19,4 +21,5 @@ pub use arguments::{
 };
 pub use commands::execute;
 pub use output::{Done, finish, note, print};
+pub use rescue::{Rescue, rescue};
 pub use restore::restore;

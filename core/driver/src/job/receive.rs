@@ -78,6 +78,10 @@ impl ReceiveJob {
             if !worker.member(|member, _| member.wants_state(applied)) {
                 return Ok(Break(None));
             }
+            if worker.member(|member, _| member.consensus().must_keep_files()) {
+                worker.keep_files()?;
+                worker.member(|member, _| member.note_files_kept());
+            }
             worker.report_receiving(applied.0);
             self.receiving = Some(receiving);
             return Ok(Continue(true));

@@ -11,6 +11,8 @@
 //!     many voters share another state as have its own. If more do, it transfers leadership to one
 //!     of them. Before the first comparison of its term, it does send its state: otherwise, with
 //!     one of three members wrong and one behind, there would never be a majority.
+//! REPAIR-5: A log that cannot be applied is replaced only if a leader has shown that it has the
+//!     same last entry, or else after its files were kept. They may have the only copy of a write.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +43,8 @@ pub(super) struct RepairState {
     pub(super) refused: BTreeSet<u64>,
     /// Members that asked for the state and are being sent it.
     pub(super) sending: BTreeSet<u64>,
+    /// The corrupt log is not the only copy of its entries (REPAIR-5).
+    has_copy: bool,
 }
 
 impl RepairState {
@@ -53,6 +57,7 @@ impl RepairState {
             is_contested: false,
             refused: BTreeSet::new(),
             sending: BTreeSet::new(),
+            has_copy: false,
         }
     }
 
@@ -90,7 +95,7 @@ impl RepairState {
         let (term, index) = match self.quarantine? {
             // The log is intact, so any state is new enough.
             Quarantine::Differs { .. } => (0, 0),
-            Quarantine::Lost { term, index } => (term, index),
+            Quarantine::Lost { term, index, .. } => (term, index),
             Quarantine::Rebuilt { .. } => return None,
         };
         self.restart_timer_if_due(now, interval_ms).then_some(Frame::StateRequest(term, index))
@@ -128,11 +133,21 @@ impl Consensus {
         self.repair.quarantine
     }
 
+    /// Whether the files must be kept before a received state replaces them (REPAIR-5).
+    pub fn must_keep_files(&self) -> bool {
+        matches!(self.repair.quarantine, Some(Quarantine::Lost { .. })) && !self.repair.has_copy
+    }
+
+    /// Notes that they were kept.
+    pub(crate) fn note_files_kept(&mut self) {
+        self.repair.has_copy = true;
+    }
+
     /// How a received state that ends with this entry can be used.
     pub fn use_of(&self, index: u64, term: u64) -> StateUse {
         match self.repair.quarantine {
             // REPAIR-2.
-            Some(Quarantine::Lost { term: t, index: i }) if (term, index) < (t, i) => {
+            Some(Quarantine::Lost { term: t, index: i, .. }) if (term, index) < (t, i) => {
                 StateUse::None
             }
             Some(Quarantine::Lost { .. }) => StateUse::StateAndLog,
@@ -182,6 +197,8 @@ impl Consensus {
             restarted.attempts = std::mem::take(&mut self.attempts);
         }
         restarted.raft.is_throttled = self.raft.is_throttled;
+        // Messages that are older than the received state may still arrive.
+        restarted.raft.history = self.raft.history;
         *self = restarted;
         Ok(())
     }
@@ -206,24 +223,44 @@ impl Consensus {
         self.raft.is_paused = false;
         let index = self.raft.last_index();
         let term = self.raft.term_of(index);
-        self.enter_quarantine(Quarantine::Lost { term, index }, &[]);
+        let fingerprint = self.raft.fingerprint(index, term);
+        self.enter_quarantine(Quarantine::Lost { term, index, fingerprint }, &[]);
     }
 
     /// A step of a member whose log cannot be applied (REPAIR-2). It ignores Raft messages: the
     /// state is received separately.
-    pub(super) fn step_lost(&mut self, now: Now, input: &Input, out: &mut Vec<Effect>) {
+    pub(super) fn step_lost(
+        &mut self,
+        now: Now,
+        input: &Input,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Halt> {
         match input {
             Input::Tick => self.request_state(now, out),
             // The read round starts once another state is installed.
             Input::Read(id) => self.reads.local = Some(*id),
-            // A peer sends this only once.
-            Input::Peer { from, frame } => {
-                if let Ok(Frame::Memory(bytes)) = Frame::from_bytes(frame.clone()) {
-                    self.memory.state_bytes.insert(*from, bytes);
-                }
-            }
+            Input::Peer { from, frame } => match Frame::from_bytes(frame.clone()) {
+                // A peer sends this only once.
+                Ok(Frame::Memory(bytes)) => _ = self.memory.state_bytes.insert(*from, bytes),
+                Ok(Frame::Fingerprint(theirs)) => self.compare_last_entry(theirs)?,
+                _ => {}
+            },
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Takes the leader's fingerprint of this member's last entry (REPAIR-5).
+    fn compare_last_entry(&mut self, theirs: u64) -> Result<(), Halt> {
+        if let Some(Quarantine::Lost { term, index, fingerprint }) = self.repair.quarantine
+            && fingerprint.min(theirs) > 0
+        {
+            if fingerprint != theirs {
+                return Err(Halt::Contradiction { index, term });
+            }
+            self.repair.has_copy = true;
+        }
+        Ok(())
     }
 
     /// Asks all others for their state, about once per election timeout; only a leader answers.
@@ -240,6 +277,9 @@ impl Consensus {
         entry: (u64, u64),
         out: &mut Vec<Effect>,
     ) {
+        if self.leads() {
+            out.push(Frame::Fingerprint(self.raft.fingerprint(entry.1, entry.0)).send_to(from));
+        }
         // REPAIR-3.
         let is_verified = self.leads() && self.repair.verified_term == self.raft.term();
         // REPAIR-2: tuples compare by term first, then by index.

@@ -58,17 +58,15 @@ pub enum PeerRefusal {
     NoUpgrade,
     #[error(
         "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
-         {theirs:x}. If one has data from before a restore or --force-new-cluster, move its data \
-         directory aside and add it as a new member. If they were restored or imported with \
-         different files, points in time or flags, redo that identically on all members. If they \
-         were created with different settings, fix --initial-cluster, --initial-cluster-token and \
-         the peer URLs, and empty the misconfigured member's data directory"
+         {theirs:x}. One may have data from before a restore or a rescue. Or they were restored \
+         from different files, points in time or flags, or created with a different \
+         --initial-cluster or --initial-cluster-token"
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(
         "cluster mismatch: the two members have different data directories on record for member \
-         {member:x}, so their cluster was created or restored twice with the same ID. Empty the \
-         data directory of the one with the older data and add it as a new member"
+         {member:x}, so their cluster was created or restored twice with the same ID. Either \
+         of them may have the only copy of the data"
     )]
     Lineage { member: u64 },
     #[error("this is member {ours:x}, not the expected one: check the peer URLs")]
@@ -78,30 +76,23 @@ pub enum PeerRefusal {
     Unknown { member: u64 },
     #[error("the member {member:x} has been permanently removed from the cluster")]
     Removed { member: u64 },
-    #[error(
-        "this member previously used another data directory and cannot continue with a wiped or \
-         replaced one: remove the member and add it again with an empty directory"
-    )]
+    #[error("this member previously used another data directory and cannot continue with this one")]
     OtherDirectory,
     #[error(
         "the data directory is older than the last one this member used: it was copied or rolled \
-         back; remove the member and add it again with an empty directory"
+         back"
     )]
     Outdated,
     /// It is a copy, or the connection of its previous process has not timed out yet.
     #[error("another instance of this member is still connected")]
     Duplicate,
     /// The connected process has responded after this one had called.
-    #[error(
-        "another instance of this member is running, so this data directory is a copy: add a new \
-         member with an empty directory instead"
-    )]
+    #[error("another instance of this member is running, so this data directory is a copy")]
     RunningCopy,
     /// Its log ends before an entry that it has acknowledged.
     #[error(
         "the data directory has lost acknowledged entries: this member acknowledged entry \
-         {acknowledged}, but its log ends at {last}; remove the member and add it again with an \
-         empty directory"
+         {acknowledged}, but its log ends at {last}"
     )]
     LogTruncated { acknowledged: u64, last: u64 },
 }

@@ -1,12 +1,11 @@
 //! The commands that a member proposes at each start, before it is ready.
 //!
 //! It publishes its name, its client URLs, and the directory and incarnation by which its peers
-//! will recognize it. After `--force-new-cluster`, it first removes all other members.
+//! will recognize it.
 
-use quorate_log::{Disk, Identity, LogError};
+use quorate_log::Identity;
 use quorate_store::{MemberChange, Operation};
 
-use super::force::mark_done;
 use super::hello::storage_id;
 use crate::state_machine::StateMachine;
 
@@ -16,21 +15,13 @@ pub struct Startup {
     member: u64,
     /// The changes that are not applied yet; the last is next.
     changes: Vec<MemberChange>,
-    is_forced: bool,
 }
 
 impl Startup {
-    /// `is_forced`: the member was booted with [`crate::Opened::boot_alone`].
-    pub fn new(
-        identity: &Identity,
-        name: String,
-        client_urls: Vec<String>,
-        is_forced: bool,
-    ) -> Self {
-        let mut changes =
-            vec![MemberChange::Publish { name, client_urls, storage: storage_id(identity) }];
-        changes.extend(is_forced.then_some(MemberChange::Alone));
-        Self { member: identity.member, changes, is_forced }
+    /// Begins a start of this member.
+    pub fn new(identity: &Identity, name: String, client_urls: Vec<String>) -> Self {
+        let publish = MemberChange::Publish { name, client_urls, storage: storage_id(identity) };
+        Self { member: identity.member, changes: vec![publish] }
     }
 
     /// Finally announces the member's current peer URLs, as one with `--join` does.
@@ -40,13 +31,10 @@ impl Startup {
         self
     }
 
-    /// First makes the member a replica, before the leader could promote it. Does nothing for a
-    /// forced member: that becomes the only voter, and must propose this first.
+    /// First makes the member a replica, before the leader could promote it.
     #[must_use]
     pub fn becoming_replica(mut self) -> Self {
-        if !self.is_forced {
-            self.changes.push(MemberChange::BecomeReplica);
-        }
+        self.changes.push(MemberChange::BecomeReplica);
         self
     }
 
@@ -64,15 +52,7 @@ impl Startup {
     }
 
     /// Notes that [`Self::command`] was applied.
-    ///
-    /// # Errors
-    /// Those of the disk.
-    pub fn applied(&mut self, disk: &impl Disk) -> Result<(), LogError> {
+    pub fn applied(&mut self) {
         self.changes.pop();
-        // Not earlier: only a later entry makes the commit index of `Alone` durable (FORCE-1).
-        if self.is_forced && self.is_done() {
-            mark_done(disk)?;
-        }
-        Ok(())
     }
 }

@@ -73,8 +73,8 @@ pub enum Directory {
     Agreed(Agreement),
     /// A member that cannot run.
     Retired {
-        /// The id of its cluster.
-        cluster: u64,
+        /// The id of the cluster that it may join; `None` if its identity is unreadable.
+        cluster: Option<u64>,
         /// Its id, if it was stopped before it received its first state, and so may continue.
         /// `None` if it was removed, or is outdated.
         joining: Option<u64>,
@@ -154,7 +154,7 @@ impl Directory {
         let (identity, is_refused) = (Identity::load(disk)?, is_refused || is_outdated(disk)?);
         let retired = |has_state: bool| {
             identity.as_ref().map(|identity| Self::Retired {
-                cluster: identity.cluster,
+                cluster: Some(identity.cluster),
                 joining: (!has_state && !is_refused).then_some(identity.member),
             })
         };
@@ -258,9 +258,7 @@ impl Joiner {
             None => {}
         }
         let agreement = match &self.directory {
-            Directory::Retired { cluster, .. } => {
-                return JoinStep::Wait(WaitReason::NoMember(*cluster));
-            }
+            Directory::Retired { .. } => return JoinStep::Wait(WaitReason::NoMember),
             Directory::Agreed(agreement) => Some(agreement),
             Directory::Empty => None,
         };
@@ -342,7 +340,7 @@ impl Joiner {
     fn may_join(&self, cluster: u64) -> bool {
         match &self.directory {
             Directory::Retired { cluster: retired_from, .. } => {
-                *retired_from == cluster || planted!(MovesForeignData)
+                retired_from.is_none_or(|id| id == cluster) || planted!(MovesForeignData)
             }
             Directory::Empty | Directory::Agreed(_) => true,
         }
@@ -360,7 +358,7 @@ impl Joiner {
                 Directory::Agreed(agreement) if members.contains(&agreement.member_id()) => {
                     return Some(JoinStep::Found(agreement.clone()));
                 }
-                Directory::Retired { cluster: ours, .. } if !self.may_join(*cluster) => {
+                Directory::Retired { cluster: Some(ours), .. } if !self.may_join(*cluster) => {
                     let (ours, theirs) = (*ours, *cluster);
                     reason.get_or_insert(WaitReason::OtherCluster { ours, theirs });
                 }

@@ -25,7 +25,6 @@ pub fn member_status(
             member,
             members: membership.members().keys().copied().collect(),
             has_leader: is_voter && view.consensus.status().leader.is_some(),
-            log_end: view.consensus.log_end(),
             has_removed_caller: caller.is_some_and(|id| membership.removed().contains(&id)),
         },
     }

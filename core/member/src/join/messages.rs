@@ -45,8 +45,6 @@ pub enum Standing {
         has_leader: bool,
         /// In a response: the caller is a member that its cluster has removed.
         has_removed_caller: bool,
-        /// Term and index of its last log entry; zeros if it is in quarantine.
-        log_end: (u64, u64),
     },
 }
 
@@ -88,7 +86,7 @@ wire! {
     enum Standing {
         0 => Empty { token, size, forming },
         1 => Retired,
-        2 => Member { cluster, member, members, has_leader, has_removed_caller, log_end },
+        2 => Member { cluster, member, members, has_leader, has_removed_caller },
     } else "standing of a server"
 }
 

@@ -1,6 +1,6 @@
 //! Why a server waits, in words for its operator.
 
-use super::recovery::RECOVERY_ADVICE;
+use crate::Advice;
 
 /// Why a server is not a member yet.
 #[allow(missing_docs, reason = "the texts say it")]
@@ -12,8 +12,8 @@ pub enum WaitReason {
         "no member is responding, and a new cluster forms only if its first {size} servers are all \
          empty, but there is no response from {missing}. Start them with the same join secret; the \
          log shows the error for each. With a single DNS name in --join, their ordinals must start \
-         at 0. If one of them has the only remaining data, run `quorate util force-new-cluster` on \
-         its host"
+         at 0. If they have had data and cannot come back: {advice}",
+        advice = Advice::Rescue
     )]
     SilentFounders { size: u32, missing: String },
     #[error(
@@ -34,8 +34,8 @@ pub enum WaitReason {
     DuplicateName(String),
     #[error(
         "no member is responding, but {0} has data from an earlier cluster. Start the members of \
-         that cluster. If they are lost, save that data for a restore with `quorate util export`. \
-         To form a new cluster without it, empty that data directory"
+         that cluster. {advice}",
+        advice = Advice::Rescue
     )]
     FounderHasData(String),
     #[error(
@@ -50,17 +50,20 @@ pub enum WaitReason {
     Agreeing,
     #[error("waiting for the members to elect a leader")]
     Electing,
-    #[error("{0}'s cluster has no quorum, so this server cannot join it. {RECOVERY_ADVICE}")]
+    #[error(
+        "{0}'s cluster has no quorum, so this server cannot join it. Start the missing members. {advice}",
+        advice = Advice::Rescue
+    )]
     NoQuorum(String),
     #[error(
-        "the data directory belongs to cluster {0:x}, but this server is no longer a member, and \
-         none of that cluster's members are responding. Start them. If they are lost, save this \
-         data for a restore with `quorate util export`. To discard it, empty the directory"
+        "this server cannot be a member with its data, and no member that could admit it again is \
+         responding. Start them. {advice}",
+        advice = Advice::Rescue
     )]
-    NoMember(u64),
+    NoMember,
     #[error(
-        "the data directory belongs to cluster {ours:x}, but the members belong to {theirs:x}. To \
-         join them, empty the directory and restart this server"
+        "the data directory belongs to cluster {ours:x}, but the members belong to {theirs:x}. {advice}",
+        advice = Advice::Rescue
     )]
     OtherCluster { ours: u64, theirs: u64 },
     #[error(

@@ -40,6 +40,11 @@ impl Member {
         self.consensus.use_of(index, term) != StateUse::None
     }
 
+    /// Notes that the files were kept: see [`crate::Consensus::must_keep_files`].
+    pub fn note_files_kept(&mut self) {
+        self.consensus.note_files_kept();
+    }
+
     /// Takes a complete received state that ends with this entry. [`Effect::ReplaceState`] or
     /// [`Effect::DropState`] will follow.
     pub fn received_state(&mut self, (index, term): (u64, u64)) {

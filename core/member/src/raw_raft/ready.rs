@@ -163,7 +163,7 @@ impl RawRaft {
         let mut out = Vec::new();
         let at_once = at_once.into_iter().map(|message| (message, true));
         let in_order = in_order.into_iter().map(|message| (message, false));
-        for (message, leaves_at_once) in at_once.chain(in_order) {
+        for (mut message, leaves_at_once) in at_once.chain(in_order) {
             let kind = message.get_msg_type();
             // A heartbeat response promises no entries. It does not wait, so that a follower with a
             // slow disk does not look dead.
@@ -181,6 +181,7 @@ impl RawRaft {
                 self.node.mut_store().pin(to, index);
                 Outgoing::State(to)
             } else {
+                self.describe_log(&mut message);
                 match codec::encode(&message, HEAD) {
                     Some(frame) => Outgoing::Frame(to, frame),
                     None => continue,

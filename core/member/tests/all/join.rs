@@ -133,7 +133,6 @@ fn an_empty_server_waits_while_two_clusters_have_had_a_leader_recently() {
             members: vec![cluster],
             has_leader,
             has_removed_caller: false,
-            log_end: (1, 1),
         },
         ..server(name, cluster).status()
     };

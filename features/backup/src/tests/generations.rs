@@ -27,10 +27,9 @@ fn only_a_registered_cluster_gets_a_later_generation() {
     let mut source = Source::filled();
     assert!(source.claims(7, &[1]));
     for (cluster_id, generation) in [(8, 2), (9, 3), (8, 2)] {
-        let unrelated = source.repository.register_recovered(5, 6);
-        assert!(matches!(unrelated, Err(BackupError::OtherCluster)));
-        let registered = source.repository.register_recovered(cluster_id - 1, cluster_id);
-        assert_eq!(registered.unwrap(), Generation(generation));
+        let founding = source.repository.plan_founding(cluster_id, 30).unwrap();
+        source.repository.register(founding, cluster_id).unwrap();
+        assert_eq!(founding.generation, Generation(generation));
     }
     let found = [7, 8, 9, 10].map(|id| look_up(&source, id).unwrap());
     assert_eq!(found, [(1, None), (2, None), (3, None), (1, None)]);
@@ -93,43 +92,6 @@ fn founders_restore_the_surveyed_index_despite_gaps_and_later_uploads() {
     assert_eq!(restore(index).unwrap().head.revision.get(), 30);
     let in_gap = restore(index + 1);
     assert!(matches!(in_gap, Err(BackupError::IndexNotCovered(_))));
-}
-
-/// JOIN-8
-#[test]
-fn a_recovery_finds_a_command_of_tenants_in_any_chunk_after_its_own_log() {
-    let mut source = Source::filled();
-    let (before, revision) = (source.now().index, source.now().revision);
-    let may_have_changed = |source: &Source, local_end| {
-        let end = source.repository.end_of_cluster(7, local_end);
-        end.map(|end| end.expect("it has a copy").1)
-    };
-    let tick = |source: &mut Source| {
-        for _ in 0..300 {
-            source.apply(&Operation::Tick, 300);
-            source.upload();
-        }
-    };
-    tick(&mut source);
-    assert!(!may_have_changed(&source, (before, revision)).unwrap());
-    let create = Operation::Tenant(Change::Create(Tenant::new(1, "a")));
-    source.apply(&create, 300);
-    let created = source.now().index;
-    tick(&mut source);
-    assert!(may_have_changed(&source, (before, revision)).unwrap());
-    assert!(may_have_changed(&source, (created - 1, revision)).unwrap());
-    assert!(!may_have_changed(&source, (created, revision)).unwrap());
-
-    // A later revision suffices, so no chunk is read.
-    let chunk = source.catalog().log_after(created)[100].name();
-    source.truncate(&chunk);
-    assert!(may_have_changed(&source, (created, revision)).is_err());
-    assert!(may_have_changed(&source, (created, revision - 1)).unwrap());
-
-    // A gap can hide any command.
-    source.store.0.borrow_mut().remove(&chunk);
-    source.copy(0).finish(&|| {}).unwrap();
-    assert!(may_have_changed(&source, (created, revision)).unwrap());
 }
 
 const JOB: JobId = JobId(2);
@@ -203,7 +165,7 @@ fn a_time_before_the_newest_generation_selects_the_one_that_covers_it() {
     let location = &source.repository;
     let (first, last) = source.catalog().periods()[0];
     let start = last.time.0 + 1_000;
-    let generation = location.register_recovered(7, 8).unwrap();
+    let generation = location.register_restored(8, (8, 0)).unwrap();
     let copy = FullCopy { point: Point { time: UnixMs(start), ..last }, parts: 1, bytes: 1 };
     location.generation(generation).put(&copy.name(), Vec::new()).unwrap();
     let select = |generation: Option<u64>, time| {

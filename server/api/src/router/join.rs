@@ -1,7 +1,7 @@
 //! Requests between servers with `--join`, and the ports of a server that is not a member yet.
 //!
 //! `quorate_member::join` has the messages and all decisions. These paths exist only for callers
-//! that have proved the join secret.
+//! that have proved the join secret, except [`RESCUE`], whose requests can carry their own proof.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,29 +10,37 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-use quorate_member::join::{Application, ServerStatus, WaitReason};
+use quorate_member::join::{Application, ServerStatus};
 use quorate_net::body::PAUSE_TIMEOUT;
 use quorate_net::limits::Role;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
-use quorate_node::Node;
+use quorate_node::{Node, peer};
 use quorate_proto::Reason;
+use quorate_proto::inspect::LastWrite;
 
+use super::peers::refuse_other_history;
+use crate::Survivor;
 use crate::web::{bad_request, text_response, with_reason};
 
 /// Path at which two servers exchange their [`ServerStatus`], by POST.
 pub const STATUS: &str = "/quorate/status";
 /// Path for an [`Application`], by POST.
 pub const APPLY: &str = "/quorate/join";
+/// Path for the requests of a rescue, by POST.
+pub const RESCUE: &str = "/quorate/rescue";
 const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// A server that waits to become a member.
 pub trait Waiting: Send + Sync + 'static {
-    /// Takes the status of a caller, and returns its own.
-    fn exchange(&self, caller: &ServerStatus) -> ServerStatus;
+    /// Takes the status of a caller, and returns its own; `None` if it does not try to join.
+    fn exchange(&self, caller: &ServerStatus) -> Option<ServerStatus>;
 
-    /// Why it waits, and what an operator can do.
-    fn reason(&self) -> WaitReason;
+    /// Why it waits, and what an operator can do. Also whether its member was removed.
+    fn reason(&self) -> (String, bool);
+
+    /// The last write of its member, if that has stopped because its leader has another history.
+    fn fork(&self) -> Option<LastWrite>;
 }
 
 /// Serves one port of a [`Waiting`] server: it is alive, and not ready.
@@ -41,6 +49,8 @@ pub struct WaitingRouter {
     pub role: Role,
     /// The server.
     pub server: Arc<dyn Waiting>,
+    /// Its files.
+    pub survivor: Arc<dyn Survivor>,
 }
 
 /// Whether this is a request of this module, from a server that has the secret.
@@ -64,6 +74,21 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
     }
 }
 
+/// Whether this is a request of a rescue. A web page has no proof, so it needs no origin check.
+pub(super) fn is_rescue(role: Role, request: &Request<Body>) -> bool {
+    role == Role::Peer && request.method() == Method::POST && request.uri().path() == RESCUE
+}
+
+pub(super) async fn respond_to_rescue(
+    survivor: Arc<dyn Survivor>,
+    request: Request<Body>,
+) -> Response<Body> {
+    let is_trusted = request.extensions().get::<ProvedSecret>().is_some();
+    let body = read(request).await;
+    let response = tokio::task::spawn_blocking(move || survivor.respond(body, is_trusted));
+    response.await.map_or_else(|_| bad_request(), |body| Response::new(body.into()))
+}
+
 /// Returns no bytes for a body that is incomplete, late or too long. No message is that short.
 async fn read(request: Request<Body>) -> Bytes {
     let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
@@ -78,23 +103,29 @@ impl Handler for WaitingRouter {
     type FastRequest = Infallible;
 
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
-        let path = request.uri().path();
+        if is_rescue(self.role, &request) {
+            return respond_to_rescue(self.survivor.clone(), request).await;
+        }
+        let path = request.uri().path().to_owned();
+        let is_upgrade = peer::is_upgrade(request.headers());
         if self.role == Role::Peer && path == STATUS && is_trusted(&request) {
-            return match ServerStatus::decode(read(request).await) {
-                Ok(caller) => Response::new(self.server.exchange(&caller).encode().into()),
-                Err(_) => bad_request(),
+            let Ok(caller) = ServerStatus::decode(read(request).await) else {
+                return bad_request();
             };
+            if let Some(status) = self.server.exchange(&caller) {
+                return Response::new(status.encode().into());
+            }
+        }
+        // The other side must show the split brain, too.
+        if let Some(ours) = self.server.fork().filter(|_| self.role == Role::Peer && is_upgrade) {
+            return refuse_other_history(&ours, "this member has stopped: it has another history");
         }
         let (text, is_removed) = match self.role {
             // A failing liveness probe would get the waiting server restarted, which cannot help.
             Role::Client | Role::Metrics if path == "/livez" => {
                 return text_response(StatusCode::OK, "ok\n");
             }
-            Role::Client | Role::Metrics => {
-                let cause = self.server.reason();
-                let text = format!("this server is not a member yet: {cause}\n");
-                (text, matches!(cause, WaitReason::Removed(_)))
-            }
+            Role::Client | Role::Metrics => self.server.reason(),
             Role::Peer => ("this server is not a member yet\n".to_owned(), false),
         };
         let reason = if is_removed { Reason::MemberRemoved } else { Reason::NotMember };

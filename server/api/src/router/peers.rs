@@ -48,7 +48,7 @@ fn refuse(reason: &PeerRefusal, status: StatusCode) -> Response<Body> {
 
 /// The response to a member whose history is not this server's. That member keeps running, logs
 /// `text`, and reports a split brain with the cluster, the revision and the time of `ours`.
-pub fn refuse_other_history(ours: &LastWrite, text: &str) -> Response<Body> {
+pub(super) fn refuse_other_history(ours: &LastWrite, text: &str) -> Response<Body> {
     let mut response = text_response(StatusCode::PRECONDITION_FAILED, format!("{text}\n"));
     peer::write_last_write(response.headers_mut(), ours);
     with_reason(response, Some(Reason::OtherCluster))

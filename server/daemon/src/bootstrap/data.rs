@@ -19,6 +19,7 @@
 
 use quorate_member::handshake;
 use quorate_node::Node;
+use quorate_node::data_dir::flag_value;
 use quorate_store::{MemberInfo, ReplicatedState, Revision};
 
 use super::{BootError, rules};
@@ -52,19 +53,19 @@ fn check_only_member(
     else {
         return Ok(None);
     };
-    let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
+    let (directory, setting) = (flag_value(&config.member.data_dir), peer_urls_text(named));
     let member = member_text(local_member);
     // The flags may have been updated ahead of `member add`.
     let may_grow =
         config.initial_cluster_state == ClusterState::Existing && contains(named, local_member);
     if is_unused(state) && !may_grow {
-        return Err(BootError::OtherData { directory: directory.to_string(), member, setting });
+        return Err(BootError::OtherData { directory, member, setting });
     }
     Ok(Some(format!(
         "--initial-cluster={setting} is ignored: the data in {directory} belongs to a cluster \
          whose only member is {member}. To add the other members, use `quoratectl member add`. To \
-         discard this data and create a new cluster, stop the server, run `rm -r {directory}`, \
-         and start it again"
+         create a new cluster without this data, run `quorate util move-aside \
+         --data-dir={directory}`, which keeps the old files"
     )))
 }
 
@@ -79,14 +80,15 @@ fn check_size(
     // A cluster that was formed with --join has a random id.
     let is_unconfigured = ids.len() == 1 && cluster_id == handshake::cluster_id(&ids);
     if is_unconfigured && founders > 1 && is_unused(state) {
-        return Err(BootError::Unconfigured(config.member.data_dir.display().to_string()));
+        return Err(BootError::Unconfigured(flag_value(&config.member.data_dir)));
     }
     let size = (state.membership().cluster_size()).map_or(founders, |size| size.voters);
     Ok(if ids.len() == 1 && size < founders {
         Some(format!(
             "--cluster-size is ignored because the data belongs to a single-member cluster. To \
              let empty servers join, run `quoratectl cluster resize {founders}`. Any other server \
-             that already has data is a separate cluster: empty its data directory first"
+             that already has data is a separate cluster: run `quorate util move-aside` there \
+             first"
         ))
     } else {
         // The founders are now a minority, so the rest could keep a quorum while they start over.
@@ -107,11 +109,11 @@ pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String
         |state: &ReplicatedState| state.members().values().map(member_text).collect::<Vec<_>>();
     let members = node.view_cluster(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {
-        let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
+        let (directory, setting) = (flag_value(&config.member.data_dir), peer_urls_text(named));
         format!(
             "--initial-cluster={setting} is ignored: the data in {directory} was created with \
              different settings, for a cluster ({}) that has never elected a leader. If those \
-             settings were wrong, stop the server, run `rm -r {directory}`, and start it again",
+             settings were wrong, run `quorate util move-aside --data-dir={directory}`",
             members.join(",")
         )
     })

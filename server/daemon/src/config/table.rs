@@ -139,8 +139,8 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("initial-cluster-token", Text, "etcd-cluster",
             "Token that keeps cluster and member IDs unique among clusters with the same URLs."),
         flag("force-new-cluster", Bool, "false",
-            "Start a new single-member cluster from this member's data. Fails if the other \
-             members have a leader. Takes effect only once, even if left set."),
+            "Start a new single-member cluster, as quorate rescue --apply does. Fails if the \
+             cluster can recover by itself. Takes effect only once, even if left set."),
         flag("force-new-cluster-despite-leader", Bool, "false",
             "Allow --force-new-cluster even if the other members have a leader. They keep running \
              as a separate cluster (split brain)."),

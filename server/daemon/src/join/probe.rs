@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Request;
 use quorate_api::join::STATUS;
 use quorate_member::join::{JoinSettings, Probe, ServerStatus};
-use quorate_net::tls::{Tls, is_other_secret};
+use quorate_net::tls::Tls;
 use quorate_net::{Url, dns};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -29,7 +29,7 @@ enum Event {
 
 /// Why a request to another server has no result.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum PostError {
+pub(crate) enum PostError {
     #[error(transparent)]
     Request(RequestError),
     #[error("HTTP status {0}")]
@@ -43,12 +43,6 @@ pub(super) enum PostError {
 impl PostError {
     pub(super) fn invalid(error: impl Error + Send + Sync + 'static) -> Self {
         Self::Invalid(error.into())
-    }
-
-    /// Whether the server has another join secret.
-    pub(super) fn is_other_secret(&self) -> bool {
-        matches!(self, Self::Request(RequestError::Failed(cause))
-            if cause.downcast_ref().is_some_and(is_other_secret))
     }
 }
 
@@ -131,7 +125,7 @@ impl Round {
 }
 
 /// Returns the body of a successful response.
-pub(super) async fn post(
+pub(crate) async fn post(
     client: &Client,
     url: &str,
     path: &str,
@@ -146,7 +140,7 @@ pub(super) async fn post(
 }
 
 /// The addresses of a host; none if the lookup fails, or takes longer than `limit`.
-pub(super) async fn resolve(host: String, limit: Duration) -> Vec<IpAddr> {
+pub(crate) async fn resolve(host: String, limit: Duration) -> Vec<IpAddr> {
     let addresses = timeout(limit, dns::lookup(&host, 0)).await;
     let addresses = addresses.into_iter().flatten().flatten();
     addresses.map(|address| address.ip()).collect()

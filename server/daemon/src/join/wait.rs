@@ -16,6 +16,7 @@ use quorate_member::join::{
 use quorate_net::Url;
 use quorate_net::tls::Tls;
 use quorate_node::{MemberDir, OpenError, Plan, data_dir, random};
+use quorate_proto::inspect::LastWrite;
 
 use super::probe::{self, PostError, Round};
 use crate::bootstrap::client::Client;
@@ -68,15 +69,34 @@ pub enum JoinError {
 /// The state that the ports of a waiting server share with [`wait`].
 pub(crate) struct WaitingServer {
     started: Instant,
-    joiner: Mutex<Joiner>,
+    /// `None` if it waits for the operator or for a rescue.
+    joiner: Option<Mutex<Joiner>>,
     reason: Mutex<WaitReason>,
+    /// Why its own member does not run, if it has one.
+    obstacle: Option<String>,
+    /// See [`Waiting::fork`].
+    pub(crate) fork: Option<LastWrite>,
 }
 
 impl WaitingServer {
-    pub(crate) fn new(config: &Config, join: &Join, directory: Directory) -> Self {
+    /// It tries to join if it has `--join` and a `directory`.
+    pub(crate) fn new(
+        config: &Config,
+        directory: Option<Directory>,
+        obstacle: Option<String>,
+    ) -> Self {
+        let joiner = config.join.as_ref().zip(directory).map(|(join, directory)| {
+            let (settings, seed) = (Self::settings(config, join), u64::from_le_bytes(random()));
+            Mutex::new(Joiner::new(settings, directory, seed))
+        });
+        let reason = Mutex::new(WaitReason::Starting);
+        Self { started: Instant::now(), joiner, reason, obstacle, fork: None }
+    }
+
+    fn settings(config: &Config, join: &Join) -> JoinSettings {
         let member = &config.member;
         let quiet = MISSED_HEARTBEATS * HEARTBEAT_INTERVAL;
-        let settings = JoinSettings {
+        JoinSettings {
             name: member.name.clone(),
             peer_urls: member.advertise_peer_urls.iter().map(Url::to_string).collect(),
             addresses: member.join_urls.iter().map(Url::authority).collect(),
@@ -90,16 +110,12 @@ impl WaitingServer {
             listen_ms: LISTEN.as_millis() as u64,
             // A lookup, and then a request.
             round_ms: 2 * probe::TIMEOUT.as_millis() as u64,
-        };
-        Self {
-            started: Instant::now(),
-            joiner: Mutex::new(Joiner::new(settings, directory, u64::from_le_bytes(random()))),
-            reason: Mutex::new(WaitReason::Starting),
         }
     }
 
     fn joiner(&self) -> MutexGuard<'_, Joiner> {
-        self.joiner.lock().unwrap_or_else(PoisonError::into_inner)
+        let joiner = self.joiner.as_ref().expect("only a server that tries to join takes steps");
+        joiner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Monotonic {
@@ -143,24 +159,39 @@ impl WaitingServer {
 }
 
 impl Waiting for WaitingServer {
-    fn exchange(&self, caller: &ServerStatus) -> ServerStatus {
-        let mut joiner = self.joiner();
+    fn exchange(&self, caller: &ServerStatus) -> Option<ServerStatus> {
+        let mut joiner = self.joiner.is_some().then(|| self.joiner())?;
         joiner.note_caller(self.now(), caller);
-        joiner.status()
+        Some(joiner.status())
     }
 
-    fn reason(&self) -> WaitReason {
-        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn fork(&self) -> Option<LastWrite> {
+        self.fork
+    }
+
+    fn reason(&self) -> (String, bool) {
+        let reason = self.reason.lock().unwrap_or_else(PoisonError::into_inner);
+        let joining =
+            self.joiner.as_ref().map(|_| format!("this server is not a member yet: {reason}"));
+        let lines = self.obstacle.iter().chain(&joining).map(|line| format!("{line}\n"));
+        (lines.collect(), matches!(*reason, WaitReason::Removed(_)))
     }
 }
 
-/// Returns the data directory once it has a member.
+/// Returns the data directory once it has a member, or `None` after `interruption`. That is awaited
+/// only between two rounds, when no thread writes to the directory.
 pub(crate) async fn wait(
     server: &WaitingServer,
     config: &Config,
     tls: &Arc<Tls>,
     dir: MemberDir,
-) -> Result<MemberDir, JoinError> {
+    interruption: impl Future<Output = ()>,
+) -> Result<Option<MemberDir>, JoinError> {
+    if server.joiner.is_none() {
+        interruption.await;
+        return Ok(None);
+    }
+    let mut interruption = pin!(interruption);
     let mut logged: Vec<(String, Instant)> = Vec::new();
     loop {
         let (mut step, failures) = server.round(config, tls).await;
@@ -197,7 +228,9 @@ pub(crate) async fn wait(
                         joining: false,
                         has_agreed_names: true,
                     };
-                    return create(server, config, dir, plan, agreement.forming.restore).await;
+                    return create(server, config, dir, plan, agreement.forming.restore)
+                        .await
+                        .map(Some);
                 }
                 JoinStep::Join { cluster, member, members } => {
                     // Joining a running cluster supersedes any agreement to form a new one.
@@ -209,7 +242,7 @@ pub(crate) async fn wait(
                         joining: true,
                         has_agreed_names: true,
                     };
-                    return create(server, config, dir, plan, None).await;
+                    return create(server, config, dir, plan, None).await.map(Some);
                 }
             };
         };
@@ -223,7 +256,10 @@ pub(crate) async fn wait(
         }
         *server.reason.lock().unwrap_or_else(PoisonError::into_inner) = reason;
         let is_early = server.started.elapsed() < FIRST_PAUSES_FOR;
-        tokio::time::sleep(if is_early { FIRST_PAUSE } else { LATER_PAUSE }).await;
+        let pause = if is_early { FIRST_PAUSE } else { LATER_PAUSE };
+        if tokio::time::timeout(pause, &mut interruption).await.is_ok() {
+            return Ok(None);
+        }
     }
 }
 
@@ -319,7 +355,7 @@ fn is_lost(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Not a blocking task of the runtime: a server that is asked to stop would wait for that.
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(work()));
     receiver.await.expect("the thread does not panic")

@@ -40,7 +40,7 @@ pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Con
         (Data::Absent, Data::Absent) => {
             // There is no data yet. Stay with the layout that an earlier start has begun, if any.
             let is_begun = (has_note || nested.exists()) && !has_etcd_log && !has_etcd_database;
-            let is_flat = has_flat_marker || (data_dir::is_begun(root) && !has_etcd_log);
+            let is_flat = has_flat_marker || (data_dir::aside::is_begun(root) && !has_etcd_log);
             (!is_flat && (prefers_nested || is_begun), Data::Absent)
         }
         (data, Data::Absent) => (false, data),

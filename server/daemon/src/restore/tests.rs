@@ -71,9 +71,7 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     assert_eq!(survey(&location).unwrap(), Some(end));
     let (second_id, second_revision) = found(&location, end, 8, 1);
     assert!(second_revision >= first_revision + REVISION_BUMP);
-    let ids = [first_id, second_id, 9, 9];
-    let generations = ids.map(|id| begin_generation(&location, second_id, id).unwrap());
-    assert_eq!(generations, [2, 3, 4, 4]);
+    assert_ne!(first_id, second_id);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::join::WaitingRouter;
-use quorate_api::{Router, accept, grpc};
+use quorate_api::{Router, Survivor, accept, grpc};
 use quorate_net::limits::Role;
 use quorate_net::tls::Tls;
 use quorate_net::{ClientThreads, Counters, Handler, ListenError, Listener, Port};
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use crate::config::Config;
 use crate::join::WaitingServer;
 use crate::logging;
+use crate::rescue::{LocalServer, MemberState};
 
 /// Time for open requests to end when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,6 +43,7 @@ pub(super) struct Ports<'a> {
     tls: Arc<Tls>,
     counters: Arc<Counters>,
     client_threads: Arc<ClientThreads>,
+    survivor: Arc<dyn Survivor>,
     listeners: JoinSet<()>,
     pub(super) stopping: watch::Sender<bool>,
 }
@@ -52,12 +54,14 @@ impl<'a> Ports<'a> {
         tls: &Arc<Tls>,
         counters: Arc<Counters>,
         client_threads: Arc<ClientThreads>,
+        survivor: Arc<dyn Survivor>,
     ) -> Self {
         Self {
             config,
             tls: tls.clone(),
             counters,
             client_threads,
+            survivor,
             listeners: JoinSet::new(),
             stopping: watch::Sender::new(false),
         }
@@ -79,6 +83,7 @@ impl<'a> Ports<'a> {
             enable_grpc_gateway: config.enable_grpc_gateway,
             console: config.console,
             console_pages: Some(&quorate_console::Pages),
+            survivor: Some(self.survivor.clone()),
             set_log_level: logging::set_level,
         };
         let port = self.port(role, Router::new(role, api, grpc.clone()));
@@ -95,13 +100,28 @@ impl<'a> Ports<'a> {
         }
     }
 
-    pub(super) fn listen_waiting(&mut self, listeners: Listeners, server: &Arc<WaitingServer>) {
+    /// Opens the ports of a server whose member does not run.
+    pub(super) fn waiting(
+        config: &'a Config,
+        tls: &Arc<Tls>,
+        client_threads: Arc<ClientThreads>,
+        local: &Arc<LocalServer>,
+        listeners: Listeners,
+        server: &Arc<WaitingServer>,
+    ) -> Self {
+        local.set_member(MemberState::Stopped);
+        let mut ports = Self::new(config, tls, Arc::default(), client_threads, local.clone());
+        ports.listen_waiting(listeners, server);
+        ports
+    }
+
+    fn listen_waiting(&mut self, listeners: Listeners, server: &Arc<WaitingServer>) {
         let Listeners { clients, peers, metrics } = listeners;
         for (role, listeners) in
             [(Role::Client, clients), (Role::Peer, peers), (Role::Metrics, metrics)]
         {
-            let server = server.clone();
-            let port = self.port(role, WaitingRouter { role, server });
+            let (server, survivor) = (server.clone(), self.survivor.clone());
+            let port = self.port(role, WaitingRouter { role, server, survivor });
             for listener in listeners {
                 let stopping = self.stopping.subscribe();
                 self.listeners.spawn(quorate_net::accept(

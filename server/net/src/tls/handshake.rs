@@ -113,12 +113,6 @@ impl From<HandshakeError> for io::Error {
     }
 }
 
-/// Whether a connection has failed because the server has another join secret.
-pub fn is_other_secret(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<HandshakeError>());
-    matches!(cause, Some(HandshakeError::Secret(SecretError::Mismatch)))
-}
-
 /// Why TLS with a running peer has failed; `None` for an error of the network. The text contains
 /// nothing that the peer has sent, and no secret.
 pub fn peer_refusal(error: &io::Error) -> Option<String> {

@@ -351,6 +351,11 @@ impl Disk for FsDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        // A segment that was also kept in another directory must not be reused as a spare.
+        let stat = || rustix::fs::statat(&self.shared.directory, from, AtFlags::empty());
+        if from.ends_with(".segment") && stat().is_ok_and(|file| file.st_nlink > 1) {
+            return self.remove(from);
+        }
         let mut files = self.files();
         let directory = &self.shared.directory;
         renameat(directory, from, directory, to)
@@ -381,7 +386,7 @@ impl Disk for FsDisk {
     }
 }
 
-fn refused(operation: &'static str, name: &str, error: &io::Error) -> DiskError {
+pub(crate) fn refused(operation: &'static str, name: &str, error: &io::Error) -> DiskError {
     let kind = match error.kind() {
         ErrorKind::NotFound => DiskErrorKind::NotFound,
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskErrorKind::Full,

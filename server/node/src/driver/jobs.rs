@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_backup_io::compression::{decompress, is_compressed};
 use quorate_driver::{BackgroundJob, Finished, JobPoll, Shared, TransferError, Work, Worker};
+use quorate_log::LogError;
 use quorate_member::{LiveValue, LogRequest, Member, Now, StateMachine};
 use quorate_store::{CorruptValue, ValueError, Values};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::disk::FsDisk;
+use crate::data_dir::aside;
+use crate::disk::{FsDisk, refused};
 use crate::peer::Pipe;
 use crate::reader::Reader;
 use crate::spool::Spool;
@@ -223,6 +225,13 @@ impl Worker for JobThread<'_> {
         let content = decompress(&frame, wire::MAX_BYTES as u64);
         let content = content.map_err(|error| TransferError::Invalid(error.to_string()))?;
         Ok(Some(content.into()))
+    }
+
+    fn keep_files(&mut self) -> Result<(), LogError> {
+        let kept =
+            aside::keep_copy(self.disk.path()).map_err(|error| refused("copy", ".", &error))?;
+        tracing::warn!(directory = %kept.display(), "kept a copy of the data that the repair replaces");
+        Ok(())
     }
 
     fn report_receiving(&mut self, index: u64) {

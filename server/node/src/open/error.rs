@@ -1,14 +1,14 @@
 //! Why a member did not start, and what the operator can do about it.
 
 use std::io;
+use std::path::Path;
 
 use quorate_auth::KeyError;
 use quorate_log::LogError;
-use quorate_member::Halt;
-use quorate_member::handshake::ForceError;
+use quorate_member::{Advice, Halt, Obstacle};
 use quorate_store::Refusal;
 
-use crate::data_dir::{NotDataDir, WipeAdvice};
+use crate::data_dir::{NotDataDir, advise};
 use crate::disk::LockError;
 use crate::error::Unavailable;
 
@@ -57,30 +57,19 @@ pub enum OpenError {
     /// The directory was made for another member.
     #[error(
         "the data directory belongs to member {member:x} of cluster {cluster:x}, but the current \
-         settings describe a different member: empty the directory or use the original settings. \
-         {advice}"
+         settings describe a different member: use the original settings. {advice}"
     )]
     OtherMember {
         /// The directory's member id.
         member: u64,
         /// The directory's cluster id.
         cluster: u64,
-        /// How to empty the directory.
-        advice: WipeAdvice,
+        /// How to move its files aside.
+        advice: String,
     },
-    /// `--force-new-cluster` is refused.
-    #[error("--force-new-cluster: {0}")]
-    Force(#[from] ForceError),
-    /// The log is corrupt, and the other members cannot repair it.
+    /// The member must not run with these files. The text has the advice.
     #[error("{0}. {1}")]
-    Corrupt(Box<quorate_member::OpenError>, WipeAdvice),
-    /// The file that names the directory's member is corrupt or missing.
-    #[error(
-        "{0}. This member cannot start without its identity file. If the other members have a \
-         quorum, start it with an empty directory (without --join, remove and re-add the member \
-         first). Otherwise, restore a backup. {1}"
-    )]
-    Identity(LogError, WipeAdvice),
+    Blocked(Obstacle, String),
     /// The key for tokens is not usable.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -94,19 +83,26 @@ pub enum OpenError {
     #[error(transparent)]
     Read(quorate_member::OpenError),
     /// The cluster refuses this member.
-    #[error(
-        "the cluster rejected this member: {0}; remove the member and add it again with an empty \
-         directory. {1}"
-    )]
-    Refused(Refusal, WipeAdvice),
+    #[error("the cluster rejected this member: {0}. {1}")]
+    Refused(Refusal, String),
     /// The cluster has refused this directory at an earlier start.
     #[error(
         "the cluster rejected this data directory because it is missing data that the member \
-         previously had: remove the member and add it again with an empty directory. {1}. If this \
-         is the only surviving copy of the data, delete {0} and start with --force-new-cluster"
+         previously had. {0}"
     )]
-    Outdated(String, WipeAdvice),
+    Outdated(String),
     /// The member ran, but did not become ready.
     #[error("the member did not become ready: {0}")]
     NotReady(#[from] Unavailable),
+}
+
+impl OpenError {
+    /// The error of the member whose files are in `path`.
+    pub fn blocked(obstacle: Obstacle, path: &Path) -> Self {
+        let mut advice = advise(Advice::Rescue, path);
+        if matches!(obstacle, Obstacle::Damage(_)) {
+            advice += ". `quorate util export` saves the intact data of this directory alone";
+        }
+        Self::Blocked(obstacle, advice)
+    }
 }

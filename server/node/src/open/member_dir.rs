@@ -4,13 +4,13 @@ use std::os::unix::fs::DirBuilderExt;
 
 use quorate_log::{Config as JournalConfig, DiskErrorKind, Identity, LogError};
 use quorate_member::handshake::PeerUrls;
-use quorate_member::{has_no_state, write_genesis};
+use quorate_member::{Advice, has_no_state, write_genesis};
 use quorate_os::random;
 use quorate_store::MemberInfo;
 
 use super::OpenError;
 use crate::config::Config;
-use crate::data_dir::{self, WipeAdvice};
+use crate::data_dir::{self, advise, aside};
 use crate::disk::{DirLock, FsDisk};
 
 /// If the disk has room for fewer segments than this, segments are shorter.
@@ -55,9 +55,9 @@ pub struct MemberDir {
     pub(super) disk: FsDisk,
     pub(super) lock: DirLock,
     pub(super) journal: JournalConfig,
-    /// `None` in a new directory.
+    /// `None` in a new directory, or if the file is corrupt.
     pub(super) identity: Option<Identity>,
-    /// Whether it had a state when it was opened.
+    /// Whether it had a state, or a corrupt identity, when it was opened.
     pub(super) has_state: bool,
     /// The other members, if the state does not contain them yet.
     pub(super) others: PeerUrls,
@@ -82,14 +82,15 @@ impl MemberDir {
         let disk = FsDisk::open(path).map_err(LogError::from)?;
         let lock = DirLock::take(&disk)?;
         // Only under the lock, because this moves and deletes files.
-        data_dir::finish_interrupted(path)
+        aside::finish_interrupted(path)
             .map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;
         data_dir::check_finished(path)?;
-        let mut identity = Identity::load(&disk).map_err(|error| match error {
-            LogError::Corrupt(_) => OpenError::Identity(error, WipeAdvice::new(path)),
-            other => other.into(),
-        })?;
-        let has_state = identity.is_some() && !has_no_state(&disk)?;
+        let (mut identity, has_state) = match Identity::load(&disk) {
+            // `Obstacle::read` reports it.
+            Err(LogError::Corrupt(_)) => (None, true),
+            Ok(Some(identity)) => (Some(identity), !has_no_state(&disk)?),
+            other => (other?, false),
+        };
         // Counting starts lets the cluster detect an old copy of this directory, and keeps request
         // IDs unique across restarts.
         if let Some(identity) = &mut identity {
@@ -117,18 +118,15 @@ impl MemberDir {
     /// [`OpenError::Directory`].
     pub fn make_room_for(&mut self, config: &Config, plan: &Plan) -> Result<(), OpenError> {
         let planned = (plan.cluster_id, plan.member_id);
-        let is_other = |old: &mut Identity| self.has_state || (old.cluster, old.member) != planned;
-        if let Some(old) = self.identity.take_if(is_other) {
-            let moved = data_dir::move_aside(&config.data_dir, old.member);
-            let moved = moved.map_err(|error| OpenError::Directory {
-                path: config.data_dir.display().to_string(),
+        let is_other = |old: &Identity| (old.cluster, old.member) != planned;
+        if self.has_state || self.identity.as_ref().is_some_and(is_other) {
+            let path = &config.data_dir;
+            let moved = aside::begin_move(path).and_then(|_| aside::finish_interrupted(path));
+            moved.map_err(|error| OpenError::Directory {
+                path: path.display().to_string(),
                 error,
             })?;
-            tracing::warn!(
-                directory = %moved.display(),
-                "moved the previous member's data aside; delete it when you no longer need it"
-            );
-            self.has_state = false;
+            (self.identity, self.has_state) = (None, false);
             // The old one still has the moved files open, under their names.
             self.disk = FsDisk::open(&config.data_dir).map_err(LogError::from)?;
         }
@@ -179,7 +177,7 @@ impl MemberDir {
                 return Err(OpenError::OtherMember {
                     member: identity.member,
                     cluster: identity.cluster,
-                    advice: WipeAdvice::new(&config.data_dir),
+                    advice: advise(Advice::Rejoin, &config.data_dir),
                 });
             }
             // An earlier start was interrupted after it wrote the identity.
@@ -220,7 +218,10 @@ pub fn common_command_bytes(config: &Config) -> usize {
 
 /// Length of new segments in bytes: the default, or less if a small disk would have room for only a
 /// few.
-fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, LogError> {
+///
+/// # Errors
+/// Those of the disk.
+pub fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, LogError> {
     let usual = JournalConfig::default().segment_bytes;
     let min = min_segment_bytes(config);
     // A power of two, so that it rarely changes between starts.

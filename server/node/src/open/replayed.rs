@@ -10,8 +10,8 @@ use quorate_auth::Identities;
 use quorate_backup::Backlog;
 use quorate_driver::Driver;
 use quorate_log::{Config as JournalConfig, Disk as _, Identity, LogError};
-use quorate_member::handshake::{Force, ForceFlag, Handshake, PeerUrls, Startup};
-use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
+use quorate_member::handshake::{Handshake, PeerUrls, Startup};
+use quorate_member::{Member, Obstacle, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_net::tls::Tls;
 use quorate_os::random;
 use quorate_scheduler::Ledger;
@@ -19,12 +19,10 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind};
 use tokio::sync::watch;
 
 use super::error::OpenError;
-use super::force;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::base::Base;
 use crate::budget::MemoryBudget;
 use crate::config::Config;
-use crate::data_dir::WipeAdvice;
 use crate::disk::{FsDisk, LogQueue, LogThread, ReserveOptions, Segments, stays_alone};
 use crate::driver::{CHUNKS, EventLoop, Jobs};
 use crate::metrics::DiskTimes;
@@ -92,11 +90,9 @@ impl ReplayedMember {
                 &mut seen,
             )
         });
-        let opened = opened.await.map_err(|error| match error {
-            quorate_member::OpenError::Corrupt(_) => {
-                OpenError::Corrupt(error.into(), WipeAdvice::new(&config.data_dir))
-            }
-            other => OpenError::Read(other),
+        let opened = opened.await.map_err(|error| match Obstacle::of_start(&error) {
+            Some(obstacle) => OpenError::blocked(obstacle, &config.data_dir),
+            None => OpenError::Read(error),
         })?;
         // Recovery may have removed or replaced some of the files that were mapped above.
         segments.unmap_removed();
@@ -133,31 +129,14 @@ impl ReplayedMember {
         Ok(self.disk.resume_syncs()?)
     }
 
-    /// Honours `--force-new-cluster`. Returns whether this start turns the member into a cluster of
-    /// one. `has_state` is false if this start has created the member.
-    pub(super) async fn force_new_cluster(
-        &mut self,
-        tls: &Arc<Tls>,
-        has_state: bool,
-    ) -> Result<bool, OpenError> {
-        let Self { config, identity, disk, opened, .. } = self;
-        let flag = ForceFlag::check(disk, config.force_new_cluster, has_state)?;
-        let is_forced = force::acts(config, flag);
-        if is_forced {
-            let force = Force::new(opened, identity.member, config.force_despite_leader)?;
-            force::leave_cluster(config, tls, force, disk, identity).await?;
-        }
-        Ok(is_forced)
-    }
-
     /// What this member announces to its peers when they connect, and to the cluster through the
     /// log.
-    pub(super) fn introduce(&self, others: PeerUrls, is_forced: bool) -> (Handshake, Startup) {
+    pub(super) fn introduce(&self, others: PeerUrls) -> (Handshake, Startup) {
         let Self { config, identity, opened, .. } = self;
         let process_id = u64::from_le_bytes(random());
         let mut handshake = Handshake::new(identity, process_id, others, MAX_UNKNOWN_PEERS);
         let urls = config.advertise_client_urls.iter().map(ToString::to_string);
-        let mut startup = Startup::new(identity, config.name.clone(), urls.collect(), is_forced);
+        let mut startup = Startup::new(identity, config.name.clone(), urls.collect());
         if !config.join_urls.is_empty() {
             let urls = config.advertise_peer_urls.iter().map(ToString::to_string);
             (handshake, startup) = (handshake.duplex(), startup.announcing(urls.collect()));
@@ -189,11 +168,11 @@ impl ReplayedMember {
     }
 
     /// Creates the `Member`, and the driver that performs its effects.
-    pub(super) fn boot(&mut self, is_forced: bool) -> Result<(Member, Driver), OpenError> {
+    pub(super) fn boot(&mut self) -> Result<(Member, Driver), OpenError> {
         let (sizes, opened) = (self.sizes(), &mut self.opened);
         let schedule = opened.schedule(sizes.segment_bytes.into());
         let settings = settings(&self.config, &self.identity, self.budget);
-        let boot = if is_forced { opened.boot_alone(settings) } else { opened.boot(settings) };
+        let boot = opened.boot(settings);
         let member = Member::new(boot, sizes, schedule)?;
         let upkeep = Upkeep::new(self.identity.member, self.limits(), settings.now.monotonic);
         let settings = quorate_driver::Settings {

@@ -2,14 +2,15 @@
 
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal};
+use quorate_member::{Advice, Obstacle};
 use quorate_net::RecentErrors;
 
 use crate::base::Base;
-use crate::data_dir::WipeAdvice;
+use crate::data_dir::advise;
 use crate::inbox::PeerInput;
 use crate::unlocked::{Unlocked, unlocked};
 
@@ -23,6 +24,8 @@ pub(crate) struct Admission {
     handshake: Mutex<Handshake>,
     /// See [`Self::expel`].
     pub(crate) is_expelled: AtomicBool,
+    /// Set before the member halts.
+    pub(crate) obstacle: OnceLock<Option<Obstacle>>,
     logged: Mutex<RecentErrors<(Option<u64>, PeerRefusal)>>,
 }
 
@@ -32,6 +35,7 @@ impl Admission {
             base: base.clone(),
             handshake: Mutex::new(handshake),
             is_expelled: false.into(),
+            obstacle: OnceLock::new(),
             logged: Mutex::default(),
         })
     }
@@ -115,7 +119,7 @@ impl Admission {
         // Set before halting, so that a task that sees the halt also sees its cause.
         self.is_expelled.store(true, Relaxed);
         self.base.inbox.halt(if config.join_urls.is_empty() {
-            format!("{reason}. {}", WipeAdvice::new(&config.data_dir))
+            format!("{reason}. {}", advise(Advice::Rejoin, &config.data_dir))
         } else {
             "this member was removed from the cluster or its data is outdated; the server will \
                  wait until it can rejoin, then move the old data aside"

@@ -11,11 +11,12 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use quorate_member::Advice;
 use quorate_member::handshake::{Dial, Hello, PROTOCOL, PeerRefusal};
 
 use super::hello;
 use super::peers::Peers;
-use crate::data_dir::WipeAdvice;
+use crate::data_dir::advise;
 use crate::inbox::Connected;
 use crate::reader::Reader;
 use quorate_net::tls::{Tls, peer_refusal};
@@ -54,8 +55,8 @@ pub(crate) enum LinkError {
     #[error("{0}")]
     WrongMember(PeerRefusal),
     /// One of the two has refused the other as a member of another cluster.
-    #[error("{0}. If this member is the one with the wrong data, stop it. {1}")]
-    OtherCluster(Box<Self>, WipeAdvice),
+    #[error("{0}. {1}")]
+    OtherCluster(Box<Self>, String),
 }
 
 impl LinkError {
@@ -140,7 +141,7 @@ pub async fn is_etcd(tls: &Arc<Tls>, url: &str, timeout: Duration) -> bool {
 ///
 /// # Errors
 /// If no member responds there.
-pub(crate) async fn has_leader(
+pub(super) async fn has_leader(
     tls: &Arc<Tls>,
     url: &str,
     election_timeout: Duration,
@@ -222,7 +223,7 @@ async fn exchange_hellos(
     let last_write = hello::read_last_write(response.headers(), dial.hello.recipient);
     let other_cluster = |error| {
         peers.inspector.contacts.lock().note_other(Instant::now(), last_write);
-        let advice = WipeAdvice::new(&admission.base.process.config().data_dir);
+        let advice = advise(Advice::Rescue, &admission.base.process.config().data_dir);
         LinkError::OtherCluster(Box::new(error), advice)
     };
     // Members serve this path, so some other server has answered.

@@ -340,7 +340,8 @@ fn a_member_first_started_without_its_cluster_flags_does_not_serve_alone() {
         assert_eq!(restart(&alone, &[]).await, silent);
         for line in [three(1), three(9), joining(9)] {
             let refused = restart(&line, &[]).await.expect_err(&line);
-            let advice = format!("run `rm -r {data}` and restart the server");
+            let advice =
+                format!("run `quorate util move-aside --data-dir={data}` and restart the server");
             assert!(refused.contains(&advice), "{refused}");
             assert!(refused.contains("m1=http://127.0.0.1:1, but"), "{refused}");
         }
@@ -408,7 +409,7 @@ fn correcting_a_peer_address_needs_a_new_data_directory() {
         assert_eq!(start(2).await, None);
         assert_eq!(start(2).await, None);
         let warning = start(3).await.expect("other settings");
-        let parts = ["created with different settings", "http://127.0.0.1:2", "`rm -r "];
+        let parts = ["created with different settings", "http://127.0.0.1:2", "util move-aside"];
         assert!(parts.iter().all(|part| warning.contains(part)), "{warning}");
     });
 }

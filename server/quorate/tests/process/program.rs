@@ -234,19 +234,19 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
 }
 
 #[test]
-fn force_new_cluster_points_to_the_flag_if_the_server_runs_without_join() {
+fn force_new_cluster_changes_nothing_on_a_healthy_member() {
     let mut member = new_member();
     member.start(&[]);
     member.wait_ready();
-    let data_dir = member.data_dir().to_path_buf();
-    let force = |name: &str| errors_of(quorate().args(["util", name, "--data-dir"]).arg(&data_dir));
-    let text = force("force-new-cluster");
-    assert!(text.contains("request rejected"), "{text}");
-    assert!(text.contains("restart it once with --force-new-cluster"), "{text}");
+    let data_dir = member.data_dir();
+    let force = |name: &str| {
+        let text = run(quorate().args(["util", name, "--data-dir"]).arg(&data_dir)).failure();
+        assert!(text.contains("Nothing was changed: this history needs no rescue"), "{text}");
+    };
+    force("force-new-cluster");
     member.stop().success();
-    let text = force("force-new-cluster");
-    assert!(text.contains(" start it once with --force-new-cluster"), "{text}");
-    assert_eq!(force("recover"), text, "the old name is an alias");
+    // The old name is an alias.
+    force("recover");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use quorate_testkit::{
 };
 use serde_json::json;
 
-const SECRET: &str = "this secret is only for tests, and long enough";
+pub(crate) const SECRET: &str = "this secret is only for tests, and long enough";
 
 /// Servers `q-0`, `q-1`, ... with the same settings, not started yet.
 pub(crate) fn servers<const N: usize>(flags: &[&str]) -> [Member; N] {
@@ -36,7 +36,7 @@ fn configure(servers: &mut [Member], flags: &[&str]) {
 }
 
 /// Forms a cluster of the first three servers, and writes a key.
-fn form<const N: usize>(flags: &[&str]) -> [Member; N] {
+pub(crate) fn form<const N: usize>(flags: &[&str]) -> [Member; N] {
     let mut servers = servers(flags);
     servers[..3].iter_mut().for_each(Member::restart);
     wait_complete(&mut servers[..3]);
@@ -46,7 +46,7 @@ fn form<const N: usize>(flags: &[&str]) -> [Member; N] {
 
 /// Waits until exactly these servers are the voters, and all are ready.
 #[track_caller]
-fn wait_complete(servers: &mut [Member]) {
+pub(crate) fn wait_complete(servers: &mut [Member]) {
     let expected = format!("voters: {0} of {0}", servers.len());
     for server in servers.iter_mut() {
         let port = server.client.number;
@@ -60,7 +60,7 @@ fn wait_complete(servers: &mut [Member]) {
 
 /// Waits until a server is alive and not ready, with this reason.
 #[track_caller]
-fn wait_for_reason(server: &Member, reason: &str) {
+pub(crate) fn wait_for_reason(server: &Member, reason: &str) {
     wait_until(reason, || {
         let response = http::open(server.client.number, "GET", "/readyz", &[], b"");
         response.is_ok_and(|response| response.status == 503 && response.text().contains(reason))
@@ -70,14 +70,14 @@ fn wait_for_reason(server: &Member, reason: &str) {
 }
 
 #[track_caller]
-fn wait_for_backup(location: &Path, revision: i64) {
+pub(crate) fn wait_for_backup(location: &Path, revision: i64) {
     wait_until("a backup of the revision", || {
         let list = run(program("quorate").args(["restore", "--list", "--from"]).arg(location));
         list.code == Some(0) && list.text.contains(&format!("to revision {revision}"))
     });
 }
 
-fn wipe(server: &mut Member) {
+pub(crate) fn wipe(server: &mut Member) {
     server.kill();
     fs::remove_dir_all(server.data_dir()).expect("a data directory");
 }
@@ -88,7 +88,7 @@ fn recover(server: &Member) -> Output {
         .env("ETCD_DATA_DIR", server.data_dir()))
 }
 
-fn moved_directories(server: &Member) -> usize {
+pub(crate) fn moved_directories(server: &Member) -> usize {
     let entries = fs::read_dir(server.data_dir()).expect("a data directory");
     let paths = entries.map(|entry| entry.expect("a readable directory").path());
     paths.filter(|path| path.join("identity").exists()).count()
@@ -153,7 +153,7 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
         let output = servers[1].ctl(&["--command-timeout=1s", "get", "key"]);
         output.failure().contains("q-2's cluster has no quorum")
     });
-    let command = "quorate util force-new-cluster";
+    let command = "quorate rescue --data-dir=";
     wait_until("advice in the status", || {
         servers[2].ctl(&["cluster", "status"]).text.contains("quorate rescue")
     });
@@ -162,127 +162,17 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     wait_complete(&mut servers);
     assert_ne!(servers[0].header_id("cluster_id"), old_id);
 
-    // A second recovery works without a restart. Beside it, that of another survivor is refused.
+    // A second recovery works without a restart. A survivor that has missed it does not join.
     servers[..2].iter_mut().for_each(Member::kill);
     wait_until("the loss of the leader", || recover(&servers[2]).code == Some(0));
     servers[0].restart();
     servers[0].process().wait_for_log("ready to serve");
     let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("belongs to another cluster"), "{refusal}");
-    // Also if that one has lost its quorum again.
-    wipe(&mut servers[1]);
-    servers[1].restart();
-    wait_until("a second voter", || {
-        let status = servers[2].ctl(&["cluster", "status"]);
-        status.text.contains("voters: 2 of 3")
-    });
-    servers[1].kill();
-    wait_until("a refusal for the other data", || {
-        let refusal = recover(&servers[0]).failure();
-        refusal.contains("q-2 has data from another cluster")
-    });
+    assert!(refusal.contains("different histories"), "{refusal}");
     servers[..2].iter_mut().for_each(wipe);
-    recover(&servers[2]).success();
     servers[..2].iter_mut().for_each(Member::restart);
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
-}
-
-/// JOIN-8.
-#[test]
-fn a_recovery_is_refused_beside_a_newer_log_or_another_secret() {
-    let mut servers = form::<5>(&["--election-timeout=500"]);
-    servers[3..].iter_mut().for_each(Member::restart);
-    servers[0].ctl(&["cluster", "resize", "5"]).success();
-    wait_complete(&mut servers);
-    servers[0].stop();
-    servers[1].put("key", "newer");
-    servers[1..].iter_mut().for_each(Member::kill);
-    servers[2..].iter_mut().for_each(|server| fs::remove_dir_all(server.data_dir()).unwrap());
-    fs::write(servers[1].path("secret"), SECRET.to_uppercase()).unwrap();
-    for server in &mut servers[..2] {
-        server.restart();
-    }
-    servers[0].process().wait_for_log("has a different join secret");
-    let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("has a different join secret"), "{refusal}");
-    fs::write(servers[1].path("secret"), SECRET).unwrap();
-    let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("q-1 has a newer log"), "{refusal}");
-    recover(&servers[1]).success();
-    assert_eq!(servers[1].get("key").as_deref(), Some("newer"));
-}
-
-/// JOIN-8.
-#[test]
-fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
-    let location = tempfile::tempdir().unwrap();
-    let backup_to = format!("--backup-to={}", location.path().display());
-    let mut servers = form::<3>(&["--election-timeout=500", &backup_to]);
-    assert!(servers[0].get("key").is_some());
-    servers[0].stop();
-    servers[1].put("key", "newer");
-    wait_for_backup(location.path(), servers[1].revision());
-    servers[1..].iter_mut().for_each(wipe);
-    servers[0].restart();
-    servers[0].process().wait_for_log("no leader yet");
-    let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("writes up to revision 3"), "{refusal}");
-    let (data, copy) = (servers[0].data_dir(), servers[0].path("copy"));
-    copy_data(&data, &copy).unwrap();
-    run(program("quorate")
-        .args(["util", "force-new-cluster", "--ignore-backup", "--data-dir"])
-        .arg(&data))
-    .success();
-    servers[0].wait_ready();
-    assert_eq!(servers[0].get("key").as_deref(), Some("value"));
-
-    // The recovered cluster is lost, too, and a survivor of the first one appears.
-    wipe(&mut servers[0]);
-    fs::rename(copy, data).unwrap();
-    servers[0].restart();
-    servers[0].process().wait_for_log("no leader yet");
-    let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("backup belongs to another"), "{refusal}");
-}
-
-/// JOIN-8.
-#[test]
-fn a_recovery_is_refused_if_the_backup_has_newer_writes_of_a_tenant() {
-    let location = tempfile::tempdir().unwrap();
-    let path = location.path().display();
-    let mut servers = form::<3>(&["--election-timeout=500", &format!("--backup-to={path}")]);
-    servers[0].ctl(&["tenant", "create", "a"]).success();
-    assert!(servers[0].get("key").is_some());
-    servers[0].stop();
-    wait_until("a write", || {
-        servers[1].ctl(&["--tenant=a", "put", "key", "newer"]).code == Some(0)
-    });
-    let read = ["--tenant=a", "get", "key", &format!("--from-backup={path}")];
-    wait_until("its backup", || servers[1].ctl(&read).text.contains("newer"));
-    servers[1..].iter_mut().for_each(wipe);
-    servers[0].restart();
-    servers[0].process().wait_for_log("no leader yet");
-    let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("tenant writes"), "{refusal}");
-}
-
-/// The other members may be back by then.
-#[test]
-fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
-    let mut servers = form::<3>(&["--election-timeout=500"]);
-    let cluster_id = servers[0].header_id("cluster_id");
-    servers.iter_mut().for_each(Member::kill);
-    // As the server leaves it between accepting the request and its restart.
-    let accepted = servers[0].data_dir().join("recover.cluster");
-    fs::write(&accepted, format!("{cluster_id:x}")).unwrap();
-    servers[0].restart();
-    servers[0].process().wait_for_log("rerun the command");
-    servers[0].process().wait_for_log("opened the data");
-    servers[1..].iter_mut().for_each(Member::restart);
-    wait_complete(&mut servers);
-    assert_eq!(servers[0].header_id("cluster_id"), cluster_id);
-    wait_until("the end of the recovery", || !accepted.exists());
 }
 
 /// The operator has given up, and may be about to start the other members.
@@ -298,12 +188,11 @@ fn an_interrupted_command_does_not_force_a_new_cluster() {
     let mut force = program("quorate");
     force.args(["util", "force-new-cluster", "--data-dir"]);
     let mut command = Process::spawn(force.arg(&data));
-    wait_until("the request", || data.join("recover").exists());
+    wait_until("the request", || data.join("rescue").exists());
     command.kill();
     survivor.process().signal(Signal::CONT);
-    wait_until("the result", || data.join("recover.result").exists());
     survivor.process().wait_for_log("the command was interrupted");
-    assert!(!data.join("recover.cluster").exists());
+    assert!(!data.join("fenced").exists());
     recover(survivor).success();
 }
 
@@ -542,7 +431,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     assert_eq!(v2.message(), None);
 
     // It is a survivor like any other.
-    recover(replica).success();
+    wait_until("the end of its last connection", || recover(replica).code == Some(0));
     replica.put("written", "alone");
     assert_eq!(replica.get("read").as_deref(), Some("after a wipe"));
 }
@@ -584,7 +473,9 @@ fn a_removed_server_does_not_run_as_a_member_after_a_restart() {
     voters.iter_mut().for_each(Member::kill);
     removed.restart();
     wait_for_reason(removed, "not a member");
-    recover(removed).failure();
+    // It has the only copy that is left.
+    recover(removed).success();
+    assert_eq!(removed.get("key").as_deref(), Some("value"));
 }
 
 #[test]

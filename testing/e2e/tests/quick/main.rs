@@ -17,6 +17,7 @@ mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
 mod recovery;
+mod rescue;
 mod rest;
 mod root_password;
 mod security;

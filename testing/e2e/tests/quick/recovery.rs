@@ -99,7 +99,7 @@ fn old_member_does_not_stop_a_restored_cluster() {
     assert_separate(restored, old);
     assert_eq!(restored[1].get("key").as_deref(), Some("good"));
     assert_eq!(header_id(&restored[0], "cluster_id"), ids[1]);
-    let command = format!("`rm -r {}`", old.data_dir().display());
+    let command = format!("`quorate rescue --data-dir={}`", old.data_dir().display());
     old.process().wait_for_log(&command);
 
     // With an empty directory and unchanged settings, it joins the restored cluster.
@@ -152,7 +152,7 @@ fn member_of_an_earlier_restore_of_the_same_file_does_not_stop_the_cluster() {
     old.start(&[]);
     let output = old.process().wait().failure();
     assert!(output.contains("another data directory"), "{output}");
-    assert_names_wipe_command(old, &output);
+    assert_advises_moving_aside(old, &output);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn members_restored_from_different_snapshots_refuse_each_other() {
     other.start(&[]);
     start_all(majority);
     assert_separate(majority, other);
-    other.process().wait_for_log("with different files");
+    other.process().wait_for_log("from different files");
     other.kill();
     let export = other.path("export");
     let args = ["util", "export", text(&other.path("data")), text(&export)].map(str::to_owned);
@@ -219,7 +219,7 @@ fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
         stale.start(&[FORCE]);
         let output = stale.process().wait();
         assert_eq!(output.code, Some(3), "{output:?}");
-        assert!(output.text.contains("--force-new-cluster-despite-leader"));
+        assert!(output.text.contains("has a leader"));
     }
     stale.start(&[]);
     stale.wait_ready();
@@ -242,14 +242,13 @@ fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
 fn force_acts_only_at_the_first_of_consecutive_starts() {
     let [mut first, mut second] = cluster(&[]);
     put(&first, "key", "value");
-    // The other member runs, and at first may still believe that there is a leader.
     first.kill();
+    second.kill();
     first.start(&[FORCE]);
     first.wait_ready();
     assert_eq!(member_count(&first), 1);
     let id = header_id(&first, "cluster_id");
 
-    second.kill();
     fs::remove_dir_all(second.data_dir()).unwrap();
     add(&first, &second);
     // A new member may have inherited the flag.
@@ -267,6 +266,7 @@ fn force_acts_only_at_the_first_of_consecutive_starts() {
     first.start(&[]);
     first.wait_ready();
     second.kill();
+    first.kill();
     first.start(&[FORCE]);
     first.wait_ready();
     assert_eq!(member_count(&first), 1);
@@ -287,14 +287,14 @@ fn nospace_alarm_in_a_snapshot_clears_in_a_cluster_with_space() {
     put(&restored, "key", "value");
 }
 
-fn assert_names_wipe_command(member: &Member, log: &str) {
-    let command = format!("`rm -r {}`", member.data_dir().display());
+fn assert_advises_moving_aside(member: &Member, log: &str) {
+    let command = format!("`quorate util move-aside --data-dir={}`", member.data_dir().display());
     let last_line = log.lines().last().unwrap_or_default();
     assert!(last_line.contains(&command), "{log}");
 }
 
 #[test]
-fn removed_member_names_the_directory_to_delete() {
+fn removed_member_names_the_directory_to_move_aside() {
     let [mut first, mut second, mut third] = cluster(&[]);
     let remove = |via: &Member, id: &str| {
         let count = member_count(via);
@@ -308,7 +308,7 @@ fn removed_member_names_the_directory_to_delete() {
     remove(&first, &id);
     third.start(&[JOIN]);
     let output = third.process().wait().success();
-    assert_names_wipe_command(&third, &output);
+    assert_advises_moving_aside(&third, &output);
 
     // Without its data, the server is not the removed member: it fails to start.
     fs::remove_dir_all(third.data_dir()).unwrap();
@@ -318,7 +318,7 @@ fn removed_member_names_the_directory_to_delete() {
 
     remove(&first, &header_id(&second, "member_id"));
     let output = second.process().wait().success();
-    assert_names_wipe_command(&second, &output);
+    assert_advises_moving_aside(&second, &output);
     first.stop().success();
 }
 

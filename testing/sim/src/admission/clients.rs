@@ -73,12 +73,11 @@ impl Site {
 
     fn run_startup(&mut self, index: usize) {
         let host = &mut self.hosts[index];
-        let (disk, process) = (&host.node.disk, host.process.as_mut().expect("it is up"));
+        let process = host.process.as_mut().expect("it is up");
         let Some(ticket) = process.startup_ticket else {
             let (process, member) = (host.process(), host.member());
             let command = process.startup.command(&member.state_machine, member.is_quarantined());
-            // `Alone` must be the first command of a forced member.
-            let is_due = process.startup_ms <= self.now_ms || member.is_forced;
+            let is_due = process.startup_ms <= self.now_ms;
             if let Some(operation) = command.filter(|_| is_due) {
                 self.hosts[index].process_mut().startup_ticket =
                     Some(self.submit(index, operation));
@@ -91,7 +90,7 @@ impl Site {
         (process.startup_ticket, process.startup_ms) = (None, self.now_ms + 100);
         if let Response::Applied(outcome) = response {
             match outcome.result {
-                Ok(_) => process.startup.applied(disk).expect("an intact disk"),
+                Ok(_) => process.startup.applied(),
                 Err(refusal) => self.stop(index, format_args!("{refusal}")),
             }
         }

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_log::Identity;
+use quorate_log::{Disk as _, Identity};
+use quorate_member::Obstacle;
 use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
 use quorate_member::join::{Application, Joiner, Probe, ServerStatus};
 use quorate_store::{Outcome, ReplicatedState};
 
+use crate::disk::SimDisk;
 use crate::member::SimMember;
 use crate::network;
 use crate::node::SimNode;
@@ -45,6 +47,16 @@ pub(super) struct Host {
     pub(super) process: Option<Process>,
     /// Set if it runs with `--join`.
     pub(super) server: Option<Server>,
+    /// Set while its process runs, but its own member must not.
+    pub(super) obstacle: Option<Obstacle>,
+    /// The directories that it has moved aside.
+    pub(super) moved: Vec<SimDisk>,
+    /// It has `--force-new-cluster`; the value is `--force-new-cluster-despite-leader`.
+    pub(super) force: Option<bool>,
+    /// It was fenced, and restarts its member at this time.
+    pub(super) restarts_ms: Option<u64>,
+    /// It accepts connections, but all its handshakes fail.
+    pub(super) has_expired_certificate: bool,
 }
 
 /// The settings of a server with `--join`, and what its process has beside a member.
@@ -179,6 +191,18 @@ impl Host {
     pub(super) fn is_ready(&self) -> bool {
         let process = self.process.as_ref();
         process.is_some_and(|process| process.startup.is_done())
+    }
+
+    /// Whether its server runs, with or without a member.
+    pub(super) fn is_up(&self) -> bool {
+        let is_joining = self.server.as_ref().is_some_and(|server| server.joiner.is_some());
+        self.process.is_some() || self.obstacle.is_some() || is_joining
+    }
+
+    /// Keeps its files, and continues with this directory.
+    pub(super) fn move_aside(&mut self, disk: SimDisk) {
+        let old = std::mem::replace(&mut self.node.disk, disk);
+        self.moved.extend(old.list().is_ok_and(|names| !names.is_empty()).then_some(old));
     }
 
     /// Whether it runs or will start.

@@ -6,8 +6,7 @@
 
 use quorate_log::Identity;
 use quorate_member::Input;
-use quorate_member::handshake::ForceFlag;
-use quorate_member::join::check_recovery;
+use quorate_rescue::{Mode, Options};
 use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
@@ -15,7 +14,6 @@ use super::host::{Fate, NEVER, Server, url};
 use super::servers::SEATS;
 use super::site::{AdmissionStats, Site};
 use crate::disk::{Crash, SimDisk};
-use crate::member::ForceRequest;
 use crate::plan::Plan;
 use crate::tally::Fault;
 use crate::trace::Trace;
@@ -263,13 +261,13 @@ impl Site {
                 "JOIN-7: a quorum of disks has survived, but there is no leader\n{}",
                 self.describe()
             );
-            let applied = self.hosts[survivor].member().state_machine.applied().0;
-            let survivor = self.first_recoverable(history);
-            assert!(
-                self.hosts[survivor].member().consensus().last_index() >= applied,
-                "JOIN-8: host {survivor} is recovered without the writes of another survivor"
-            );
-            self.force(survivor);
+            let mut candidates = self.shuffled_servers();
+            candidates
+                .retain(|index| running.contains(index) && self.hosts[*index].history == history);
+            let revision = self.hosts[survivor].state().default_store().revision();
+            self.force(candidates[0]);
+            let rescued = self.hosts[candidates[0]].state().default_store();
+            assert!(rescued.revision() > revision, "RESCUE-5: a revision is used again");
         }
         // The data of an abandoned cluster stays until the operator deletes it.
         let cluster = self.cluster();
@@ -283,32 +281,25 @@ impl Site {
         self.resize(self.size);
     }
 
-    /// The operator tries the members of a cluster in any order, until one does not refuse.
-    fn first_recoverable(&mut self, history: u64) -> usize {
-        let mut running = self.shuffled_servers();
-        running.retain(|index| self.hosts[*index].process.is_some());
-        let statuses: Vec<_> = running.iter().map(|index| self.status(*index, None)).collect();
-        let mut accepting = running.into_iter().zip(&statuses).filter(|(index, status)| {
-            self.hosts[*index].history == history && check_recovery(status, &statuses, None).is_ok()
-        });
-        let (first, _) = accepting.next().expect("JOIN-8: all survivors refuse a recovery");
-        assert!(accepting.next().is_none(), "JOIN-8: two survivors would be recovered");
-        first
-    }
-
-    /// `quorate util force-new-cluster`.
+    /// `quorate util force-new-cluster`, repeated until the member has given up its leader.
     fn force(&mut self, index: usize) {
         self.count("recovers");
-        self.deployment.abandoned.insert(self.hosts[index].history);
+        let (history, name) = (self.hosts[index].history, self.server(index).name.clone());
+        let options =
+            Options { mode: Mode::Force, applies: true, history: Some(name), ..Options::default() };
+        for attempt in 0.. {
+            let outcome = self.rescue(index, &options);
+            if outcome.as_ref().is_ok_and(|outcome| outcome.cluster.is_some()) {
+                break;
+            }
+            assert!(attempt < 20, "P11: a rescue is refused: {outcome:?}\n{}", self.describe());
+            self.run_for(1_000);
+        }
+        self.deployment.abandoned.insert(history);
         self.deployment.cluster = None;
-        self.kill(index, self.now_ms);
-        ForceFlag::rearm(&self.hosts[index].node.disk).expect("an intact disk");
-        self.hosts[index].node.force =
-            Some(ForceRequest { despite_leader: false, leader_urls: Vec::new() });
         self.wait("the recovery", |site| {
             site.hosts[index].is_ready() && site.deployment.cluster.is_some()
         });
-        self.hosts[index].node.force = None;
     }
 
     fn duplicate_live_member(&mut self) {
@@ -467,13 +458,16 @@ impl Site {
         self.heal();
     }
 
-    /// The removed server then has the data of another cluster, which admits its name again.
+    /// The removed server misses its fence. So it has the data of another cluster, which admits its
+    /// name again.
     fn recover_beside_removed(&mut self, removed: usize) {
         let mut others = self.shuffled_servers();
         others.retain(|index| *index != removed);
         let survivor = others.remove(0);
         others.into_iter().for_each(|index| _ = self.wipe_server(index));
+        self.kill(removed, NEVER);
         self.force(survivor);
+        self.hosts[removed].node.starts_ms = self.now_ms;
         let size = self.size;
         for voters in [size + 1, size] {
             let change = MemberChange::Resize { voters: voters as u32 };

@@ -10,7 +10,7 @@ use super::site::Site;
 use crate::network::Dial;
 
 /// How long a member waits for a leader before it reports that it has none, in milliseconds.
-pub(super) const PROBE_TIMEOUT_MS: u64 = 4_000;
+const PROBE_TIMEOUT_MS: u64 = 4_000;
 
 impl Site {
     /// Breaks the connections that are cut, and delivers frames on the others.
@@ -66,7 +66,7 @@ impl Site {
 
     /// The process on host `to`, if host `from` can reach it.
     pub(super) fn reach(&self, from: usize, to: usize) -> Option<Endpoint> {
-        let is_cut = self.cuts.contains(&(from.min(to), from.max(to)));
+        let is_cut = self.is_cut(from, to);
         let (host, life) = (to, self.hosts[to].node.life);
         (self.hosts[to].process.is_some() && !is_cut && from != to)
             .then_some(Endpoint { host, life })
@@ -180,7 +180,9 @@ impl Site {
         // An open connection is enough: the next frame could be a vote.
         let (ours, theirs) = (self.hosts[index].history, self.hosts[call.to.host].history);
         assert!(
-            ours == theirs || self.reach(index, call.to.host) != Some(call.to),
+            ours == theirs
+                || self.promise.is_some()
+                || self.reach(index, call.to.host) != Some(call.to),
             "HANDSHAKE-1: host {index} of history {ours} is connected to host {} of {theirs}",
             call.to.host
         );

@@ -10,10 +10,8 @@ use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
 use super::host::{Fate, NEVER, address, url};
-use super::links::PROBE_TIMEOUT_MS;
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::Crash;
-use crate::member::ForceRequest;
 use crate::plan::Plan;
 use crate::tally::Fault;
 use crate::trace::Trace;
@@ -187,7 +185,9 @@ impl Site {
         }
         self.run_with_faults();
         self.run_for(2_000);
-        wiped.iter().for_each(|index| self.kill(*index, NEVER));
+        wiped.iter().chain(&survivors[..1]).for_each(|index| self.kill(*index, NEVER));
+        // Another survivor may have taken it for the leader.
+        self.run_for(4_000);
         self.force_until_complete(survivors[0], false)
     }
 
@@ -360,13 +360,13 @@ impl Site {
             return self.force_until_complete(index, true);
         }
         let cluster = self.hosts[index].identity().cluster;
-        self.set_force_flag(index, false);
-        self.hosts[index].fate = Fate::MayStop;
+        self.kill(index, NEVER);
+        (self.hosts[index].force, self.hosts[index].fate) = (Some(false), Fate::MayStop);
         self.start(index);
         let host = &mut self.hosts[index];
         let is_refused = host.process.is_none() && host.identity().cluster == cluster;
-        assert!(is_refused, "FORCE-2: host {index} has left a working cluster");
-        (host.node.force, host.node.starts_ms, host.fate) = (None, self.now_ms, Fate::Runs);
+        assert!(is_refused, "RESCUE-3: host {index} has left a working cluster");
+        (host.force, host.node.starts_ms, host.fate) = (None, self.now_ms, Fate::Runs);
         self.count("refuses to force");
         history
     }
@@ -384,7 +384,9 @@ impl Site {
     /// Forces a member, adds new ones, and restarts it with the flag still set.
     fn force_until_complete(&mut self, index: usize, despite_leader: bool) -> u64 {
         let history = self.next_number();
-        self.set_force_flag(index, despite_leader);
+        self.kill(index, NEVER);
+        self.hosts[index].force = Some(despite_leader);
+        self.start(index);
         (self.hosts[index].history, self.hosts[index].node.starts_ms) = (history, self.now_ms);
         self.run_with_faults();
         self.run_for(1_000);
@@ -394,30 +396,9 @@ impl Site {
         self.step();
         let has_stayed = self.hosts[index].identity().cluster == cluster;
         assert!(has_stayed, "FORCE-1: the flag has acted again");
-        self.hosts[index].node.force = None;
+        self.hosts[index].force = None;
         self.kill(index, self.now_ms);
         self.count("forces");
         history
-    }
-
-    /// Stops a member, and asks all other hosts for a leader, as its next start would.
-    fn set_force_flag(&mut self, index: usize, despite_leader: bool) {
-        self.kill(index, NEVER);
-        let running = (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_some());
-        let running: Vec<_> = running.collect();
-        let reads: Vec<_> = running.iter().map(|host| (*host, self.hosts[*host].read())).collect();
-        let confirmed = |site: &Self| -> Vec<String> {
-            let reads = reads.iter().filter(|(host, read)| {
-                let process = site.hosts[*host].process.as_ref();
-                process.is_some_and(|process| process.confirmed_reads.contains(read))
-            });
-            reads.map(|(host, _)| url(*host)).collect()
-        };
-        let end_ms = self.now_ms + PROBE_TIMEOUT_MS;
-        self.wait("the probes", |site| {
-            reads.is_empty() || !confirmed(site).is_empty() || site.now_ms >= end_ms
-        });
-        self.hosts[index].node.force =
-            Some(ForceRequest { despite_leader, leader_urls: confirmed(self) });
     }
 }

@@ -5,7 +5,7 @@ use quorate_member::join::{
     self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
     Probe, RestorePoint, ServerStatus, Verdict,
 };
-use quorate_member::{Monotonic, has_no_state, write_genesis};
+use quorate_member::{Monotonic, Obstacle, has_no_state, write_genesis};
 
 use super::host::{Endpoint, Exchange, Fate, NEVER, Response, Server, StatusRequest, address, url};
 use super::site::{Site, peers_of};
@@ -24,25 +24,25 @@ impl Site {
         self.hosts[index].server.as_mut().expect("it has --join")
     }
 
-    fn joiner(&mut self, index: usize) -> &mut Joiner {
-        self.server(index).joiner.as_mut().expect("it is not a member")
+    fn server_of(&self, index: usize) -> Option<&Server> {
+        self.hosts[index].server.as_ref()
     }
 
-    fn has_process(&self, index: usize) -> bool {
-        let host = &self.hosts[index];
-        host.process.is_some() || host.server.as_ref().is_some_and(|server| server.joiner.is_some())
+    fn joiner(&mut self, index: usize) -> &mut Joiner {
+        self.server(index).joiner.as_mut().expect("it is not a member")
     }
 
     /// Lets a server start, stop, or continue its exchange with the others.
     pub(super) fn run_server(&mut self, index: usize) {
         let (host, now_ms) = (&self.hosts[index], self.now_ms);
-        if !self.has_process(index) {
+        if !host.is_up() {
             if host.node.starts_ms <= now_ms {
                 self.start_server(index);
             }
             return;
         }
-        if host.node.paused_ms > now_ms {
+        // A server with another history waits for the operator.
+        if host.node.paused_ms > now_ms || matches!(host.obstacle, Some(Obstacle::Fork(_))) {
             return;
         }
         if host.process.is_some() {
@@ -66,18 +66,30 @@ impl Site {
 
     fn check_one_cluster(&mut self, index: usize) {
         let (host, deployment) = (&self.hosts[index], &mut self.deployment);
-        if host.member().leads() && !deployment.abandoned.contains(&host.history) {
+        if host.member().leads()
+            && !deployment.abandoned.contains(&host.history)
+            && self.promise.is_none()
+        {
             let cluster = *deployment.cluster.get_or_insert(host.history);
             assert!(cluster == host.history, "JOIN-1, P9: host {index} leads a second cluster");
         }
     }
 
     fn start_server(&mut self, index: usize) {
+        if let Some(obstacle) =
+            Obstacle::read(&self.hosts[index].node.disk).expect("a disk with power")
+        {
+            return self.block(index, obstacle);
+        }
         let is_refused = self.server(index).is_refused;
         let directory = Directory::read(&self.hosts[index].node.disk, is_refused);
-        let Some(directory) = directory.expect("an intact disk") else {
-            return self.start(index);
-        };
+        match directory.expect("an intact disk") {
+            Some(directory) => self.begin_joining(index, directory),
+            None => self.start(index),
+        }
+    }
+
+    pub(super) fn begin_joining(&mut self, index: usize, directory: Directory) {
         let deployment = &self.deployment;
         let addresses = if deployment.has_dns_name {
             vec!["all:2380".to_owned()]
@@ -166,11 +178,13 @@ impl Site {
     ) {
         let now_ms = self.now_ms;
         let has_arrived = |(_, to, at_ms): &mut (_, usize, u64)| {
-            let is_cut = self.cuts.contains(&(index.min(*to), index.max(*to)));
+            let is_cut = self.is_cut(index, *to);
             *at_ms <= now_ms && !is_cut && self.hosts[*to].node.paused_ms <= now_ms
         };
         for (entry, to, _) in requests.extract_if(.., has_arrived).collect::<Vec<_>>() {
-            if self.has_process(to) {
+            if self.hosts[to].process.is_some()
+                || self.server_of(to).is_some_and(|to| to.joiner.is_some())
+            {
                 self.hear(to, &local_status, None);
                 let (url, status) = (url(to), self.status(to, Some(&local_status)));
                 probes.push(Probe { entry, url, status });
@@ -317,19 +331,26 @@ impl Site {
     /// Moves the files of another member aside, and creates the identity unless it exists.
     fn create_identity(&mut self, index: usize, cluster: u64, member: u64) -> Identity {
         let disk = self.hosts[index].node.disk.clone();
-        if let Some(old) = Identity::load(&disk).expect("an intact disk") {
-            let has_state = !has_no_state(&disk).expect("an intact disk");
-            if (old.cluster, old.member) == (cluster, member) && !has_state {
+        let old = Identity::load(&disk);
+        if old != Ok(None) {
+            let (old, has_state) =
+                (old.ok().flatten(), !has_no_state(&disk).expect("a disk with power"));
+            if let Some(old) = old
+                .clone()
+                .filter(|old| (old.cluster, old.member) == (cluster, member) && !has_state)
+            {
                 self.count("continues with its identity");
                 return old;
             }
+            let is_successor = matches!(&self.hosts[index].obstacle, Some(Obstacle::Fence(fence)) if fence.successor == cluster);
             assert!(
-                old.cluster == cluster || !has_state,
+                old.is_none_or(|old| old.cluster == cluster) || is_successor || !has_state,
                 "JOIN-2: host {index} moves the data of another cluster"
             );
             self.count("moves its data aside");
             let (host, agreement) = (&mut self.hosts[index], Agreement::load(&disk));
-            (host.node.disk, host.fate) = (SimDisk::new(), Fate::Runs);
+            host.move_aside(SimDisk::new());
+            host.fate = if self.promise.is_some() { Fate::MayStop } else { Fate::Runs };
             let agreement = agreement.expect("an intact disk");
             agreement.map(|one| one.save(&host.node.disk)).transpose().expect("an intact disk");
         }
@@ -341,6 +362,7 @@ impl Site {
     fn start_member(&mut self, index: usize) {
         let server = self.server(index);
         (server.joiner, server.is_refused) = (None, false);
+        self.hosts[index].obstacle = None;
         self.start(index);
     }
 }

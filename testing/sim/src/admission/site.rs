@@ -7,15 +7,17 @@ use bytes::Bytes;
 use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
 use quorate_member::handshake::{
-    Handshake, PeerUrls, Startup, cluster_id, is_outdated, mark_outdated,
+    Handshake, PeerUrls, Startup, cluster_id, is_force_armed, is_outdated, mark_outdated,
+    record_force_flag,
 };
 use quorate_member::join::Joiner;
-use quorate_member::{Committed, StateMachine, has_no_state};
+use quorate_member::{Committed, Obstacle, StateMachine, has_no_state};
 use quorate_store::{MemberInfo, Operation};
 
 use super::host::{Exchange, Fate, Host, NEVER, Process, Response, url};
+use super::promise::Promise;
 use crate::disk::{Crash, SimDisk};
-use crate::member::{Bootstrap, MemberEvent, first_member};
+use crate::member::{Bootstrap, MemberEvent, StopReason, first_member};
 use crate::network::Network;
 use crate::node::SimNode;
 use crate::plan::Plan;
@@ -82,6 +84,8 @@ pub(super) struct Site {
     last_number: u64,
     pub(super) deployment: Deployment,
     pub(super) stats: AdmissionStats,
+    /// Set once a disaster may have given hosts any history.
+    pub(super) promise: Option<Promise>,
 }
 
 impl Site {
@@ -106,6 +110,7 @@ impl Site {
             last_number: 100,
             deployment: Deployment::default(),
             stats: AdmissionStats::default(),
+            promise: None,
             plan,
         };
         (0..size).for_each(|index| site.install_initial(index, 0));
@@ -180,6 +185,7 @@ impl Site {
         let linked: Vec<usize> = self.linked_hosts(index).collect();
         let host = &mut self.hosts[index];
         host.node.end(crash, starts_ms);
+        (host.obstacle, host.restarts_ms) = (None, None);
         if let Some(server) = &mut host.server {
             (server.joiner, server.exchange, server.is_refused) = (None, Exchange::None, false);
         }
@@ -228,6 +234,14 @@ impl Site {
         };
         let term = |index: &usize| self.hosts[*index].member().status().term;
         (0..self.hosts.len()).filter(leads).max_by_key(term)
+    }
+
+    /// Whether two hosts cannot complete a handshake.
+    pub(super) fn is_cut(&self, one: usize, other: usize) -> bool {
+        let has_expired = |index: usize| self.hosts[index].has_expired_certificate;
+        self.cuts.contains(&(one.min(other), one.max(other)))
+            || has_expired(one)
+            || has_expired(other)
     }
 
     pub(super) fn cut(&mut self, one: usize, other: usize) {
@@ -293,10 +307,13 @@ impl Site {
     pub(super) fn step(&mut self) {
         self.now_ms += 1 + self.rng.below(30);
         for index in 0..self.hosts.len() {
+            if self.hosts[index].restarts_ms.is_some_and(|due_ms| due_ms <= self.now_ms) {
+                self.kill(index, self.now_ms);
+            }
             let host = &self.hosts[index];
             if host.server.is_some() {
                 self.run_server(index);
-            } else if host.process.is_none() && host.node.starts_ms <= self.now_ms {
+            } else if !host.is_up() && host.node.starts_ms <= self.now_ms {
                 self.start(index);
             }
         }
@@ -313,21 +330,30 @@ impl Site {
 
     pub(super) fn start(&mut self, index: usize) {
         let process = self.now_ms << 8 | index as u64;
+        let (disk, force) = (self.hosts[index].node.disk.clone(), self.hosts[index].force);
+        let is_new = has_no_state(&disk).expect("an intact disk");
+        if force.is_some() && !is_new && is_force_armed(&disk).expect("an intact disk") {
+            return self.start_with_force(index);
+        }
+        if let Some(obstacle) = Obstacle::read(&disk).expect("a disk with power") {
+            return self.block(index, obstacle);
+        }
         let host = &mut self.hosts[index];
-        let is_new = has_no_state(&host.node.disk).expect("an intact disk");
         host.node.counter = 0;
         if is_outdated(&host.node.disk).expect("an intact disk") {
             return self.stop(index, format_args!("its directory is marked as outdated"));
         }
+        record_force_flag(&disk, force.is_some()).expect("an intact disk");
         if let Err(reason) = host.node.start(self.now_ms, 1_000, &mut self.rng) {
-            return self.stop(index, format_args!("{reason}"));
+            return self.halt(index, &reason);
         }
-        let (identity, is_forced) = (host.identity(), host.member().is_forced);
+        let identity = host.identity();
+        self.promise.iter().for_each(|promise| promise.check_start(index, &identity));
         let initial_peers = if is_new { host.initial_peers.clone() } else { Vec::new() };
         let max_unknown_peers = 1 + self.rng.below(3) as usize;
         let mut handshake = Handshake::new(&identity, process, initial_peers, max_unknown_peers);
         let name = host.server.as_ref().map_or(format!("m{index}"), |server| server.name.clone());
-        let mut startup = Startup::new(&identity, name, vec![url(index)], is_forced);
+        let mut startup = Startup::new(&identity, name, vec![url(index)]);
         if host.server.is_some() {
             (handshake, startup) = (handshake.duplex(), startup.announcing(vec![url(index)]));
             // These ids are random, so each is a history of its own.
@@ -356,12 +382,47 @@ impl Site {
         let result = host.node.run_threads(self.now_ms, &mut self.rng, &mut events);
         // The assumption of ADMISSION-1: the next segment is prepared before the current is full.
         host.member_mut().work_on_files();
+        if let Some(disk) = host.member_mut().kept_disks.pop() {
+            host.moved.push(disk);
+            *self.stats.decisions.entry("keeps its files before a repair").or_default() += 1;
+        }
+        if let Some(promise) = &mut self.promise {
+            promise.observe(index, host.member(), &events);
+        }
         for event in events {
             self.handle(index, event);
         }
         if let Err(reason) = result {
-            self.stop(index, format_args!("{reason}"));
+            self.halt(index, &reason);
         }
+    }
+
+    /// Handles a member that cannot start or continue, as `daemon::serve` does.
+    fn halt(&mut self, index: usize, reason: &StopReason) {
+        let obstacle = match reason {
+            StopReason::Open(error) => Obstacle::of_start(error),
+            StopReason::Halt(halt) => Obstacle::of_halt(halt),
+            StopReason::Log(_) => None,
+        };
+        match obstacle.filter(|_| self.hosts[index].fate != Fate::Runs && self.promise.is_some()) {
+            Some(obstacle) => self.block(index, obstacle),
+            None => self.stop(index, format_args!("{reason}")),
+        }
+    }
+
+    /// Leaves a server running without its member.
+    pub(super) fn block(&mut self, index: usize, obstacle: Obstacle) {
+        self.note(format_args!("host {index}: {obstacle}"));
+        self.count(match obstacle {
+            Obstacle::Damage(_) => "waits with damaged files",
+            Obstacle::Fork(_) => "waits with another history",
+            Obstacle::Fence(_) => "waits behind a fence",
+        });
+        self.kill(index, self.now_ms);
+        let host = &mut self.hosts[index];
+        let directory = obstacle.directory(&host.node.disk).filter(|_| host.server.is_some());
+        host.obstacle = Some(obstacle);
+        directory.into_iter().for_each(|directory| self.begin_joining(index, directory));
     }
 
     fn handle(&mut self, index: usize, event: MemberEvent) {
@@ -398,6 +459,7 @@ impl Site {
                 }
                 self.submit(index, operation);
             }
+            MemberEvent::Quarantined if self.hosts[index].node.is_corrupt => {}
             MemberEvent::Diverged { .. } | MemberEvent::Quarantined => {
                 panic!("HANDSHAKE-1: host {index} reports {event:?}")
             }
@@ -408,8 +470,7 @@ impl Site {
     /// P1: the members of one history apply the same entry at each index.
     fn check_entry(&mut self, index: usize, entry: &Committed) {
         let host = &self.hosts[index];
-        // After a crash, a forced start is repeated, and replaces its own entries.
-        if host.member().is_forced && !host.is_ready() {
+        if self.promise.is_some() {
             return;
         }
         let content = (entry.term, entry.data.clone());
@@ -428,7 +489,7 @@ impl Site {
             });
             let server = host.server.as_ref();
             let server = server.map(|server| (&server.name, server.joiner.as_ref().map(Joiner::status)));
-            format!("host {index}: history {history}, {fate:?}, ready {is_ready}, {state:?} {server:?}\n")
+            format!("host {index}: history {history}, {fate:?}, ready {is_ready}, {state:?} {server:?} {:?}\n", host.obstacle)
         });
         lines.collect()
     }

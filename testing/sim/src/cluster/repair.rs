@@ -177,7 +177,7 @@ impl Cluster {
     fn restarted(&self, id: u64) -> Option<SimMember> {
         let node = &self.nodes[&id];
         let (disk, now) = (node.disk.survivors(Crash::Lost), node.now(self.now_ms));
-        let opened = without(|| SimMember::open(&disk, &node.plan, now, &node.bootstrap, None));
+        let opened = without(|| SimMember::open(&disk, &node.plan, now, &node.bootstrap));
         // Corruption in the last batch looks like an incomplete write.
         let opened = opened.ok().filter(|(_, found)| !found.torn);
         opened.map(|(member, _)| member)

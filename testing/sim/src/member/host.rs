@@ -322,5 +322,11 @@ impl Worker for SimHost<'_> {
         Ok(self.job_socket()?.buffers().incoming.pop_front())
     }
 
+    fn keep_files(&mut self) -> Result<(), quorate_log::LogError> {
+        let copy = self.member.values.0.survivors(crate::disk::Crash::Clean);
+        self.member.kept_disks.push(copy);
+        Ok(())
+    }
+
     fn report_receiving(&mut self, _index: u64) {}
 }

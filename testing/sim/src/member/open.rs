@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_backup::Backlog;
 use quorate_driver::{Chunks, Driver, Turn};
 use quorate_log::{Config, DirectoryId, Identity, Reserve};
-use quorate_member::handshake::{Force, ForceFlag};
 use quorate_member::{
     AutoCompaction, Committed, DiskValues, LogWriter, Member, Now, Opened, Settings, Sizes, Space,
     StateLimits, Upkeep, has_no_state, write_genesis,
@@ -39,14 +38,6 @@ impl Bootstrap {
     pub(crate) fn alone() -> Self {
         Self { id: ALONE, members: vec![first_member(ALONE)] }
     }
-}
-
-/// `--force-new-cluster`, and what the peers would respond to its probes.
-#[derive(Clone, Debug)]
-pub(crate) struct ForceRequest {
-    pub(crate) despite_leader: bool,
-    /// The peer URLs at which a quorum confirms a leader.
-    pub(crate) leader_urls: Vec<String>,
 }
 
 /// An initial member of a cluster.
@@ -93,11 +84,10 @@ impl SimMember {
         plan: &Plan,
         now: Now,
         bootstrap: &Bootstrap,
-        force: Option<&ForceRequest>,
     ) -> Result<(Self, RecoveredState), StopReason> {
         let segment_bytes = plan.segment_bytes;
         let config = Config { segment_bytes };
-        let mut identity = match Identity::load(disk)? {
+        let identity = match Identity::load(disk)? {
             Some(mut identity) => {
                 identity.increase_incarnation(disk)?;
                 identity
@@ -122,13 +112,6 @@ impl SimMember {
         };
         let backlog = plan.backlog_entries.map(Backlog::new);
         backlog.iter().for_each(|backlog| backlog.add(&entries));
-        let is_forced = ForceFlag::check(disk, force.is_some(), has_state)? == ForceFlag::Acts;
-        if let Some(request) = force.filter(|_| is_forced) {
-            let force = Force::new(&opened, identity.member, request.despite_leader)?;
-            let mut urls = force.probe_urls.iter();
-            let leader_url = urls.find(|url| request.leader_urls.contains(url)).cloned();
-            force.leave_cluster(leader_url, disk, &mut identity, plan.seed)?;
-        }
         let recovered = opened.recovered.entries.iter().cloned();
         entries.extend(recovered.map(Committed::from));
         let start =
@@ -161,7 +144,7 @@ impl SimMember {
             reclaim_bytes: 4 * u64::from(plan.segment_bytes),
             purge_changes: plan.purge_chunk,
         };
-        let boot = if is_forced { opened.boot_alone(settings) } else { opened.boot(settings) };
+        let boot = opened.boot(settings);
         let local_member = Member::new(boot, sizes, schedule)?;
         // The history is compacted only by requests of clients.
         let limits = StateLimits {
@@ -186,7 +169,7 @@ impl SimMember {
             resources: Default::default(),
             refusals: Space::default(),
             tenant_refusals: BTreeMap::new(),
-            is_forced,
+            kept_disks: Vec::new(),
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
             incarnation: identity.incarnation,
             slice_keys: plan.slice_keys,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sim::{AdmissionStats, Trace, join, peer_admission, write_admission};
+use quorate_sim::{AdmissionStats, Trace, disaster, join, peer_admission, write_admission};
 
 fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: &[&str]) {
     let runs = (0..seeds).map(|seed| run(seed, Trace::Silent));
@@ -46,6 +46,24 @@ fn join_scenario_reaches_every_step_of_a_server() {
         "recovers",
     ];
     assert_reached(join, 96, &decisions);
+}
+
+/// P11, RESCUE-2, FENCE-2, REPAIR-5
+#[test]
+fn the_operator_meets_every_obstacle_and_follows_every_advice() {
+    let decisions = [
+        "waits with damaged files",
+        "waits with another history",
+        "waits behind a fence",
+        "keeps its files before a repair",
+        "rescues",
+        "repeats a failed rescue",
+        "chooses a history",
+        "renews a certificate",
+        "stops a server that cannot be surveyed",
+        "moves files aside",
+    ];
+    assert_reached(disaster, 200, &decisions);
 }
 
 #[test]

@@ -117,7 +117,6 @@ fn a_forced_cluster_keeps_its_tenants_and_files_say_that_they_lack_them() {
     let a = Client(&member, "a");
     assert_eq!((a.get("k").as_deref(), a.id()), (Some(LONG), id));
     assert_eq!(a.put("k", "forced"), 3);
-    wait_until("a warning", || member.log().contains("missed a tenant move"));
 }
 
 #[test]

@@ -136,7 +136,7 @@ fn two_lost_volumes_form_no_cluster(node: &Node) {
     node.run("kubectl scale statefulset quorate --replicas=2");
     for pod in ["quorate-0", "quorate-1"] {
         let line = node.retry(&format!(
-            "kubectl logs {pod} | grep 'no response from quorate-2[^ ]* Start.*force-new-cluster'"
+            "kubectl logs {pod} | grep 'no response from quorate-2[^ ]* Start.*quorate rescue'"
         ));
         print!("{pod} says: {line}");
     }
@@ -144,13 +144,13 @@ fn two_lost_volumes_form_no_cluster(node: &Node) {
 
     // The third has the data, but no quorum.
     node.run("kubectl scale statefulset quorate --replicas=3");
-    let line =
-        node.retry("kubectl logs quorate-2 | grep 'quorate util force-new-cluster' | tail -n 1");
+    let line = node.retry("kubectl logs quorate-2 | grep 'quorate rescue' | tail -n 1");
     print!("quorate-2 says: {line}");
     assert!(release.pods().iter().all(|pod| !pod.is_ready));
 
     let started = Instant::now();
-    node.run("kubectl exec quorate-2 -- quorate util force-new-cluster");
+    let command = node.run("kubectl exec quorate-2 -- quorate rescue | tail -n 1");
+    node.run(&format!("kubectl exec quorate-2 -- {command}"));
     release.wait_for_voters(3);
     println!("three voters {:.1?} after the command", started.elapsed());
     writers.wait_for_writes();

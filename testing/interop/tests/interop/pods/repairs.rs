@@ -116,7 +116,7 @@ fn a_pending_pod_raises_an_alert_and_a_recovered_replica_hands_its_vote_over() {
 
     lose_all_volumes(&node, &release);
     node.retry(&format!("{alerts} | grep QuorateNoMembers"));
-    node.retry("kubectl logs quorate-0 | grep 'util force-new-cluster.* on a surviving'");
+    node.retry("kubectl logs quorate-0 | grep 'no quorum.*quorate rescue'");
     node.run(&format!("{replica} quorate util force-new-cluster"));
     let advice = node.retry(&format!(
         "if {replica} quoratectl cluster status > ~/status 2>&1; then exit 1; fi

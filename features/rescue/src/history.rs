@@ -1,0 +1,142 @@
+//! Sorts sources into histories.
+//!
+//! Two sources belong to different histories if their cluster ids differ, or if they cannot both be
+//! right about what was committed. That happens after disks were rolled back, or after a cluster
+//! was created twice with one id. A source from before the fork belongs to both sides.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use quorate_log::Run;
+use quorate_planted::planted;
+
+use crate::WriteError;
+use crate::rebuild::{Rebuilt, Replay};
+use crate::source::{Mark, Source};
+
+/// The sources of one history.
+pub(crate) struct History {
+    /// The source after which the history is named. No earlier history has it.
+    pub(crate) newest: usize,
+    /// The positions of all its sources, in ascending order.
+    pub(crate) sources: Vec<usize>,
+    /// `None` if it has no checkpoint, or is optional and was not asked for.
+    pub(crate) rebuilt: Option<Rebuilt>,
+    /// The operator need not choose between it and another one.
+    pub(crate) is_optional: bool,
+}
+
+/// Finds all histories, newest first. Rebuilds those that are not optional, or have the source with
+/// the name `chosen`.
+pub(crate) fn histories(
+    sources: &[Source],
+    chosen: Option<&str>,
+) -> Result<Vec<History>, WriteError> {
+    let pairs = (0..sources.len()).flat_map(|one| (0..sources.len()).map(move |two| (one, two)));
+    let is_fork = |(one, two): &(usize, usize)| contradicts(&sources[*one], &sources[*two]);
+    let mut forks: BTreeSet<_> = pairs.filter(|(one, two)| one != two).filter(is_fork).collect();
+    loop {
+        let (mut histories, count) = (group(sources, &forks), forks.len());
+        let are_all_optional = histories.iter().all(|history| history.is_optional);
+        for history in &mut histories {
+            history.is_optional &= !are_all_optional;
+            let is_chosen = history.sources.iter().any(|at| Some(&*sources[*at].name) == chosen);
+            if is_chosen || !history.is_optional {
+                history.rebuilt = Replay::new(sources, &history.sources).best()?;
+                forks.extend(history.contradictions(sources));
+            }
+        }
+        if forks.len() == count {
+            return Ok(histories);
+        }
+    }
+}
+
+fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<History> {
+    let mut order: Vec<_> = (0..sources.len()).collect();
+    order.sort_by_key(|at| Reverse(sources[*at].tip()));
+    let mut histories: Vec<History> = Vec::new();
+    for newest in order.iter().copied() {
+        if histories.iter().any(|history| history.sources.contains(&newest)) {
+            continue;
+        }
+        let mut group = vec![newest];
+        for next in order.iter().copied().filter(|next| *next != newest) {
+            let is_fork = |at: &usize| forks.contains(&(*at, next)) || forks.contains(&(next, *at));
+            if !group.iter().any(is_fork) {
+                group.push(next);
+            }
+        }
+        group.sort_unstable();
+        let is_optional = group.iter().all(|at| sources[*at].is_optional);
+        histories.push(History { newest, sources: group, rebuilt: None, is_optional });
+    }
+    histories
+}
+
+impl History {
+    /// The forks that only its state reveals, because the logs of the sources do not overlap.
+    fn contradictions(&self, sources: &[Source]) -> Vec<(usize, usize)> {
+        let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else {
+            return Vec::new();
+        };
+        let foreign = self.sources.iter().copied().filter(|at| {
+            let summary = &sources[*at].summary;
+            summary.applied <= state_machine.applied().0
+                && summary.writes.are_missing_from(state_machine.state())
+                && !planted!(MergesForks)
+        });
+        let pairs =
+            foreign.map(|at| (at, if at == values.base { self.newest } else { values.base }));
+        pairs.filter(|(one, two)| one != two).collect()
+    }
+
+    /// Its newest entry that is known to be committed.
+    pub(crate) fn committed(&self, sources: &[Source]) -> Mark {
+        self.sources.iter().map(|at| sources[*at].committed()).max().unwrap_or_default()
+    }
+
+    /// Whether the rebuilt state has everything that its sources show.
+    pub(crate) fn is_complete(&self, sources: &[Source]) -> bool {
+        let rebuilt = self.rebuilt.as_ref();
+        let tip = sources[self.newest].tip();
+        rebuilt.is_some_and(|rebuilt| rebuilt.mark() >= tip && rebuilt.lost_values.is_empty())
+    }
+}
+
+/// Whether `other` cannot belong to the history in which the entries of `one` were committed.
+fn contradicts(one: &Source, other: &Source) -> bool {
+    if one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other) {
+        return true;
+    }
+    // A cluster never changes its record of a member's directory.
+    let has_other_directory = one.summary.members.iter().any(|member| {
+        let same = other.summary.members.iter().filter(|theirs| theirs.id == member.id);
+        let mut ids = same.map(|theirs| [theirs.storage.directory, member.storage.directory]);
+        ids.any(|[theirs, ours]| theirs != ours && theirs.min(ours) != 0)
+    });
+    let has_other_entry = one.runs.iter().any(|run| other.runs.iter().any(|two| differ(run, two)));
+    // Terms never fall along a log, and a later leader has all committed entries.
+    let (term, index) = one.committed();
+    let excludes = |(other_term, other_index): Mark| {
+        other_index <= index && other_term > term || other_index >= index && other_term < term
+    };
+    let at_index = other.runs.last().and_then(|run| run.get(index));
+    let lacks_committed = excludes(other.committed())
+        || other.tip() > one.tip()
+            && (excludes(other.tip()) || at_index.is_some_and(|entry| entry.term != term));
+    let is_fork = has_other_directory || has_other_entry || index > 0 && lacks_committed;
+    is_fork && !planted!(MergesForks)
+}
+
+/// Whether two runs have different entries with one term, or different committed ones.
+fn differ(one: &Run, other: &Run) -> bool {
+    let mut pairs = one.entries.iter().filter_map(|ours| Some((ours, other.get(ours.index)?)));
+    pairs.any(|(ours, theirs)| {
+        if ours.term == theirs.term {
+            (ours.len, ours.crc) != (theirs.len, theirs.crc)
+        } else {
+            ours.index <= one.commit.min(other.commit)
+        }
+    })
+}

@@ -1,0 +1,415 @@
+//! Decides from a survey what a rescue would do, or why it must not, and says so in words.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use quorate_backup::{Point, REVISION_BUMP};
+use quorate_member::Advice;
+use quorate_planted::planted;
+use quorate_store::{Command, Key, MemberInfo, Role, StoreId};
+
+use crate::WriteError;
+use crate::history::History;
+use crate::losses::{Items, served};
+use crate::rebuild::{Rebuilt, Replay, Segments};
+use crate::server::Activity;
+use crate::source::{Source, Summary};
+use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
+
+/// Why a rescue does not act.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum Refusal {
+    /// No source has a state.
+    #[error(
+        "no source has a state to start from. Start the servers that may have data, or pass a \
+         directory, snapshot or backup with --from"
+    )]
+    NoData,
+    /// The operator must choose one of the histories with these names.
+    #[error(
+        "the sources have different histories, which cannot be merged. To see what keeping one of \
+         them loses, repeat the command with --history={}", .0.join(" or --history=")
+    )]
+    Fork(Vec<String>),
+    /// The cluster can recover by itself. The advice is for this server, if it is not part of that.
+    #[error(
+        "this history needs no rescue: {reason}. Start its members if they are stopped. If they \
+         elect no leader, `quoratectl doctor` shows why"
+    )]
+    Works {
+        /// What shows it.
+        reason: String,
+        /// For a server that cannot be a member with its files.
+        advice: Option<Advice>,
+    },
+    /// A silent voter may be at this URL.
+    #[error(
+        "something accepts connections at {url}, but cannot be surveyed: {reason}. A member there \
+         may still be working. Fix that error, or stop that server and repeat the command. If it is \
+         only a proxy, run `quorate rescue` with --accept-split-brain"
+    )]
+    Alive {
+        /// The peer URL.
+        url: String,
+        /// The error.
+        reason: String,
+    },
+    /// The server of this name has begun another rescue.
+    #[error(
+        "a rescue has already begun on {0}. If it did not finish, run `quorate rescue` there again. \
+         If it did, this server can join its cluster"
+    )]
+    Begun(String),
+    /// The operator has not named these members as lost.
+    #[error(
+        "the data of {0} was not surveyed. Start those servers, or confirm that they are lost with \
+         --lost={0}"
+    )]
+    Unnamed(String),
+    /// The operator has named a server as lost that has data, or is no silent voter.
+    #[error("{0} is not one of the silent voters: remove it from --lost")]
+    NotLost(String),
+    /// The disk has too little free space: the MiB that are needed beyond it.
+    #[error(
+        "the disk needs {0} MiB more for the new files, because the old ones are kept. Expand it, or \
+         run the command on another server"
+    )]
+    NoRoom(u64),
+}
+
+/// What a rescue would do.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// What cannot be saved, and then what comes back.
+    pub items: Vec<Items>,
+    /// The names of the members that the operator must confirm as lost.
+    pub silent: Vec<String>,
+    /// Why it must not be carried out.
+    pub refusal: Option<Refusal>,
+    /// The first revision of the new cluster.
+    pub(crate) revision: u64,
+    /// The keys that the operator wants to leave out.
+    pub(crate) omitted: BTreeSet<(StoreId, Key)>,
+    /// The old cluster works, and must not be fenced.
+    pub(crate) splits: bool,
+    /// The sources, the result and the silent members, as lines.
+    lines: Vec<String>,
+}
+
+/// The facts from which a plan is made.
+pub(crate) struct Planner<'a> {
+    pub(crate) survey: &'a Survey,
+    pub(crate) settings: &'a Settings,
+    pub(crate) options: &'a Options,
+}
+
+impl Planner<'_> {
+    /// Also returns the position of the history to keep, if there is one with a state.
+    pub(crate) fn plan(&self, histories: &[History]) -> Result<(Plan, Option<usize>), WriteError> {
+        let mut plan = Plan { lines: self.describe(histories), ..Plan::default() };
+        let chosen = match self.choose(histories) {
+            Ok(chosen) => chosen,
+            Err(refusal) => return Ok((Plan { refusal: Some(refusal), ..plan }, None)),
+        };
+        let history = &histories[chosen];
+        let rebuilt = history.rebuilt.as_ref().expect("a history is chosen only with a state");
+        let works = self.works(history, rebuilt);
+        plan.splits = works.is_some();
+        if works.is_some() && !self.options.accepts_split_brain {
+            let items = self.compare(histories, history, rebuilt);
+            return Ok((Plan { refusal: works, items, ..plan }, None));
+        }
+        self.list_losses(&mut plan, histories, history, rebuilt)?;
+        plan.revision = self.first_revision(rebuilt)?;
+        let (name, summary) = (self.name(history), Summary::of(&rebuilt.state_machine));
+        plan.lines.push(format!(
+            "Result: the history of {name}, up to {}.\nThe new cluster starts on {} at revision {}, \
+             with compacted history. Leases get their full TTL, and logins end.",
+            moment(&summary),
+            self.survey.servers[0].server.name,
+            plan.revision
+        ));
+        let silent = self.silent_voters(history, rebuilt);
+        plan.lines.extend(self.describe_silent(&silent));
+        plan.silent = silent.iter().map(member_name).collect();
+        plan.refusal = self.check(&mut plan.silent, &silent, rebuilt).err();
+        Ok((plan, Some(chosen)))
+    }
+
+    fn name(&self, history: &History) -> &str {
+        &self.survey.sources[history.newest].name
+    }
+
+    /// RESCUE-2: between two histories, only the operator chooses.
+    fn choose(&self, histories: &[History]) -> Result<usize, Refusal> {
+        let has_name =
+            |at: &usize| Some(&self.survey.sources[*at].name) == self.options.history.as_ref();
+        let usable = || (0..histories.len()).filter(|at| histories[*at].rebuilt.is_some());
+        let names = || usable().map(|at| self.name(&histories[at]).to_owned()).collect();
+        match (usable().count(), &self.options.history) {
+            (0, _) => Err(Refusal::NoData),
+            (1, None) => usable().next().ok_or(Refusal::NoData),
+            _ => {
+                let named = usable().find(|at| has_name(&histories[*at].newest));
+                let named =
+                    named.or(usable().find(|at| histories[*at].sources.iter().any(has_name)));
+                named.ok_or_else(|| Refusal::Fork(names()))
+            }
+        }
+    }
+
+    /// The servers whose data directories belong to a history.
+    fn survivors(&self, history: &History) -> Vec<(&Survivor, &Source)> {
+        let servers = self.survey.servers.iter().filter_map(|survivor| {
+            let source = survivor.source.filter(|source| history.sources.contains(source))?;
+            Some((survivor, &self.survey.sources[source]))
+        });
+        servers.collect()
+    }
+
+    /// RESCUE-3: the refusal, if Raft can recover this history by itself.
+    fn works(&self, history: &History, rebuilt: &Rebuilt) -> Option<Refusal> {
+        let (voters, mut intact) = (voters(rebuilt), self.survivors(history));
+        intact.retain(|(survivor, _)| survivor.is_intact);
+        let has_local = intact.iter().any(|(one, _)| std::ptr::eq(*one, &self.survey.servers[0]));
+        let follower = intact.iter().find(|(one, _)| one.server.activity == Activity::Working);
+        let follower = follower.map(|(survivor, _)| survivor.server.name.clone());
+        intact.retain(|(_, source)| voters.iter().any(|voter| is_directory_of(source, voter)));
+        let ids: BTreeSet<_> = intact.iter().map(|(_, source)| source.member).collect();
+        // Disks that were all rolled back are a quorum, too.
+        let committed = history.committed(&self.survey.sources);
+        let has_all = intact.iter().any(|(_, source)| source.tip() >= committed);
+        let leaves_learners = self.options.mode == Mode::Flag
+            && (has_local && voters.len() == 1 && ids.len() == 1)
+            && !self.survey.is_alone();
+        let reason = match follower {
+            _ if leaves_learners || planted!(ForcesDespiteLeader) => return None,
+            Some(name) => format!("{name} has a leader"),
+            None if ids.len() > voters.len() / 2 && has_all => {
+                format!("{} of its {} voters have intact data", ids.len(), voters.len())
+            }
+            None => return None,
+        };
+        let has_files = self.survey.servers[0].has_files;
+        Some(Refusal::Works { reason, advice: (has_files && !has_local).then_some(Advice::Rejoin) })
+    }
+
+    /// The voters whose own data directory no server has shown.
+    fn silent_voters(&self, history: &History, rebuilt: &Rebuilt) -> Vec<MemberInfo> {
+        let mut voters = voters(rebuilt);
+        // A server with another history of this directory is fenced, too.
+        let servers = self.survey.servers.iter().filter_map(|survivor| survivor.source);
+        let current = |source: &Source| {
+            self.survivors(history).iter().any(|(_, other)| other.name == source.name)
+        };
+        for source in servers.map(|source| &self.survey.sources[source]) {
+            let is_shown = |voter: &MemberInfo| {
+                is_directory_of(source, voter) && (voter.storage.directory != 0 || current(source))
+            };
+            voters.retain(|voter| !is_shown(voter));
+        }
+        voters
+    }
+
+    /// The checks of a plan whose history cannot recover by itself. Adds to the `names` that the
+    /// operator must confirm.
+    fn check(
+        &self,
+        names: &mut Vec<String>,
+        silent: &[MemberInfo],
+        rebuilt: &Rebuilt,
+    ) -> Result<(), Refusal> {
+        let (servers, options) = (&self.survey.servers, self.options);
+        let recorded = silent.iter().flat_map(|voter| &voter.peer_urls);
+        // A silent voter may have moved to any address that the flags name.
+        let urls = recorded.chain(self.settings.other_urls.iter().filter(|_| !silent.is_empty()));
+        for url in urls.filter(|_| !options.accepts_split_brain) {
+            if let Some(Contact::Alive(reason)) = self.survey.contacts.get(url) {
+                return Err(Refusal::Alive { url: url.clone(), reason: reason.clone() });
+            }
+        }
+        let rescuers = servers.iter().filter_map(|one| Some(&one.fence.as_ref()?.server));
+        for name in rescuers.filter(|name| **name != servers[0].server.name && !name.is_empty()) {
+            if servers.iter().any(|one| one.server.name == *name && one.has_files) {
+                return Err(Refusal::Begun(name.clone()));
+            }
+            if !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        if let Some(name) = options.lost.iter().find(|name| !names.contains(name)) {
+            return Err(Refusal::NotLost(name.clone()));
+        }
+        let missing_bytes = rebuilt.value_bytes().saturating_sub(self.settings.free_bytes);
+        if missing_bytes > 0 {
+            return Err(Refusal::NoRoom(missing_bytes.div_ceil(1 << 20)));
+        }
+        let is_named = names.iter().all(|name| options.lost.contains(name));
+        if options.applies && options.mode == Mode::Rescue && !is_named {
+            return Err(Refusal::Unnamed(names.join(",")));
+        }
+        Ok(())
+    }
+
+    /// RESCUE-1.
+    fn list_losses(
+        &self,
+        plan: &mut Plan,
+        histories: &[History],
+        history: &History,
+        rebuilt: &Rebuilt,
+    ) -> Result<(), WriteError> {
+        let (sources, state) = (&self.survey.sources, rebuilt.state_machine.state());
+        let (reached, committed) = (rebuilt.mark(), history.committed(sources).1);
+        let mut lost = Items::new("LOST, because no source has an intact copy of its value");
+        rebuilt.lost_values.iter().for_each(|(store, key)| lost.add_key(state, *store, key));
+        let mut cut_off =
+            Items::new(format!("LOST, because the log is damaged after entry {}", reached.1));
+        let mut unanswered = Items::new("Kept, although their clients may have got an error");
+        let mut values = Segments::new(sources, rebuilt.values.base);
+        let has_peers = voters(rebuilt).len() > 1;
+        for (source, entry) in Replay::new(sources, &history.sources).chain.entries() {
+            let items = match (entry.term, entry.index) {
+                mark if mark > reached => &mut cut_off,
+                (_, index) if index > committed && index <= reached.1 && has_peers => {
+                    &mut unanswered
+                }
+                _ => continue,
+            };
+            let command = values.entry(source, entry)?.map(|entry| Command::decode(&entry.data));
+            command.into_iter().flatten().for_each(|command| items.add_command(state, &command));
+        }
+        let mut of_history = history.sources.iter().map(|at| &sources[*at]);
+        let is_cut_off = |source: &Source| {
+            let hides_entries = source.damage.iter().any(|damage| source.may_hide_entries(damage));
+            source.tip() > reached || source.tip() == reached && hides_entries
+        };
+        if of_history.any(is_cut_off) {
+            cut_off.lines.insert("any writes in the damaged part itself".to_owned());
+        }
+        plan.items = vec![lost, cut_off];
+        plan.items.extend(self.compare(histories, history, rebuilt));
+        let mut leased = Items::new(if self.options.omits_leased_keys {
+            "Left out, because of --without-leased-keys"
+        } else {
+            "Comes back with its lease; its holder may have changed (see --without-leased-keys)"
+        });
+        for (_, id, store) in served(state) {
+            for key in store.leases().values().flat_map(|lease| &lease.keys) {
+                leased.add_key(state, id, key);
+                plan.omitted.extend(self.options.omits_leased_keys.then(|| (id, key.clone())));
+            }
+        }
+        plan.items.extend([unanswered, leased]);
+        Ok(())
+    }
+
+    /// What keeping one history means for those who have used the others.
+    fn compare(&self, histories: &[History], history: &History, rebuilt: &Rebuilt) -> Vec<Items> {
+        let (state, mut items) = (rebuilt.state_machine.state(), Vec::new());
+        let others = histories.iter().filter(|other| other.newest != history.newest);
+        for (name, other) in others.filter_map(|one| Some((self.name(one), one.rebuilt.as_ref()?)))
+        {
+            let mut lost = Items::new(format!("LOST, because only the history of {name} has it"));
+            lost.add_surplus((other.state_machine.state(), state), true);
+            let mut back = Items::new(format!("Comes back, but the history of {name} lacks it"));
+            back.add_surplus((state, other.state_machine.state()), false);
+            items.extend([lost, back]);
+        }
+        items
+    }
+
+    /// RESCUE-5. All stores are raised by the same amount.
+    fn first_revision(&self, rebuilt: &Rebuilt) -> Result<u64, WriteError> {
+        let state = rebuilt.state_machine.state();
+        let revision = state.default_store().revision().get();
+        let leads = self.survey.sources.iter().flat_map(|source| {
+            // Each entry that a source could not apply may have had a revision.
+            let unapplied = source.tip().1.saturating_sub(source.summary.applied);
+            let revisions = source.summary.revisions.iter();
+            revisions.filter_map(move |(id, theirs)| {
+                theirs.saturating_add(unapplied).checked_sub(state.get(*id)?.revision().get())
+            })
+        });
+        let highest = revision.saturating_add(leads.max().unwrap_or(0));
+        let mut first = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
+        for (location, _) in &self.survey.locations {
+            first = first.max(location.plan_founding(self.settings.random, highest)?.revision);
+        }
+        Ok(if planted!(RescueKeepsRevisions) { revision } else { first })
+    }
+
+    /// One line for each source, by history, and for each server without data.
+    fn describe(&self, histories: &[History]) -> Vec<String> {
+        let mut lines = Vec::new();
+        for history in histories {
+            let cluster = history.sources.iter().find_map(|at| self.survey.sources[*at].cluster);
+            let cluster = cluster.map_or("unknown".to_owned(), |id| format!("{id:x}"));
+            let remark = if history.is_optional { "; used only with --history" } else { "" };
+            lines.push(format!("History of {} (cluster {cluster}{remark}):", self.name(history)));
+            for source in history.sources.iter().map(|at| &self.survey.sources[*at]) {
+                let ((term, index), name) = (source.tip(), &source.name);
+                let moment = moment(&source.summary);
+                lines.push(format!(
+                    "  {name}: up to entry {index} of term {term}; {moment} by itself"
+                ));
+                lines.extend(source.damage.iter().take(3).map(|damage| format!("    {damage}")));
+            }
+        }
+        let empty = self.survey.servers.iter().filter(|survivor| survivor.source.is_none());
+        lines.extend(
+            empty.map(|survivor| format!("{} has no readable data.", survivor.server.name)),
+        );
+        if self.survey.locations.is_empty() {
+            lines.push("No backup was surveyed. If there is one, pass it with --from.".to_owned());
+        }
+        lines
+    }
+
+    fn describe_silent(&self, silent: &[MemberInfo]) -> Vec<String> {
+        let describe = |voter: &MemberInfo| {
+            let errors = voter.peer_urls.iter().map(|url| match self.survey.contacts.get(url) {
+                Some(Contact::Silent(error) | Contact::Alive(error)) => format!("{url}: {error}"),
+                Some(Contact::Surveyed) | None => format!("{url} does not have its data"),
+            });
+            format!(
+                "Silent voter: {} ({})",
+                member_name(voter),
+                errors.collect::<Vec<_>>().join("; ")
+            )
+        };
+        let warning = "Writes that reached only silent voters are lost. They cannot be fenced: if a \
+            majority of them is behind a partition, or returns, two clusters accept writes.";
+        let warning = (!silent.is_empty()).then(|| warning.to_owned());
+        silent.iter().map(describe).chain(warning).collect()
+    }
+}
+
+fn voters(rebuilt: &Rebuilt) -> Vec<MemberInfo> {
+    let members = rebuilt.state_machine.members().into_iter();
+    members.filter(|member| member.role == Role::Voter).collect()
+}
+
+/// Whether a source is the directory with which this member may run.
+fn is_directory_of(source: &Source, member: &MemberInfo) -> bool {
+    source.member == Some(member.id) && [0, source.storage()].contains(&member.storage.directory)
+}
+
+fn member_name(member: &MemberInfo) -> String {
+    if member.has_started() { member.name.clone() } else { format!("{:x}", member.id) }
+}
+
+fn moment(summary: &Summary) -> String {
+    match (summary.revision(), summary.last_write) {
+        (0, _) => "no state".to_owned(),
+        (revision, Some(time)) => Point { index: 0, revision, time }.to_string(),
+        (revision, None) => format!("revision {revision}"),
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.items.iter().try_for_each(|items| items.fmt(out))?;
+        self.lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+    }
+}

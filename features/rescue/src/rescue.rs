@@ -1,0 +1,230 @@
+//! The order of the steps of a rescue.
+
+use std::collections::BTreeSet;
+
+use quorate_backup::Founding;
+use quorate_etcd_files::Options as Changes;
+use quorate_member::Fence;
+use quorate_planted::planted;
+use quorate_proto::shell;
+use quorate_store::{ClusterSize, MemberInfo};
+
+use crate::history::History;
+use crate::plan::{Plan, Planner, Refusal};
+use crate::server::Activity;
+use crate::survey::{Contact, Mode, Options, Settings, Site, Survey, Survivor};
+use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
+
+/// Surveys after which a rescue gives up if it still finds servers that are not fenced.
+const MAX_SURVEYS: usize = 5;
+/// Calls of [`Site::pause`] within which a fenced member must have stopped.
+const MAX_PAUSES: usize = 300;
+
+/// What a rescue has found and done.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// Its last plan.
+    pub plan: Plan,
+    /// The new cluster, if it was written.
+    pub cluster: Option<NewCluster>,
+    /// The names of the servers that it has fenced.
+    pub fenced: Vec<String>,
+    /// This server has the only member of its cluster, and that is intact.
+    pub is_alone: bool,
+}
+
+/// Plans a rescue, and carries it out if `options` say so. For that, this server's member must be
+/// stopped.
+///
+/// # Errors
+/// The text for the operator. The old files are in place, but servers may be fenced. The rescue can
+/// be repeated.
+pub fn rescue(
+    site: &mut impl Site,
+    settings: &Settings,
+    options: &Options,
+) -> Result<Outcome, WriteError> {
+    let (mut known_urls, mut fenced) = (BTreeSet::new(), Vec::new());
+    for _ in 0..MAX_SURVEYS {
+        let (survey, mut histories) = Survey::take(site, (settings, options), &known_urls)?;
+        let (plan, chosen) = Planner { survey: &survey, settings, options }.plan(&histories)?;
+        let is_alone = survey.is_alone();
+        let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
+        let Some(chosen) = chosen.filter(|_| acts && plan.refusal.is_none()) else {
+            return Ok(Outcome { plan, cluster: None, fenced, is_alone });
+        };
+        let server = survey.servers[0].server.name.clone();
+        let fence = Fence { successor: settings.random, server };
+        let servers = survey.servers.iter().take(if plan.splits { 1 } else { usize::MAX });
+        let mut unfenced: Vec<_> = servers.filter(|one| one.needs(&fence)).collect();
+        if unfenced.is_empty() || planted!(SkipsFence) {
+            let history = histories.swap_remove(chosen);
+            drop(histories);
+            let cluster = write(site, (settings, &fence), &survey, &plan, history)?;
+            return Ok(Outcome { plan, cluster: Some(cluster), fenced, is_alone });
+        }
+        // Of two rescues at once, only the one that fences the first server continues.
+        unfenced.sort_by_key(|survivor| (&survivor.server.name, survivor.server.process));
+        for survivor in unfenced {
+            survivor.stop(site, &fence)?;
+            fenced.push(survivor.server.name.clone());
+        }
+        let contacts = survey.contacts.into_iter();
+        let surveyed = contacts.filter(|(_, contact)| matches!(contact, Contact::Surveyed));
+        known_urls.extend(surveyed.map(|(url, _)| url));
+    }
+    Err("further servers keep appearing: run the command again".into())
+}
+
+impl Survivor {
+    /// RESCUE-4.
+    fn needs(&self, fence: &Fence) -> bool {
+        let is_stopped = self.server.activity == Activity::Stopped;
+        self.has_files && (self.fence.as_ref() != Some(fence) || !is_stopped)
+    }
+
+    /// Fences the server, and waits until its member has stopped.
+    fn stop(&self, site: &mut impl Site, fence: &Fence) -> Result<(), WriteError> {
+        let (client, name) = (&self.server.client, &self.server.name);
+        let failed = |error| format!("cannot fence {name}: {error}. Run the command again");
+        if !client.fence(fence.clone(), self.fence.clone()).map_err(failed)? {
+            return Err(failed("another rescue has just fenced it".to_owned()).into());
+        }
+        for _ in 0..MAX_PAUSES {
+            if client.describe().map_err(failed)?.activity == Activity::Stopped {
+                return Ok(());
+            }
+            site.pause();
+        }
+        Err(failed("its member does not stop".to_owned()).into())
+    }
+}
+
+/// Writes the only member of the new cluster.
+fn write<S: Site>(
+    site: &mut S,
+    (settings, fence): (&Settings, &Fence),
+    survey: &Survey,
+    plan: &Plan,
+    history: History,
+) -> Result<NewCluster, WriteError> {
+    let mut old_ids = history.sources.iter().filter_map(|at| survey.sources[*at].cluster);
+    let (old_id, rebuilt) = (old_ids.next(), history.rebuilt.expect("the plan has a state"));
+    let revision = rebuilt.state_machine.default_store().revision().get();
+    let member = new_member(settings, survey, &rebuilt.state_machine.members());
+    let size = rebuilt.state_machine.membership().cluster_size().map(|size| size.voters);
+    let size = settings.cluster_size.map(|default| size.unwrap_or(default));
+    let first = FirstState {
+        members: vec![member.clone()],
+        size: size.map(|voters| ClusterSize { voters, ..ClusterSize::default() }),
+        options: Changes {
+            bump_revision: plan.revision - revision,
+            mark_compacted: true,
+            without_auth: false,
+        },
+        omitted: plan.omitted.clone(),
+    };
+    let mut parts = Some((rebuilt, first));
+    site.install(fence, member.id, &mut |new_member: NewMember<S::Disk>| {
+        let (rebuilt, first) = parts.take().expect("the directory is written once");
+        let id = if planted!(ForceKeepsClusterId) { old_id } else { None };
+        let cluster = ClusterId::Given(id.unwrap_or(fence.successor));
+        let mut cluster =
+            NewMember { cluster, ..new_member }.write(|journal| rebuilt.write(first, journal))?;
+        // Before the cluster serves, so that the next restore starts above its revisions.
+        for (location, owner) in &survey.locations {
+            match owner {
+                Some(owner) if owner.zip(old_id).is_none_or(|(owner, id)| owner == id) => {
+                    let planned = location.plan_founding(cluster.id, revision)?;
+                    location
+                        .register(Founding { revision: plan.revision, ..planned }, cluster.id)?;
+                    cluster.notes.push(format!("the backup continues in {}", planned.generation));
+                }
+                Some(_) => cluster.notes.push(
+                    "the backup location belongs to another cluster: change --backup-to".to_owned(),
+                ),
+                None => {}
+            }
+        }
+        Ok(cluster)
+    })
+}
+
+/// This server as a member. As with etcd's `--force-new-cluster`, it keeps its id and peer URLs.
+fn new_member(settings: &Settings, survey: &Survey, old_members: &[MemberInfo]) -> MemberInfo {
+    let Survivor { server, source, .. } = &survey.servers[0];
+    let id = source.and_then(|source| survey.sources[source].member);
+    let old = old_members.iter().find(|old| Some(old.id) == id && !old.peer_urls.is_empty());
+    let has_join = settings.cluster_size.is_some();
+    MemberInfo {
+        id: id.unwrap_or(settings.random.rotate_left(32)),
+        // Without --join, a member has no name until it has started.
+        name: if has_join { server.name.clone() } else { String::new() },
+        peer_urls: old.map_or(&settings.peer_urls, |old| &old.peer_urls).clone(),
+        ..MemberInfo::default()
+    }
+}
+
+impl Outcome {
+    /// Whether the plan was carried out, or could be.
+    pub fn is_ok(&self) -> bool {
+        self.plan.refusal.is_none()
+    }
+
+    /// The plan, and what the operator does next.
+    pub fn text(&self, settings: &Settings, options: &Options) -> String {
+        let Self { plan, fenced, .. } = self;
+        let changed = match &fenced[..] {
+            [] => "Nothing was changed".to_owned(),
+            names => format!("No cluster was created, but {} stay fenced", names.join(", ")),
+        };
+        let next = match (&self.cluster, &plan.refusal) {
+            (Some(cluster), _) => done(cluster, settings),
+            (None, Some(refusal @ Refusal::Works { advice: Some(advice), .. })) => {
+                let advice = advice.for_directory(&settings.data_dir);
+                format!("{changed}: {refusal}.\nThis server is not one of them. {advice}.")
+            }
+            (None, Some(refusal)) => format!("{changed}: {refusal}."),
+            (None, None) => {
+                let command = command(settings, &self.next_options(options));
+                format!("{changed}. To carry out this plan, run:\n  {command}")
+            }
+        };
+        format!("{plan}\n{next}")
+    }
+
+    /// The options that carry out the plan.
+    pub fn next_options(&self, options: &Options) -> Options {
+        Options { applies: true, lost: self.plan.silent.clone(), ..options.clone() }
+    }
+}
+
+fn done(cluster: &NewCluster, settings: &Settings) -> String {
+    let others = match settings.cluster_size {
+        Some(_) => "Empty and fenced servers join it by themselves",
+        None => "Add the other servers with `quoratectl member add`",
+    };
+    let notes: String = cluster.notes.iter().map(|note| format!("Note: {note}.\n")).collect();
+    format!(
+        "{notes}Rescued: this server is now the only member of a new cluster, at {}. Its old files \
+         were moved aside.\n{others}. On any other server that has data of the old cluster, run \
+         `quorate rescue` to see what only it has, and then `quorate util move-aside`.",
+        cluster.summary()
+    )
+}
+
+fn command(settings: &Settings, options: &Options) -> String {
+    let mut words = vec![format!("quorate rescue --data-dir={} --apply", settings.data_dir)];
+    let lost = Some(options.lost.join(",")).filter(|names| !names.is_empty());
+    let values = [("lost", &lost), ("history", &options.history)].into_iter();
+    let values = values.filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
+    let values = values.chain(options.from.iter().map(|from| ("from", from)));
+    words.extend(values.map(|(flag, value)| format!("--{flag}={}", shell::quote(value))));
+    let switches = [
+        ("--ignore-backup", options.ignores_backup),
+        ("--without-leased-keys", options.omits_leased_keys),
+        ("--accept-split-brain", options.accepts_split_brain),
+    ];
+    words.extend(switches.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_string()));
+    words.join(" ")
+}

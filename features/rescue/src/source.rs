@@ -1,0 +1,235 @@
+//! One place that has data of a cluster: a data directory, or a generation of a backup.
+
+use std::collections::BTreeMap;
+
+use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_index};
+use quorate_log::{
+    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, FoundEntry, HardState,
+    Journal, MemoryDisk, Position, Run, scan, segment_number,
+};
+use quorate_member::{StateMachine, write_rows};
+use quorate_planted::planted;
+use quorate_store::{Cursor, LastWrites, MemberInfo, Revision, StoreId, UnixMs};
+
+use crate::WriteError;
+use crate::files::Files;
+
+/// The term and index of an entry. Their order is that of Raft's elections.
+pub(crate) type Mark = (u64, u64);
+
+/// The state of a new cluster, which is known even if its checkpoint is damaged.
+pub(crate) const GENESIS: Mark = (1, 1);
+
+pub(crate) struct Source {
+    /// What the operator calls it.
+    pub(crate) name: String,
+    pub(crate) files: Files,
+    pub(crate) directory: DirectoryId,
+    pub(crate) cluster: Option<u64>,
+    pub(crate) member: Option<u64>,
+    /// The last entries of its valid checkpoints, newest first.
+    pub(crate) checkpoints: Vec<Mark>,
+    /// Those of a backup have no data, and serve only for comparisons.
+    pub(crate) runs: Vec<Run>,
+    pub(crate) copies: Vec<CopyLocation>,
+    pub(crate) damage: Vec<Corrupt>,
+    pub(crate) backup: Option<(Repository, Catalog)>,
+    /// The operator has given it up before, or nobody has written to it.
+    pub(crate) is_optional: bool,
+    pub(crate) summary: Summary,
+}
+
+/// The committed state that a source has by itself.
+#[derive(Default)]
+pub(crate) struct Summary {
+    pub(crate) applied: u64,
+    pub(crate) members: Vec<MemberInfo>,
+    pub(crate) revisions: BTreeMap<StoreId, u64>,
+    pub(crate) last_write: Option<UnixMs>,
+    pub(crate) writes: LastWrites,
+    /// It has never had a key, a user or a tenant.
+    pub(crate) is_unused: bool,
+}
+
+impl Summary {
+    pub(crate) fn of(state_machine: &StateMachine) -> Self {
+        let (state, store) = (state_machine.state(), state_machine.default_store());
+        let stores = state.stores(StoreId::DEFAULT);
+        Self {
+            applied: state_machine.applied().0,
+            members: state_machine.members(),
+            revisions: stores.map(|(id, store)| (id, store.revision().get())).collect(),
+            last_write: store.newest_wall().filter(|wall| wall.0 > 0),
+            writes: LastWrites::of(state),
+            is_unused: store.revision() == Revision::FIRST
+                && store.auth().is_empty()
+                && !state.has_had_tenants(),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.revisions.get(&StoreId::DEFAULT).copied().unwrap_or(0)
+    }
+}
+
+impl Source {
+    /// Reads a data directory. Returns `None` if it has neither a state nor entries.
+    pub(crate) fn of_directory(name: String, files: Files) -> Result<Option<Self>, WriteError> {
+        let scanned = scan(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let Some(remains) = scanned else {
+            return Ok(None);
+        };
+        let source = Self {
+            cluster: remains.identity.as_ref().map(|identity| identity.cluster),
+            member: remains.identity.map(|identity| identity.member),
+            checkpoints: remains.checkpoints.iter().map(|head| (head.term, head.index)).collect(),
+            runs: remains.runs,
+            copies: remains.copies,
+            damage: remains.damage,
+            ..Self::new(name, files, remains.directory)
+        };
+        let is_skipped = planted!(SkipsDamagedSource) && !source.damage.is_empty();
+        Ok(Some(source).filter(|source| source.tip() > (0, 0) && !is_skipped))
+    }
+
+    /// Reads the end of a backup's log, and the chunks with these indexes, so that other sources
+    /// can be compared with it. Returns `None` if the backup is empty.
+    pub(crate) fn of_backup(
+        name: String,
+        (repository, cluster): (Repository, Option<u64>),
+        indexes: &[u64],
+    ) -> Result<Option<Self>, BackupError> {
+        let catalog = repository.catalog()?;
+        let mut source = Self::new(name, Files::of(MemoryDisk::default()), DirectoryId([0; 16]));
+        let last = catalog.log.last().map_or(0, |chunk| chunk.end.index);
+        for chunk in &catalog.log {
+            let has = |index: &u64| (chunk.first..=chunk.end.index).contains(index);
+            if !has(&last) && !indexes.iter().any(has) {
+                continue;
+            }
+            let entries = match repository.entries_of(chunk) {
+                // The restore reports it.
+                Err(BackupError::Corrupt(..)) => continue,
+                entries => (chunk.first..).zip(entries?),
+            };
+            let found = |(index, (term, data)): (u64, (u64, bytes::Bytes))| {
+                FoundEntry::new(index, term, EntryAt::default(), &data)
+            };
+            source.runs.push(Run { entries: entries.map(found).collect(), commit: u64::MAX });
+        }
+        let Some((_, end)) = catalog.periods().pop() else {
+            return Ok(None);
+        };
+        source.summary.revisions.insert(StoreId::DEFAULT, end.revision);
+        source.summary.last_write = Some(end.time);
+        (source.cluster, source.backup) = (cluster, Some((repository, catalog)));
+        Ok(Some(source))
+    }
+
+    fn new(name: String, files: Files, directory: DirectoryId) -> Self {
+        Self {
+            name,
+            files,
+            directory,
+            cluster: None,
+            member: None,
+            checkpoints: Vec::new(),
+            runs: Vec::new(),
+            copies: Vec::new(),
+            damage: Vec::new(),
+            backup: None,
+            is_optional: false,
+            summary: Summary::default(),
+        }
+    }
+
+    /// Whether it is a backup whose state was not downloaded yet.
+    pub(crate) fn needs_download(&self) -> bool {
+        self.backup.is_some() && self.checkpoints.is_empty()
+    }
+
+    /// Restores the newest state of a backup to `scratch`, as its only checkpoint.
+    pub(crate) fn download(
+        &mut self,
+        mut scratch: Journal<impl Disk + 'static>,
+    ) -> Result<(), WriteError> {
+        let (repository, catalog) = self.backup.as_ref().expect("only a backup is downloaded");
+        let restored = match restore(repository, catalog, RecoveryTarget::Latest, &mut scratch) {
+            Err(BackupError::Corrupt(file, what)) => {
+                let error = BackupError::corrupt(&file, &what);
+                let end = catalog.before(&file).ok_or(error)?;
+                self.damage.push(Corrupt { file, offset: 0, what });
+                restore_index(repository, end.index, &mut scratch)?
+            }
+            restored => restored?,
+        };
+        scratch.sync()?;
+        let state_machine = restored.state_machine;
+        let ((index, term), disk) = (state_machine.applied(), scratch.disk().clone());
+        let position = Position::after(index, HardState::default());
+        let meta = StateMachine::meta(state_machine.format(), state_machine.time());
+        self.directory = scratch.directory();
+        let writer =
+            CheckpointWriter::begin(disk.clone(), self.directory, index, term, &position, &meta)?;
+        let versions = Cursor::of_versions(&restored.head).with_tenants(restored.tenants);
+        write_rows(writer, &restored.head, state_machine.state(), versions)?;
+        (self.files, self.checkpoints) = (Files::of(disk), vec![(term, index)]);
+        self.summary = Summary::of(&state_machine);
+        Ok(())
+    }
+
+    /// The states from which its log can be replayed, newest first.
+    pub(crate) fn bases(&self) -> Vec<Mark> {
+        let has_whole_log = self.runs.first().is_some_and(|run| run.get(GENESIS.1 + 1).is_some());
+        if self.checkpoints.is_empty() && has_whole_log && self.backup.is_none() {
+            vec![GENESIS]
+        } else {
+            self.checkpoints.clone()
+        }
+    }
+
+    /// Its newest entry, whether or not the entries before it can be read.
+    pub(crate) fn tip(&self) -> Mark {
+        self.last_mark(|run| run.entries.last())
+    }
+
+    /// Its newest entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Mark {
+        self.last_mark(|run| run.get(run.commit.min(run.entries.last()?.index)))
+    }
+
+    fn last_mark(&self, of_run: impl Fn(&Run) -> Option<&FoundEntry>) -> Mark {
+        let entries = self.runs.iter().filter_map(of_run).map(|entry| (entry.term, entry.index));
+        entries.chain(self.checkpoints.iter().copied()).max().unwrap_or_default()
+    }
+
+    /// Whether entries after its newest one may have been in this damaged part.
+    pub(crate) fn may_hide_entries(&self, damage: &Corrupt) -> bool {
+        let Some(segment) = segment_number(&damage.file) else {
+            return self.backup.is_some();
+        };
+        let last = self.runs.last().and_then(|run| run.entries.last()).map(|entry| entry.at);
+        last < Some(EntryAt { segment, offset: damage.offset as u32 })
+    }
+
+    /// Whether it has entries that [`Self::summary`] lacks.
+    pub(crate) fn may_have_later_writes(&self) -> bool {
+        !self.damage.is_empty() || self.tip().1 > self.summary.applied
+    }
+
+    /// The index of the last entry of a backup.
+    pub(crate) fn last_backed_up(&self) -> Option<u64> {
+        self.backup.as_ref().map(|(_, catalog)| catalog.last_index())
+    }
+
+    /// Whether it has this very entry.
+    pub(crate) fn has(&self, entry: &FoundEntry) -> bool {
+        let mut found = self.runs.iter().filter_map(|run| run.get(entry.index));
+        found.any(|other| (other.term, other.crc) == (entry.term, entry.crc))
+    }
+
+    /// The id of its directory, as a cluster records it.
+    pub(crate) fn storage(&self) -> u128 {
+        u128::from_be_bytes(self.directory.0)
+    }
+}

@@ -1,0 +1,392 @@
+//! Finds and reads all sources. Changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_backup::{BackupError, Repository};
+use quorate_log::{Disk, Journal, LogError};
+use quorate_member::Fence;
+use quorate_member::handshake::is_outdated;
+use quorate_planted::planted;
+use quorate_store::{MemberInfo, wire};
+
+use crate::files::Files;
+use crate::history::{History, histories};
+use crate::rebuild::Replay;
+use crate::server::{Activity, Client, Server, Transport, proof};
+use crate::source::{Source, Summary};
+use crate::{NewCluster, NewMember, WriteError};
+
+/// The server on which a rescue runs, and the world around it.
+pub trait Site {
+    /// A data directory.
+    type Disk: Disk;
+    /// Temporary files.
+    type Scratch: Disk + 'static;
+
+    /// Reaches [`crate::respond`] on this server.
+    fn local(&mut self) -> Transport;
+
+    /// Reaches it on the server at a peer URL.
+    fn remote(&mut self, url: &str) -> Transport;
+
+    /// For each peer URL: whether another process accepts connections there, or else the error.
+    fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>>;
+
+    /// Opens the server's backup location, if it has one.
+    fn backup(&mut self) -> Option<Result<Repository, BackupError>>;
+
+    /// Opens one of [`Options::from`].
+    ///
+    /// # Errors
+    /// The text for the operator.
+    fn open(&mut self, from: &str) -> Result<Given, WriteError>;
+
+    /// An empty journal that lasts as long as its handles.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    fn scratch(&mut self) -> Result<Journal<Self::Scratch>, LogError>;
+
+    /// Lets a fraction of a second pass.
+    fn pause(&mut self);
+
+    /// Calls `write` with an empty directory, for the member with the id `member`. If that
+    /// succeeds, moves the server's files aside, and the new ones into their place. After a crash,
+    /// either all of that has happened, or none. Fails if another rescue has replaced `fence`
+    /// meanwhile.
+    ///
+    /// # Errors
+    /// Those of `write` and of the disk.
+    fn install(
+        &mut self,
+        fence: &Fence,
+        member: u64,
+        write: &mut dyn FnMut(NewMember<Self::Disk>) -> Result<NewCluster, WriteError>,
+    ) -> Result<NewCluster, WriteError>;
+}
+
+/// A source that the operator has named.
+pub enum Given {
+    /// A data directory, or an imported snapshot.
+    Directory(Files),
+    /// The location of a continuous backup.
+    Backup(Repository),
+}
+
+/// The settings of the server on which a rescue runs.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// Its data directory, quoted for a shell.
+    pub data_dir: String,
+    /// Its peer URLs.
+    pub peer_urls: Vec<String>,
+    /// The peer URLs of other servers, according to its flags.
+    pub other_urls: Vec<String>,
+    /// Its `--cluster-size`, if it has `--join`.
+    pub cluster_size: Option<u32>,
+    /// The free space of its disk beyond what an empty member needs, in bytes.
+    pub free_bytes: u64,
+    /// A random number that is not 0, for the ids of the new cluster.
+    pub random: u64,
+}
+
+/// Who asks for a rescue.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Mode {
+    /// `quorate rescue`: the operator names the lost members.
+    #[default]
+    Rescue = 0,
+    /// `quorate util force-new-cluster`: all silent members count as lost.
+    Force = 1,
+    /// `--force-new-cluster`: the same, and an only voter also leaves its learners.
+    Flag = 2,
+}
+
+/// What the operator asks for.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Options {
+    /// The command.
+    pub mode: Mode,
+    /// Carry the plan out.
+    pub applies: bool,
+    /// The names of the members that are lost.
+    pub lost: Vec<String>,
+    /// The name of a source of the history to keep.
+    pub history: Option<String>,
+    /// Further directories, snapshots and backups.
+    pub from: Vec<String>,
+    /// Neither read the server's backup location, nor continue there.
+    pub ignores_backup: bool,
+    /// Leave out the keys that have a lease.
+    pub omits_leased_keys: bool,
+    /// Continue although the old cluster works, or may.
+    pub accepts_split_brain: bool,
+}
+
+wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
+wire! {
+    struct Options {
+        mode, applies, lost, history, from, ignores_backup, omits_leased_keys, accepts_split_brain
+    }
+}
+
+/// What is at a peer URL.
+pub(crate) enum Contact {
+    /// Nothing accepts connections, with this error.
+    Silent(String),
+    /// Something does, but cannot be surveyed, with this error.
+    Alive(String),
+    /// A server of [`Survey::servers`].
+    Surveyed,
+}
+
+/// A server that has responded, and what its data directory has.
+pub(crate) struct Survivor {
+    pub(crate) server: Server,
+    /// The position among the sources, if it has data.
+    pub(crate) source: Option<usize>,
+    /// It has a member, even if that has no state yet, or nothing of it can be read.
+    pub(crate) has_files: bool,
+    pub(crate) fence: Option<Fence>,
+    /// Its member can vote with this directory.
+    pub(crate) is_intact: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    /// This server comes first.
+    pub(crate) servers: Vec<Survivor>,
+    pub(crate) sources: Vec<Source>,
+    pub(crate) contacts: BTreeMap<String, Contact>,
+    /// All backup locations. The server's own one is marked, and has the id of its last cluster.
+    pub(crate) locations: Vec<(Repository, Option<Option<u64>>)>,
+}
+
+impl Survey {
+    /// `known_urls` have responded a moment ago, and must do so again.
+    pub(crate) fn take(
+        site: &mut impl Site,
+        (settings, options): (&Settings, &Options),
+        known_urls: &BTreeSet<String>,
+    ) -> Result<(Self, Vec<History>), WriteError> {
+        let mut survey = Self::default();
+        survey.add_server(Client { transport: site.local(), proof: 0 }.describe()?)?;
+        // Tools for etcd set the flag on single members that have nothing to rescue.
+        if options.mode != Mode::Flag || !survey.is_alone() {
+            let mut backups = Vec::new();
+            for name in &options.from {
+                match site.open(name)? {
+                    Given::Directory(files) => _ = survey.add_directory(name.clone(), files)?,
+                    Given::Backup(location) => backups.push((name.clone(), location)),
+                }
+            }
+            survey.add_peers(site, settings, known_urls)?;
+            if let Some(location) = site.backup().filter(|_| !options.ignores_backup) {
+                let added = location.map_err(Into::into);
+                let added = added.and_then(|location| survey.add_backup(site, None, location));
+                added.map_err(unreadable_backup)?;
+            }
+            for (name, location) in backups {
+                survey.add_backup(site, Some(name), location)?;
+            }
+            // A backup may know of members that no directory does.
+            survey.add_peers(site, settings, known_urls)?;
+        }
+        survey.relate_sources();
+        let histories = survey.sort(site, options.history.as_deref())?;
+        Ok((survey, histories))
+    }
+
+    /// Whether this server has the only member of its cluster, and that is intact.
+    pub(crate) fn is_alone(&self) -> bool {
+        let Survivor { source, is_intact, .. } = &self.servers[0];
+        *is_intact && source.is_some_and(|source| self.sources[source].summary.members.len() == 1)
+    }
+
+    fn add_server(&mut self, server: Server) -> Result<(), WriteError> {
+        if self.servers.iter().any(|known| known.server.process == server.process) {
+            return Ok(());
+        }
+        let (_, files) = server.directories.first().ok_or("a server has no data directory")?;
+        let source = self.add_directory(server.name.clone(), files.clone())?;
+        let (fence, has_files) = (Fence::load(files)?, !files.list()?.is_empty());
+        let is_sound = source.map(|source| &self.sources[source]).is_some_and(|source| {
+            let can_start = source.damage.is_empty() && !source.checkpoints.is_empty();
+            match server.activity {
+                Activity::Stopped => can_start,
+                Activity::Quarantined => false,
+                Activity::Leaderless | Activity::Working => true,
+            }
+        });
+        let is_intact = is_sound && fence.is_none() && !is_outdated(files)?;
+        for (name, files) in server.directories.iter().skip(1) {
+            let added = self.add_directory(format!("{}/{name}", server.name), files.clone())?;
+            added.into_iter().for_each(|at| self.sources[at].is_optional = true);
+            if planted!(IgnoresMovedFiles) && added.is_some() {
+                self.sources.pop();
+            }
+        }
+        self.servers.push(Survivor { server, source, has_files, fence, is_intact });
+        Ok(())
+    }
+
+    /// Returns the position of the new source, if the directory has data.
+    fn add_directory(
+        &mut self,
+        mut name: String,
+        files: Files,
+    ) -> Result<Option<usize>, WriteError> {
+        // The operator chooses by name, but two servers may have the same one.
+        while self.sources.iter().any(|source| source.name == name) {
+            name.push('+');
+        }
+        let Some(source) = Source::of_directory(name, files)? else {
+            return Ok(None);
+        };
+        let (position, committed) = (self.sources.len(), source.committed().1);
+        self.sources.push(source);
+        if let Some(rebuilt) = Replay::new(&self.sources, &[position]).up_to(committed)? {
+            self.sources[position].summary = Summary::of(&rebuilt.state_machine);
+        }
+        Ok(Some(position))
+    }
+
+    /// Calls all servers that the flags or the sources know, and then those that these know.
+    fn add_peers(
+        &mut self,
+        site: &mut impl Site,
+        settings: &Settings,
+        known_urls: &BTreeSet<String>,
+    ) -> Result<(), WriteError> {
+        loop {
+            let recorded = self.members().flat_map(|member| &member.peer_urls);
+            let urls: BTreeSet<_> =
+                recorded.chain(&settings.other_urls).chain(known_urls).collect();
+            let is_new = |url: &&String| !self.contacts.contains_key(*url);
+            let urls: Vec<_> = urls.into_iter().filter(is_new).cloned().collect();
+            if urls.is_empty() {
+                return Ok(());
+            }
+            let probes = site.probe(&urls);
+            for (url, probe) in urls.into_iter().zip(probes) {
+                let is_known = known_urls.contains(&url);
+                let contact = match probe {
+                    Err(error) if !is_known => Contact::Silent(error),
+                    _ => self.add_peer(site, &url)?,
+                };
+                if let (Contact::Alive(error), true) = (&contact, is_known) {
+                    return Err(format!("{url} has stopped responding: {error}").into());
+                }
+                self.contacts.insert(url, contact);
+            }
+        }
+    }
+
+    fn add_peer(&mut self, site: &mut impl Site, url: &str) -> Result<Contact, WriteError> {
+        // Each member that has had this address may still have it. Another server learns nothing
+        // from their proofs that a hello would not tell it.
+        let members = self.members().filter(|member| member.peer_urls.iter().any(|at| at == url));
+        let mut ids: BTreeSet<_> = members.map(|member| member.storage.directory).collect();
+        if ids.len() != 1 {
+            ids.insert(0);
+        }
+        let mut contact = Contact::Surveyed;
+        for id in ids.into_iter().rev() {
+            match (Client { transport: site.remote(url), proof: proof(id) }).describe() {
+                Ok(server) => return self.add_server(server).map(|()| Contact::Surveyed),
+                Err(error) if planted!(TakesFailedHandshakeForLoss) => {
+                    contact = Contact::Silent(error)
+                }
+                Err(error) => contact = Contact::Alive(error),
+            }
+        }
+        Ok(contact)
+    }
+
+    /// Adds the generation that a restore would use. The server's own location has no `name`.
+    fn add_backup(
+        &mut self,
+        site: &mut impl Site,
+        name: Option<String>,
+        location: Repository,
+    ) -> Result<(), WriteError> {
+        let newest = location.newest_generation()?;
+        let generations = location.generations()?.into_iter().filter(|one| *one >= newest);
+        let clusters = generations.map(|generation| location.cluster_of(generation));
+        let clusters = clusters.collect::<Result<Vec<_>, _>>()?;
+        self.locations.push((location.clone(), name.is_none().then_some(clusters[0])));
+        let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
+        let backup = (location.generation(newest), clusters[0]);
+        let name = name.unwrap_or_else(|| "backup".to_owned());
+        let Some(mut backup) = Source::of_backup(name, backup, &indexes)? else {
+            return Ok(());
+        };
+        // Its successor exists, but has not taken a full copy yet.
+        let is_successor = |id: &Option<u64>| self.sources.iter().any(|one| one.cluster == *id);
+        backup.is_optional = clusters[1..].iter().any(is_successor);
+        if backup.is_optional {
+            self.locations.last_mut().expect("it was just added").1 = Some(None);
+        }
+        let last = backup.runs.last().and_then(|run| run.entries.last());
+        let last = last.filter(|last| Some(last.index) == backup.last_backed_up());
+        if !last.is_some_and(|last| self.sources.iter().any(|source| source.has(last))) {
+            backup.download(site.scratch()?)?;
+        }
+        self.sources.push(backup);
+        Ok(())
+    }
+
+    fn members(&self) -> impl Iterator<Item = &MemberInfo> {
+        self.sources.iter().flat_map(|source| &source.summary.members)
+    }
+
+    /// Fills in the ids that damaged directories have lost, and decides which sources are optional.
+    fn relate_sources(&mut self) {
+        let mut ids = BTreeMap::new();
+        for source in &self.sources {
+            for member in &source.summary.members {
+                let known = ids.entry(member.storage.directory).or_insert((member.id, None));
+                known.1 = known.1.or(source.cluster);
+            }
+        }
+        for source in self.sources.iter_mut().filter(|source| source.member.is_none()) {
+            if let Some((member, cluster)) = ids.get(&source.storage()) {
+                source.member = Some(*member).filter(|_| source.backup.is_none());
+                source.cluster = source.cluster.or(cluster.filter(|_| source.backup.is_none()));
+            }
+        }
+        // Files that were moved aside count if their cluster still exists.
+        let current = self.sources.iter().filter(|source| !source.is_optional);
+        let current: BTreeSet<_> = current.filter_map(|source| source.cluster).collect();
+        for source in &mut self.sources {
+            source.is_optional &= !source.cluster.is_some_and(|id| current.contains(&id));
+            // Entries after the committed state may be a first write.
+            source.is_optional |= source.summary.is_unused && !source.may_have_later_writes();
+        }
+    }
+
+    /// Sorts the sources into histories. Downloads a backup if a history is incomplete without it.
+    fn sort(
+        &mut self,
+        site: &mut impl Site,
+        chosen: Option<&str>,
+    ) -> Result<Vec<History>, WriteError> {
+        loop {
+            let histories = histories(&self.sources, chosen)?;
+            let incomplete = histories.iter().filter(|one| !one.is_complete(&self.sources));
+            let mut sources = incomplete.flat_map(|history| history.sources.iter().copied());
+            let Some(backup) = sources.find(|at| self.sources[*at].needs_download()) else {
+                return Ok(histories);
+            };
+            drop(histories);
+            self.sources[backup].download(site.scratch()?).map_err(unreadable_backup)?;
+        }
+    }
+}
+
+fn unreadable_backup(error: WriteError) -> String {
+    format!(
+        "the backup may have newer writes, but cannot be read: {error}. To continue without it, run \
+         `quorate rescue` with --ignore-backup"
+    )
+}

@@ -1,0 +1,165 @@
+//! `quorate rescue` and `quorate util move-aside`: the sockets, threads and files around
+//! [`quorate_rescue`], which decides.
+//!
+//! A running server does the work itself, because it has the settings and the lock of its directory
+//! ([`crate::local_request`]). Otherwise the command does, with the settings in its environment.
+//!
+//! Neither moves the files of a running member. It records its decision in the directory, and the
+//! server then restarts its member, as it would after a crash.
+
+mod local;
+mod site;
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_net::tls::Tls;
+use quorate_node::data_dir::{self, aside};
+use quorate_node::disk::{DirLock, FsDisk};
+use quorate_rescue::{Mode, Options, Outcome, WriteError};
+use quorate_store::codec::{Read, Wire as _};
+use quorate_store::wire;
+
+pub(crate) use self::local::{LocalServer, MemberState};
+use self::site::ServerSite;
+use crate::config::Config;
+use crate::join::{self, blocking};
+use crate::layout;
+use crate::local_request::RESCUE;
+
+/// How often the end of a restart is looked for, and how many times.
+const RESTART_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_RESTART_CHECKS: usize = 1_200;
+
+/// What a command asks for.
+#[derive(Clone, Debug)]
+pub enum Task {
+    /// Plan a rescue, and perhaps carry it out.
+    Rescue(Options),
+    /// Move the member's files aside.
+    MoveAside,
+}
+
+wire! { enum Task { 1 => Rescue(options), 2 => MoveAside, } else "task of a command" }
+
+/// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
+/// for the operator. `read_config` is called only if no server runs.
+///
+/// # Errors
+/// The text for the operator.
+pub fn execute(
+    root: &Path,
+    task: &Task,
+    read_config: impl FnOnce() -> Result<Config, WriteError>,
+) -> Result<(bool, String), WriteError> {
+    let (path, mut request) = (layout::files(root).map_err(|error| error.to_string())?, Vec::new());
+    task.encode(&mut request);
+    if let Some(result) = RESCUE.send(&path, &request)? {
+        let (status, text) = result.split_once('\n').unwrap_or_default();
+        for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
+            std::thread::sleep(RESTART_INTERVAL);
+        }
+        return Ok((status.ends_with("true"), text.to_owned()));
+    }
+    let disk = FsDisk::open(&path)?;
+    let is_plan = matches!(task, Task::Rescue(options) if !options.applies);
+    let _lock = if is_plan { DirLock::take_to_read(&disk)? } else { Some(DirLock::take(&disk)?) };
+    let finish = || if is_plan { Ok(()) } else { aside::finish_interrupted(&path) };
+    finish()?;
+    let (is_ok, mut text) = match task {
+        Task::MoveAside => move_aside(&path)?,
+        Task::Rescue(options) => quorate_net::runtime()?.block_on(async {
+            let mut config = read_config()?;
+            join::fill_defaults(&mut config).await?;
+            config.member.data_dir.clone_from(&path);
+            let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
+            let tls = Tls::load(&config.tls, root, urls)?;
+            let server = LocalServer::new(config, tls, None);
+            server.set_member(MemberState::Stopped);
+            let (outcome, text) = server.rescue(options.clone()).await?;
+            Ok::<_, WriteError>((outcome.is_ok(), text))
+        })?,
+    };
+    finish()?;
+    if is_ok && !is_plan {
+        text += "\nNext, start the server.";
+    }
+    Ok((is_ok, text))
+}
+
+fn move_aside(path: &Path) -> Result<(bool, String), WriteError> {
+    let Some(moved) = aside::begin_move(path)? else {
+        return Ok((true, format!("{} has no member, so nothing was moved.", path.display())));
+    };
+    let text = format!(
+        "Moved the member's files to {}. `quorate rescue` still reads them there. Keep them until \
+         you know that the cluster has all their data.",
+        moved.display()
+    );
+    Ok((true, text))
+}
+
+impl LocalServer {
+    /// Performs the tasks of commands, one at a time.
+    pub(crate) async fn serve_requests(self: Arc<Self>) -> Infallible {
+        loop {
+            let request = RESCUE.receive(self.path()).await;
+            let task = Task::decode(&mut Read::new(request.content.clone().into()));
+            let work = async {
+                match async { self.perform(task?).await }.await {
+                    Ok((is_ok, text)) => format!("{}{is_ok}\n{text}", RESCUE.success),
+                    Err(error) => error.to_string(),
+                }
+            };
+            RESCUE.serve(self.path(), request, work).await;
+            // After the response, because the server may exit without a member.
+            if aside::is_moving(self.path()) {
+                self.restart();
+            }
+        }
+    }
+
+    async fn perform(self: &Arc<Self>, task: Task) -> Result<(bool, String), WriteError> {
+        let Task::Rescue(options) = task else {
+            let server = self.clone();
+            return blocking(move || move_aside(server.path())).await;
+        };
+        let (outcome, text) = self.rescue(options).await?;
+        let Some(cluster) = &outcome.cluster else {
+            return Ok((outcome.is_ok(), text));
+        };
+        for _ in 0..MAX_RESTART_CHECKS {
+            let node = self.node().filter(|node| node.cluster_id() == cluster.id);
+            if node.is_some_and(|node| node.cluster().status().leader.is_some()) {
+                return Ok((true, text));
+            }
+            tokio::time::sleep(RESTART_INTERVAL).await;
+        }
+        Ok((true, format!("{text}\nThe new member is still starting: see the server's log.")))
+    }
+
+    /// Performs `--force-new-cluster`. Also returns the text for the operator.
+    pub(crate) async fn force(self: &Arc<Self>) -> Result<(Outcome, String), WriteError> {
+        let accepts_split_brain = self.config.member.force_despite_leader;
+        let options = Options { applies: true, accepts_split_brain, ..Options::default() };
+        self.rescue(Options { mode: Mode::Flag, ..options }).await
+    }
+
+    async fn rescue(self: &Arc<Self>, options: Options) -> Result<(Outcome, String), WriteError> {
+        let server = self.clone();
+        blocking(move || {
+            let mut site = ServerSite::new(server.clone());
+            let settings = site.settings(data_dir::flag_value(server.path()))?;
+            let outcome = quorate_rescue::rescue(&mut site, &settings, &options)?;
+            let text = outcome.text(&settings, &options);
+            if outcome.cluster.is_some() {
+                tracing::warn!("{text}");
+                server.restart();
+            }
+            Ok((outcome, text))
+        })
+        .await
+    }
+}

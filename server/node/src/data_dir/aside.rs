@@ -1,0 +1,320 @@
+//! Keeps the files of earlier members in subdirectories, and replaces a member by a rescued one.
+//!
+//! The data directory itself cannot be renamed, because it may be a mount point. So each operation
+//! first records its intent in the name of a subdirectory, which may happen while the member runs.
+//! [`finish_interrupted`] then moves the files: before the next member starts, also after a crash.
+//!
+//! ASIDE-1: after a crash at any step, the directory has all files of the old member, or all files
+//!     of the new one with the old ones beside them.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use quorate_log::Identity;
+use quorate_member::join::AGREEMENT_FILE;
+
+use super::{IDENTITY, MOVED, UNFINISHED, is_auxiliary, is_data_file, put_in_place, sync};
+use crate::disk::FsDisk;
+
+/// Ends the name of a subdirectory until all files are moved into it.
+const MOVING: &str = ".moving";
+/// The files of a rescued member while they are written.
+const NEW: &str = "rescue.new";
+/// The same once they are complete. From then on, they will replace the old ones.
+const READY: &str = "rescue.ready";
+/// The same once the old ones are moved aside.
+const PLACING: &str = "rescue.placing";
+/// The result of [`keep_copy`] until it is complete.
+const COPY: &str = "rescue.copy";
+
+/// The names of the subdirectories with the files of earlier members, sorted.
+pub fn moved(path: &Path) -> Vec<String> {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let names = directories.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut names: Vec<_> = names.filter(|name| name.starts_with(MOVED)).collect();
+    names.sort();
+    names
+}
+
+/// The paths of these subdirectories, and the disk space that their files take, in bytes.
+pub(crate) fn moved_sizes(path: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
+    moved(path).into_iter().map(move |name| {
+        let files = fs::read_dir(path.join(&name)).into_iter().flatten().flatten();
+        let sizes = files.filter_map(|file| Some(file.metadata().ok()?.blocks() * 512));
+        (path.join(name), sizes.sum())
+    })
+}
+
+/// Whether a restore, a rescue or the forming of a cluster has begun in the directory, or it
+/// has had a member.
+pub fn is_begun(path: &Path) -> bool {
+    let has = |name| path.join(name).exists();
+    has(UNFINISHED) || has(AGREEMENT_FILE) || has(READY) || has(PLACING) || !moved(path).is_empty()
+}
+
+/// Whether a move has begun, and is not finished.
+pub fn is_moving(path: &Path) -> bool {
+    moved(path).iter().any(|name| name.ends_with(MOVING))
+}
+
+/// Decides to move the member's files aside, and returns their future directory. `None` if there
+/// are none.
+///
+/// # Errors
+/// Those of the file system.
+pub fn begin_move(path: &Path) -> io::Result<Option<PathBuf>> {
+    if let Some((_, moved)) = unfinished_move(path) {
+        return Ok(Some(moved));
+    }
+    if !has_member_files(path)? {
+        return Ok(None);
+    }
+    let moved = unused_name(path);
+    fs::create_dir(moved.with_added_extension(&MOVING[1..]))?;
+    sync(path).map(|()| Some(moved))
+}
+
+/// Returns an empty directory for the files of a rescued member.
+///
+/// # Errors
+/// Those of the file system.
+pub fn begin_replacement(path: &Path) -> io::Result<PathBuf> {
+    create_empty(path.join(NEW))
+}
+
+/// Decides that the durable files in [`begin_replacement`]'s directory replace the member's.
+///
+/// # Errors
+/// Those of the file system.
+pub fn commit_replacement(path: &Path) -> io::Result<()> {
+    fs::rename(path.join(NEW), path.join(READY))?;
+    sync(path)
+}
+
+/// Whether the directory has an identity, a segment or a checkpoint.
+///
+/// # Errors
+/// Those of the file system.
+pub fn has_member_files(path: &Path) -> io::Result<bool> {
+    Ok(files(path)?.iter().any(|file| is_data_file(file)))
+}
+
+/// Finishes a move and a replacement, and discards the files of a founder's incomplete restore. The
+/// caller must have the directory's lock.
+///
+/// # Errors
+/// Those of the file system.
+pub fn finish_interrupted(path: &Path) -> io::Result<()> {
+    let has = |name| path.join(name).exists();
+    if has(READY) {
+        begin_move(path)?;
+    }
+    if let Some((moving, moved)) = unfinished_move(path) {
+        move_files(path, &moving)?;
+        fs::rename(moving, &moved)?;
+        sync(path)?;
+        tracing::warn!(directory = %moved.display(), "moved the previous member's data aside");
+    } else if has(AGREEMENT_FILE) && has(UNFINISHED) && !has(IDENTITY) {
+        files(path)?.into_iter().try_for_each(fs::remove_file)?;
+        // Remove the marker last, so that the cleanup is repeated after another crash.
+        sync(path)?;
+        fs::remove_dir_all(path.join(UNFINISHED))?;
+    }
+    if has(READY) {
+        fs::rename(path.join(READY), path.join(PLACING))?;
+        sync(path)?;
+    }
+    if has(PLACING) {
+        put_in_place(&path.join(PLACING), path)?;
+    }
+    Ok(())
+}
+
+/// Moves the member's files durably, without the space that they only reserve.
+fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
+    let files = files(path)?;
+    for segment in open_segments(&files) {
+        // A bad block must not keep the files in place.
+        let _ = release_zeros(segment);
+    }
+    for file in &files {
+        match file.file_name().filter(|_| !has_extension(file, "spare")) {
+            Some(name) => fs::rename(file, moving.join(name))?,
+            None => fs::remove_file(file)?,
+        }
+    }
+    for leftover in [NEW, COPY] {
+        let _ = fs::remove_dir_all(path.join(leftover));
+    }
+    sync(moving)?;
+    sync(path)
+}
+
+/// Keeps the files of a running member as they are now. Those that never change are only linked.
+pub(crate) fn keep_copy(path: &Path) -> io::Result<PathBuf> {
+    let (copy, files) = (create_empty(path.join(COPY))?, files(path)?);
+    for file in files.iter().filter(|file| is_data_file(file)) {
+        let target = copy.join(file.file_name().unwrap_or_default());
+        let may_change = open_segments(&files).any(|segment| segment == file);
+        // Not every file system has links, and a bad block cannot be copied.
+        if may_change || fs::hard_link(file, &target).is_err() {
+            copy_used(file, &target).or_else(|error| {
+                fs::remove_file(&target).and_then(|()| fs::hard_link(file, &target)).or(Err(error))
+            })?;
+        }
+    }
+    let kept = unused_name(path);
+    sync(&copy)?;
+    fs::rename(copy, &kept)?;
+    sync(path).map(|()| kept)
+}
+
+/// The segments that may be unfinished: the one that is written, and the one prepared after it.
+fn open_segments(files: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {
+    files.iter().rev().filter(|file| has_extension(file, "segment")).take(2)
+}
+
+fn copy_used(from: &Path, to: &Path) -> io::Result<()> {
+    let (source, mut target) = (File::open(from)?, File::create_new(to)?);
+    let metadata = source.metadata()?;
+    target.set_permissions(metadata.permissions())?;
+    io::copy(&mut (&source).take(used_bytes(&source)?), &mut target)?;
+    target.set_len(metadata.len())?;
+    target.sync_all()
+}
+
+/// Turns the zeros at the end of a file into a hole.
+fn release_zeros(path: &Path) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    let len = file.metadata()?.len();
+    file.set_len(used_bytes(&file)?)?;
+    file.set_len(len)?;
+    file.sync_all()
+}
+
+/// The length of a file without the blocks of zeros at its end, in bytes.
+fn used_bytes(file: &File) -> io::Result<u64> {
+    const ZEROS: &[u8] = &[0; 1 << 16];
+    let (mut end, mut block) = (file.metadata()?.len(), ZEROS.to_vec());
+    while end > 0 {
+        let len = end.min(ZEROS.len() as u64) as usize;
+        file.read_exact_at(&mut block[..len], end - len as u64)?;
+        if block[..len] != ZEROS[..len] {
+            break;
+        }
+        end -= len as u64;
+    }
+    Ok(end)
+}
+
+/// The member's files, sorted. Directories and links are not the member's, and may be mounts.
+fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
+        files.extend((is_file && !is_auxiliary(&entry.file_name())).then(|| entry.path()));
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// The present and the future directory of a move.
+fn unfinished_move(path: &Path) -> Option<(PathBuf, PathBuf)> {
+    let paths = |name: &String| Some((path.join(name), path.join(name.strip_suffix(MOVING)?)));
+    moved(path).iter().find_map(paths)
+}
+
+/// A name with the member's id, or 0. An outdated copy of one member may be moved more than once.
+fn unused_name(path: &Path) -> PathBuf {
+    let identity = FsDisk::open(path).ok().and_then(|disk| Identity::load(&disk).ok()?);
+    let member = identity.map_or(0, |identity| identity.member);
+    let mut names = (1..u32::MAX).map(|number| path.join(format!("{MOVED}{member:x}-{number}")));
+    let is_used = |name: &Path| name.exists() || name.with_added_extension(&MOVING[1..]).exists();
+    names.find(|name| !is_used(name)).unwrap_or_default()
+}
+
+/// Also removes what an interrupted attempt has left there.
+fn create_empty(path: PathBuf) -> io::Result<PathBuf> {
+    if path.exists() {
+        fs::remove_dir_all(&path)?;
+    }
+    fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path)
+}
+
+fn has_extension(file: &Path, extension: &str) -> bool {
+    file.extension().is_some_and(|other| other == extension)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_log::Disk as _;
+
+    use super::*;
+
+    fn write(path: &Path, files: &[(&str, &str)]) {
+        for (name, content) in files {
+            let file = path.join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, content).unwrap();
+        }
+    }
+
+    /// ASIDE-1
+    #[test]
+    fn a_replacement_is_finished_after_a_crash_at_any_step() {
+        let steps = [
+            ["", "", "rescue.ready/", "rescue.ready/"],
+            ["removed-0-1.moving/", "", "rescue.ready/", "rescue.ready/"],
+            ["removed-0-1.moving/", "removed-0-1.moving/", "rescue.ready/", "rescue.ready/"],
+            ["removed-0-1/", "removed-0-1/", "rescue.ready/", "rescue.ready/"],
+            ["removed-0-1/", "removed-0-1/", "rescue.placing/", "rescue.placing/"],
+            ["removed-0-1/", "removed-0-1/", "", "rescue.placing/"],
+            ["removed-0-1/", "removed-0-1/", "", ""],
+        ];
+        let files = [("1.segment", "a"), (IDENTITY, "b"), ("1.segment", "c"), (IDENTITY, "d")];
+        for (step, directories) in steps.iter().enumerate() {
+            let parent = tempfile::tempdir().unwrap();
+            let path = parent.path();
+            for (directory, (name, content)) in directories.iter().zip(files) {
+                write(path, &[(&format!("{directory}{name}"), content)]);
+            }
+            if step == steps.len() - 1 {
+                fs::create_dir(path.join(PLACING)).unwrap();
+            }
+            finish_interrupted(path).unwrap();
+            for (directory, (name, content)) in steps[steps.len() - 1].iter().zip(files) {
+                let found = fs::read_to_string(path.join(directory).join(name)).unwrap();
+                assert_eq!(found, content, "step {step}");
+            }
+            assert_eq!(fs::read_dir(path).unwrap().count(), 3, "step {step}");
+        }
+    }
+
+    #[test]
+    fn moved_files_keep_their_contents_but_not_their_spare_space() {
+        let parent = tempfile::tempdir().unwrap();
+        let (path, segment) = (parent.path(), format!("data{}", "\0".repeat(4 << 20)));
+        write(path, &[("1.segment", &segment), ("1.spare", "x"), ("rescue.new/1.segment", "x")]);
+        let moved = begin_move(path).unwrap().unwrap();
+        finish_interrupted(path).unwrap();
+        assert_eq!(fs::read_to_string(moved.join("1.segment")).unwrap(), segment);
+        assert!(moved.join("1.segment").metadata().unwrap().blocks() * 512 < 1 << 20);
+        assert_eq!([path, &moved].map(|path| fs::read_dir(path).unwrap().count()), [1, 1]);
+        assert_eq!(begin_move(path).unwrap(), None);
+    }
+
+    #[test]
+    fn a_kept_copy_does_not_change_with_the_log() {
+        let parent = tempfile::tempdir().unwrap();
+        let (path, names) = (parent.path(), ["1.segment", "2.segment", "3.segment"]);
+        write(path, &names.map(|name| (name, "old")));
+        let (kept, disk) = (keep_copy(path).unwrap(), FsDisk::open(path).unwrap());
+        disk.rename("1.segment", "1.spare").unwrap();
+        disk.list().unwrap().iter().for_each(|name| drop(disk.write_at(name, 0, b"new")));
+        assert_eq!(names.map(|name| fs::read_to_string(kept.join(name)).unwrap()), ["old"; 3]);
+    }
+}

@@ -1,0 +1,218 @@
+//! P11 with real processes: disasters, and an operator who runs the commands that Quorate prints.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+use quorate_testkit::damage::{copy_data, flip};
+use quorate_testkit::{Member, Output, base64, cluster, program, run, wait_until};
+use serde_json::json;
+
+use crate::join::{
+    SECRET, form, moved_directories, wait_complete, wait_for_backup, wait_for_reason, wipe,
+};
+
+const SEGMENT: &str = "0000000001.segment";
+const FAST: &str = "--election-timeout=500";
+const KEYS: usize = 20;
+
+fn rescue(member: &Member, flags: &[&str]) -> Output {
+    run(program("quorate").args(["rescue", "--data-dir"]).arg(member.data_dir()).args(flags))
+}
+
+/// Waits for a plan that is not refused, and runs its command. Returns the plan.
+#[track_caller]
+fn follow_plan(member: &Member, flags: &[&str]) -> String {
+    let mut plan = String::new();
+    wait_until("a plan", || {
+        let output = rescue(member, flags);
+        println!("{}", output.text);
+        plan = output.text;
+        output.code == Some(0)
+    });
+    let command = plan.lines().last().expect("a command").replace('\'', "");
+    let result = run(program("quorate").args(command.split_whitespace().skip(1))).success();
+    assert!(result.contains("Rescued: "), "{result}");
+    plan
+}
+
+fn move_aside(member: &Member) {
+    run(program("quorate").args(["util", "move-aside", "--data-dir"]).arg(member.data_dir()))
+        .success();
+}
+
+fn value(number: usize) -> String {
+    format!("the value of key number {number:03}")
+}
+
+/// Writes all keys, each as a batch of its own on all `members`.
+fn write_keys(members: &[Member]) {
+    for number in 0..KEYS {
+        wait_until("a write", || {
+            members[0].ctl(&["put", &format!("k{number}"), &value(number)]).code == Some(0)
+        });
+        let has_value = |member: &Member| {
+            let mut start = vec![0; 1 << 16];
+            let segment = File::open(member.data_dir().join(SEGMENT)).expect("a log");
+            segment.read_exact_at(&mut start, 0).expect("a whole segment");
+            String::from_utf8_lossy(&start).contains(&value(number))
+        };
+        wait_until("the value on all disks", || members.iter().all(has_value));
+    }
+}
+
+fn count_keys(member: &Member) -> usize {
+    (0..KEYS).filter(|number| member.get(&format!("k{number}")) == Some(value(*number))).count()
+}
+
+fn flip_value(member: &Member, number: usize) {
+    let (path, value) = (member.data_dir().join(SEGMENT), value(number));
+    let content = fs::read(&path).expect("a log");
+    let at = content.windows(value.len()).position(|part| part == value.as_bytes());
+    flip_at(member, SEGMENT, at.expect("the value is in the log") as u64);
+}
+
+fn flip_at(member: &Member, file: &str, at: u64) {
+    let file = File::options().read(true).write(true).open(member.data_dir().join(file));
+    flip(&file.expect("it exists"), at, 0).expect("it is writable");
+}
+
+/// RESCUE-1, RESCUE-4, RESCUE-5, FENCE-1
+#[test]
+fn two_damaged_logs_complete_each_other_on_a_stale_member() {
+    let mut servers = form::<3>(&[FAST]);
+    servers[0].stop();
+    write_keys(&servers[1..]);
+    let revision = servers[1].revision();
+    for (server, number) in servers[1..].iter_mut().zip([4, 12]) {
+        server.kill();
+        flip_value(server, number);
+    }
+    servers.iter_mut().for_each(Member::restart);
+    servers.iter_mut().for_each(|server| server.process().wait_for_log("no leader yet"));
+    let plan = follow_plan(&servers[0], &[]);
+    assert!(!plan.contains("LOST") && !plan.contains("--lost"), "{plan}");
+    wait_complete(&mut servers);
+    assert_eq!(count_keys(&servers[2]), KEYS);
+    assert!(servers[2].revision() >= revision + 10_000_000_000);
+    let old = servers[2].ctl(&["get", "k0", &format!("--rev={revision}")]).failure();
+    assert!(old.contains("compacted"), "{old}");
+    assert_eq!(servers.each_ref().map(moved_directories), [1; 3]);
+}
+
+/// RESCUE-3
+#[test]
+fn a_rescue_needs_the_names_of_silent_voters_and_is_refused_while_one_shows_life() {
+    let location = tempfile::tempdir().unwrap();
+    let mut servers = form::<3>(&[FAST, &format!("--backup-to={}", location.path().display())]);
+    servers[0].ctl(&["tenant", "create", "a"]).success();
+    servers[0].stop();
+    let put = ["--tenant=a", "put", "key", "of a tenant"];
+    wait_until("a write", || servers[1].ctl(&put).code == Some(0));
+    servers[1].put("key", "only in the backup");
+    wait_for_backup(location.path(), servers[1].revision());
+    servers[1].kill();
+    wipe(&mut servers[2]);
+    fs::write(servers[1].path("secret"), SECRET.to_uppercase()).unwrap();
+    servers[..2].iter_mut().for_each(Member::restart);
+    servers[..2].iter_mut().for_each(|server| server.process().wait_for_log("no leader yet"));
+    let refusal = rescue(&servers[0], &["--apply", "--lost=q-1,q-2"]).failure();
+    assert!(refusal.contains("different join secret"), "{refusal}");
+    wipe(&mut servers[1]);
+    let refusal = rescue(&servers[0], &["--apply", "--lost=q-1"]).failure();
+    assert!(refusal.contains("Nothing was changed") && refusal.contains("--lost="), "{refusal}");
+    follow_plan(&servers[0], &[]);
+    assert_eq!(servers[0].get("key").as_deref(), Some("only in the backup"));
+    assert!(servers[0].ctl(&["--tenant=a", "get", "key"]).success().contains("of a tenant"));
+    wait_for_backup(location.path(), servers[0].revision());
+}
+
+/// RESCUE-2
+#[test]
+fn a_single_member_keeps_what_precedes_a_hole_and_the_plan_lists_the_rest() {
+    let [mut member] = cluster(&[]);
+    write_keys(std::slice::from_ref(&member));
+    member.stop();
+    flip_at(&member, "identity", 30);
+    flip_value(&member, 15);
+    member.restart();
+    let error = member.process().wait().failure();
+    assert!(error.contains("`quorate rescue --data-dir="), "{error}");
+    let plan = follow_plan(&member, &[]);
+    assert!(plan.starts_with("LOST") && plan.contains("key \"k16\""), "{plan}");
+    member.restart();
+    member.wait_ready();
+    assert_eq!(count_keys(&member), 15);
+    let moved = fs::read_dir(member.data_dir().join("removed-0-1")).unwrap();
+    let bytes: u64 = moved.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum();
+    assert!(bytes < 1 << 20, "{bytes} bytes were moved aside");
+}
+
+/// ADVICE-1
+#[test]
+fn a_rescue_brings_back_files_that_were_moved_aside_by_mistake() {
+    let [mut member] = cluster(&[]);
+    member.put("key", "value");
+    move_aside(&member);
+    member.wait_ready();
+    assert_eq!(member.get("key"), None);
+    member.put("other", "value");
+    let refusal = rescue(&member, &[]).failure();
+    let name = refusal.split("--history=").last().expect("a choice").trim().trim_end_matches('.');
+    let name = Some(name).filter(|name| name.contains('/'));
+    let name = name.or(refusal.split("--history=").nth(1).and_then(|rest| rest.split(' ').next()));
+    let plan = follow_plan(&member, &[&format!("--history={}", name.expect("a name"))]);
+    assert!(plan.starts_with("LOST") && plan.contains("key \"other\""), "{plan}");
+    assert_eq!(member.get("key").as_deref(), Some("value"));
+}
+
+/// JOIN-2
+#[test]
+fn a_member_whose_identity_is_corrupt_joins_again_and_keeps_its_files() {
+    let mut servers = form::<3>(&[FAST]);
+    servers[0].stop();
+    flip_at(&servers[0], "identity", 30);
+    servers[0].restart();
+    wait_complete(&mut servers);
+    assert_eq!(servers[0].get("key").as_deref(), Some("value"));
+    assert_eq!(moved_directories(&servers[0]), 1);
+}
+
+/// FORK-1, FORK-2
+#[test]
+fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() {
+    let mut members = cluster::<3>(&[FAST]);
+    members.iter().for_each(|member| _ = member.put("key", "value"));
+    members.iter_mut().for_each(|member| _ = member.stop());
+    for member in &members[..2] {
+        copy_data(&member.data_dir(), &member.path("copy")).unwrap();
+    }
+    members.iter_mut().for_each(Member::restart);
+    write_keys(&members);
+    members.iter_mut().for_each(|member| _ = member.stop());
+    let [rolled_back @ .., good] = &mut members;
+    for member in rolled_back.iter_mut() {
+        fs::remove_dir_all(member.data_dir()).unwrap();
+        fs::rename(member.path("copy"), member.data_dir()).unwrap();
+        member.restart();
+    }
+    rolled_back.iter_mut().for_each(Member::wait_ready);
+    (0..2 * KEYS).for_each(|number| _ = rolled_back[0].put("forked", &number.to_string()));
+    good.restart();
+    wait_until("the end of the good member", || {
+        let read = good.try_call("kv/range", json!({"key": base64("k0")}));
+        assert!(read.is_err(), "it has answered from its own history: {read:?}");
+        good.log().contains("this member has stopped")
+    });
+    wait_for_reason(good, "another history");
+    wait_until("a loud split brain", || {
+        let status = rolled_back[0].ctl(&["status"]);
+        status.code == Some(1) && status.text.to_lowercase().contains("split brain")
+    });
+    let plan = follow_plan(good, &[&format!("--history={}", good.name)]);
+    assert!(plan.contains("key \"forked\""), "{plan}");
+    assert_eq!(count_keys(good), KEYS);
+    rolled_back.iter().for_each(|member| wait_for_reason(member, "a rescue on"));
+    let newest = format!("--history={}", good.name);
+    let advice = rescue(&rolled_back[0], &[&newest]).failure();
+    assert!(advice.contains("key \"forked\"") && advice.contains("move-aside"), "{advice}");
+}

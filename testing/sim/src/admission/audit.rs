@@ -1,0 +1,127 @@
+//! Checks P11 after each rescue, and at the end of a disaster.
+//!
+//! Directories are read as a starting member does, and never with the reader of a rescue.
+
+use std::collections::BTreeSet;
+
+use quorate_backup::REVISION_BUMP;
+use quorate_log::Identity;
+use quorate_member::{Committed, DiskValues, Fence, Opened};
+use quorate_rescue::Outcome;
+
+use super::promise::{Keys, Promise, keys_of};
+use super::site::Site;
+use crate::disk::{Crash, SimDisk};
+
+impl Site {
+    pub(super) fn promise(&mut self) -> &mut Promise {
+        self.promise.as_mut().expect("the scenario has disasters")
+    }
+
+    /// The committed keys of a directory from which a member could start. `has_tail`: also those of
+    /// the entries that the directory does not know to be committed.
+    pub(super) fn keys_on(&self, disk: &SimDisk, has_tail: bool) -> Keys {
+        let disk = disk.survivors(Crash::Clean);
+        let (values, config) = (DiskValues(disk.clone()), self.log_config());
+        let open = |identity: Identity| {
+            Opened::read(disk.clone(), identity.directory, config, 0, &values, &mut |_| {}).ok()
+        };
+        let opened = Identity::load(&disk).ok().flatten().and_then(open);
+        let Some(mut opened) = opened.filter(|opened| opened.quarantine.is_none()) else {
+            return Keys::new();
+        };
+        for entry in opened.recovered.entries.drain(..).filter(|_| has_tail) {
+            opened.state_machine.apply(&[Committed::from(entry)], &values).expect("only puts");
+        }
+        let committed = &self.promise.as_ref().expect("the scenario has disasters").committed;
+        &keys_of(&opened.state_machine) & committed
+    }
+
+    /// Checks a rescue that has just ended on this host.
+    pub(super) fn check_rescue(
+        &mut self,
+        index: usize,
+        outcome: &Outcome,
+        surveyed: &BTreeSet<usize>,
+    ) {
+        let (Some(cluster), Some(promise)) = (&outcome.cluster, &self.promise) else {
+            return;
+        };
+        let mut accounted =
+            keys_of(&self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean)));
+        let losses = outcome.plan.items.iter().filter(|items| items.heading.starts_with("LOST"));
+        let lines = losses.flat_map(|items| &items.lines);
+        accounted
+            .extend(lines.filter_map(|line| Some(line.strip_prefix("key ")?.replace('"', ""))));
+        let identity = |disk: &SimDisk| Identity::load(disk).ok().flatten();
+        // The directories that were in use until now. The rescue has just moved its own aside.
+        let was_fenced = |disk: &&SimDisk| {
+            Fence::load(*disk)
+                .is_ok_and(|fence| fence.is_some_and(|fence| fence.successor == cluster.id))
+        };
+        let others = surveyed
+            .iter()
+            .filter(|other| **other != index)
+            .map(|other| &self.hosts[*other].node.disk);
+        let current: Vec<_> =
+            others.chain(self.hosts[index].moved.last().filter(was_fenced)).collect();
+        let clusters: BTreeSet<_> =
+            current.iter().filter_map(|disk| Some(identity(disk)?.cluster)).collect();
+        let moved = surveyed.iter().flat_map(|other| &self.hosts[*other].moved);
+        let moved =
+            moved.filter(|disk| identity(disk).is_some_and(|one| clusters.contains(&one.cluster)));
+        let mut keys: Keys = current
+            .iter()
+            .copied()
+            .chain(moved)
+            .flat_map(|disk| self.keys_on(disk, false))
+            .collect();
+        if clusters.contains(&promise.backed_up.1) {
+            keys.extend(promise.backed_up.0.iter().cloned());
+        }
+        let missing = &keys - &accounted;
+        assert!(
+            missing.is_empty(),
+            "RESCUE-1: the rescue on host {index} silently loses {missing:?}"
+        );
+        let highest = clusters.iter().filter_map(|id| promise.revisions.get(id)).min().copied();
+        let is_above = cluster.revision >= highest.unwrap_or(0) % REVISION_BUMP + REVISION_BUMP;
+        assert!(is_above, "RESCUE-5: the new cluster starts at revision {}", cluster.revision);
+        for (other, host) in self.hosts.iter().enumerate().filter(|(other, _)| *other != index) {
+            let is_cut = self.cuts.contains(&(other.min(index), other.max(index)));
+            let is_silent = outcome.plan.silent.contains(&self.name(other));
+            let must_stop =
+                surveyed.contains(&other) || is_silent && !is_cut && host.has_expired_certificate;
+            assert!(
+                host.process.is_none() || !must_stop,
+                "RESCUE-3, RESCUE-4: host {other} still runs"
+            );
+        }
+        let fenced: Vec<_> =
+            current.iter().filter_map(|disk| Some(identity(disk)?.directory.0)).collect();
+        let count = self.hosts.len();
+        let promise = self.promise();
+        promise.fenced.extend(fenced);
+        promise.unsurveyed.extend((0..count).filter(|other| !surveyed.contains(other)));
+        promise.rescuer = Some(index);
+    }
+
+    /// P11, once the operator has finished. `leader` leads the cluster that is left, if any.
+    pub(super) fn check_promise(&self, leader: Option<usize>) {
+        let promise = self.promise.as_ref().expect("the scenario has disasters");
+        let served = leader.map(|leader| keys_of(&self.hosts[leader].member().state_machine));
+        for (hosts, keys) in &promise.required {
+            let missing = keys - served.as_ref().unwrap_or(&Keys::new());
+            let is_excused = hosts.iter().any(|host| promise.unsurveyed.contains(host));
+            assert!(
+                missing.is_empty() || is_excused,
+                "P11: hosts {hosts:?} had {missing:?}\n{}",
+                self.describe()
+            );
+        }
+        let disks = self.hosts.iter().flat_map(|host| host.moved.iter().chain([&host.node.disk]));
+        let existing: Keys = disks.flat_map(|disk| self.keys_on(disk, true)).collect();
+        let missing = &(&promise.kept - &existing) - &served.unwrap_or_default();
+        assert!(missing.is_empty(), "P11, ADVICE-1: the last copy of {missing:?} was destroyed");
+    }
+}

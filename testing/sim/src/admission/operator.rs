@@ -1,0 +1,133 @@
+//! An operator who knows nothing about the disaster, and does what each message says.
+//!
+//! Every server that is not part of a working cluster prints [`Advice::Rescue`], so the operator
+//! picks any of them. Where a plan leaves a choice, the operator chooses at random.
+
+use quorate_member::Advice;
+use quorate_rescue::{Options, Refusal};
+use quorate_store::{MemberChange, Operation, Role};
+
+use super::host::{NEVER, Response, address, url};
+use super::site::{Site, peers_of};
+use crate::disk::SimDisk;
+
+/// How often the operator looks at the cluster, and the time in between, in milliseconds.
+const ROUNDS: usize = 60;
+const ROUND_MS: u64 = 2_500;
+
+impl Site {
+    /// Works until all servers that are left are members of one cluster. Returns its leader.
+    pub(super) fn operate(&mut self, mut servers: Vec<usize>) -> Option<usize> {
+        for _ in 0..ROUNDS {
+            self.write_for(ROUND_MS);
+            let leader = self.main_leader(&servers);
+            let linked: Vec<_> = leader
+                .iter()
+                .flat_map(|leader| self.linked_hosts(*leader).chain([*leader]))
+                .collect();
+            let outsiders: Vec<_> =
+                servers.iter().copied().filter(|index| !linked.contains(index)).collect();
+            if outsiders.is_empty() {
+                break;
+            }
+            let index = *self.rng.pick(&outsiders);
+            self.follow(index, Options::default(), &mut servers);
+        }
+        self.write_for(ROUND_MS);
+        self.main_leader(&servers)
+    }
+
+    /// The leader of the last rescue's cluster, or else of any.
+    fn main_leader(&self, servers: &[usize]) -> Option<usize> {
+        let leads =
+            |index: &usize| self.hosts[*index].is_ready() && self.hosts[*index].member().leads();
+        let rescuer = self.promise.as_ref().and_then(|promise| promise.rescuer);
+        let cluster = |index: usize| Some(self.hosts[index].process.as_ref()?.identity.cluster);
+        let rank = |index: &usize| {
+            (
+                cluster(*index) == rescuer.and_then(cluster),
+                self.hosts[*index].member().status().term,
+            )
+        };
+        servers.iter().copied().filter(leads).max_by_key(rank)
+    }
+
+    /// Runs `quorate rescue` on a host, and then the command that it prints.
+    fn follow(&mut self, index: usize, options: Options, servers: &mut Vec<usize>) {
+        let Ok(outcome) = self.rescue(index, &options) else {
+            return self.count("repeats a failed rescue");
+        };
+        match outcome.plan.refusal.clone() {
+            None if outcome.cluster.is_some() => self.count("rescues"),
+            None => {
+                // Reading the plan takes a while.
+                let reading_ms = self.rng.below(500);
+                self.write_for(reading_ms);
+                self.follow(index, outcome.next_options(&options), servers);
+            }
+            Some(Refusal::Fork(names)) if options.history.is_none() => {
+                self.count("chooses a history");
+                let history = Some(self.rng.pick(&names).clone());
+                self.follow(index, Options { history, ..options }, servers);
+            }
+            Some(Refusal::Works { advice: Some(Advice::Rejoin), .. }) => {
+                self.rejoin(index, servers)
+            }
+            Some(Refusal::Alive { url, .. }) => {
+                let other = address(&url);
+                if [index, other].iter().any(|at| self.hosts[*at].has_expired_certificate) {
+                    self.count("renews a certificate");
+                    self.hosts.iter_mut().for_each(|host| host.has_expired_certificate = false);
+                } else if Some(other) != self.main_leader(servers) || self.rng.one_in(4) {
+                    self.count("stops a server that cannot be surveyed");
+                    self.kill(other, NEVER);
+                    servers.retain(|server| *server != other);
+                }
+            }
+            Some(Refusal::Begun(name)) => {
+                self.count("finds another rescue");
+                let other = servers.iter().find(|other| self.name(**other) == name);
+                if let Some(other) = other.copied().filter(|_| self.rng.one_in(2)) {
+                    self.follow(other, Options::default(), servers);
+                }
+            }
+            // "Start its members if they are stopped."
+            Some(Refusal::Works { .. }) if !self.hosts[index].is_up() => {
+                self.hosts[index].node.starts_ms = self.now_ms;
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Follows [`Advice::Rejoin`].
+    fn rejoin(&mut self, index: usize, servers: &[usize]) {
+        if self.hosts[index].server.is_some() {
+            self.count("moves files aside");
+            self.kill(index, self.now_ms);
+            return self.hosts[index].move_aside(SimDisk::new());
+        }
+        let Some(leader) = self.main_leader(servers).filter(|leader| *leader != index) else {
+            return;
+        };
+        let members = self.hosts[leader].member().state_machine.members();
+        let old = members.iter().find(|member| member.peer_urls == [url(index)]);
+        let (id, peer_urls) = (self.next_number(), vec![url(index)]);
+        let removal = old.map(|old| (old.id, MemberChange::Remove));
+        let addition = MemberChange::Add { peer_urls, role: Role::Joining, max_learners: 5 };
+        for (id, change) in removal.into_iter().chain([(id, addition)]) {
+            let is_up = self.hosts[leader].process.is_some();
+            let response = is_up.then(|| self.call(leader, Operation::Member { id, change }));
+            if !matches!(response, Some(Response::Applied(outcome)) if outcome.result.is_ok()) {
+                return;
+            }
+        }
+        let Some(process) = &self.hosts[leader].process else { return };
+        let (cluster, members) =
+            (process.identity.cluster, self.hosts[leader].member().state_machine.members());
+        self.count("moves files aside");
+        self.kill(index, self.now_ms);
+        let (disk, host) = (self.create_directory(cluster, id), &mut self.hosts[index]);
+        host.move_aside(disk);
+        (host.initial_peers, host.node.bootstrap) = (peers_of(id, &members), Default::default());
+    }
+}

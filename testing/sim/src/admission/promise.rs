@@ -1,0 +1,85 @@
+//! The oracle of P11: what a disaster has left, and what became of it.
+//!
+//! Each write has a key of its own, so a set of keys describes what a directory holds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_backup::Repository;
+use quorate_log::Identity;
+use quorate_member::StateMachine;
+use quorate_store::{Command, KeyEnd, KeyRange, Operation};
+
+use crate::member::{MemberEvent, SimMember};
+
+pub(super) type Keys = BTreeSet<String>;
+
+#[derive(Default)]
+pub(super) struct Promise {
+    pub(super) backup: Option<Repository>,
+    /// The keys that the backup has, and their cluster.
+    pub(super) backed_up: (Keys, u64),
+    /// The keys whose puts were committed, in any history.
+    pub(super) committed: Keys,
+    /// The highest revision that any member has had, by cluster id.
+    pub(super) revisions: BTreeMap<u64, u64>,
+    /// The digest of the state after an entry, by its index and data.
+    digests: BTreeMap<(u64, Bytes), u64>,
+    /// The keys that must be in the cluster at the end, if all rescues could survey these hosts.
+    pub(super) required: Vec<(Vec<usize>, Keys)>,
+    /// The keys that must at least be in some directory.
+    pub(super) kept: Keys,
+    /// The hosts that some rescue could not survey.
+    pub(super) unsurveyed: BTreeSet<usize>,
+    /// The directories that must never run again.
+    pub(super) fenced: BTreeSet<[u8; 16]>,
+    /// The host of the last rescue.
+    pub(super) rescuer: Option<usize>,
+}
+
+impl Promise {
+    /// FORK-1: members that have applied the same entry have the same state.
+    pub(super) fn observe(&mut self, index: usize, member: &SimMember, events: &[MemberEvent]) {
+        let mut last = None;
+        for event in events {
+            let MemberEvent::Applied { entries, .. } = event else { continue };
+            for (entry, _) in entries {
+                if let Ok(Command { operation: Operation::Put(put), .. }) =
+                    Command::decode(&entry.data)
+                {
+                    self.committed.insert(put.key.escape_ascii().to_string());
+                    last = Some(entry);
+                }
+            }
+        }
+        let state = member.state_machine.state();
+        if let Some(entry) = last.filter(|entry| entry.index == member.state_machine.applied().0) {
+            let digest =
+                self.digests.entry((entry.index, entry.data.clone())).or_insert(state.digest());
+            let is_same =
+                *digest == state.digest() || member.is_paused() || member.is_quarantined();
+            assert!(
+                is_same,
+                "FORK-1: host {index} has appended entry {} to another history",
+                entry.index
+            );
+            let cluster = Identity::load(&member.values.0)
+                .ok()
+                .flatten()
+                .map_or(0, |identity| identity.cluster);
+            let highest = self.revisions.entry(cluster).or_default();
+            *highest = state.default_store().revision().get().max(*highest);
+        }
+    }
+
+    pub(super) fn check_start(&self, index: usize, identity: &Identity) {
+        let is_fenced = self.fenced.contains(&identity.directory.0);
+        assert!(!is_fenced, "FENCE-1: host {index} runs a member of a cluster that was replaced");
+    }
+}
+
+pub(super) fn keys_of(state_machine: &StateMachine) -> Keys {
+    let store = state_machine.default_store();
+    let all = KeyRange { start: Default::default(), end: KeyEnd::Open };
+    store.scan(&all, store.revision()).map(|row| row.key.escape_ascii().to_string()).collect()
+}

@@ -1,0 +1,249 @@
+//! The sockets and files of `daemon::rescue`. `quorate_rescue` decides.
+//!
+//! A rescue blocks, so it drives the simulation itself: time passes in its pauses and, after a
+//! disaster, between its requests. There, members write, hosts crash, and the rescue may be killed.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use quorate_backup::{BackupError, Repository};
+use quorate_log::{DiskError, Identity, Journal, LogError};
+use quorate_member::handshake::record_force_flag;
+use quorate_member::{Fence, Obstacle};
+use quorate_rescue::{
+    Activity, ClusterId, Given, Mode, NewCluster, NewMember, Options, Outcome, Settings, Transport,
+    WriteError, respond,
+};
+
+use super::host::{address, url};
+use super::site::Site;
+use crate::disk::SimDisk;
+use crate::plan::Plan;
+use crate::trace::Trace;
+
+/// The site, while a rescue runs on one of its hosts.
+struct Rescue {
+    site: RefCell<Site>,
+    index: usize,
+    /// The step at which its process is killed.
+    steps_left: RefCell<u64>,
+    /// The hosts that have described themselves.
+    surveyed: RefCell<BTreeSet<usize>>,
+}
+
+#[derive(Clone)]
+struct Rescuer(Rc<Rescue>);
+
+/// The host at this index, as it responds to a rescue.
+struct Survivor<'a>(&'a Rescue, usize);
+
+impl Site {
+    /// Runs `quorate rescue` on a host, whose server need not be up.
+    pub(super) fn rescue(
+        &mut self,
+        index: usize,
+        options: &Options,
+    ) -> Result<Outcome, WriteError> {
+        let settings = self.rescue_settings(index);
+        let is_killed = self.promise.is_some() && options.applies && self.rng.one_in(4);
+        let steps_left = if is_killed { self.rng.below(400) } else { u64::MAX }.into();
+        let site = std::mem::replace(self, Self::new(Plan::draw(0), 0, 0, Trace::Silent)).into();
+        let mut rescuer =
+            Rescuer(Rc::new(Rescue { site, index, steps_left, surveyed: Default::default() }));
+        let result = quorate_rescue::rescue(&mut rescuer, &settings, options);
+        let Rescue { site, surveyed, .. } =
+            Rc::into_inner(rescuer.0).expect("the rescue has ended");
+        *self = site.into_inner();
+        match &result {
+            Ok(outcome) => {
+                self.note(format_args!("host {index}: {}", outcome.text(&settings, options)));
+                self.check_rescue(index, outcome, &surveyed.into_inner());
+            }
+            Err(error) => self.note(format_args!("host {index}: the rescue fails: {error}")),
+        }
+        result
+    }
+
+    /// Performs `--force-new-cluster`. The member starts at the next step.
+    pub(super) fn start_with_force(&mut self, index: usize) {
+        let accepts_split_brain = self.hosts[index].force == Some(true);
+        let options = Options { applies: true, accepts_split_brain, ..Options::default() };
+        // It is up, and does not start meanwhile.
+        self.hosts[index].obstacle = Some(Obstacle::Damage(String::new()));
+        let outcome = self.rescue(index, &Options { mode: Mode::Flag, ..options });
+        self.hosts[index].obstacle = None;
+        match outcome {
+            Ok(outcome) if outcome.cluster.is_some() || outcome.is_alone => {
+                record_force_flag(&self.hosts[index].node.disk, true).expect("an intact disk");
+            }
+            outcome => {
+                self.stop(index, format_args!("--force-new-cluster is refused: {outcome:?}"))
+            }
+        }
+    }
+
+    fn rescue_settings(&mut self, index: usize) -> Settings {
+        let has_join = self.hosts[index].server.is_some();
+        let is_listed = |other: &usize| {
+            if has_join { self.hosts[*other].server.is_some() } else { *other < self.size }
+        };
+        let others = (0..self.hosts.len()).filter(|other| *other != index).filter(is_listed);
+        Settings {
+            data_dir: "DIR".to_owned(),
+            peer_urls: vec![url(index)],
+            other_urls: others.map(url).collect(),
+            cluster_size: has_join.then_some(self.deployment.founders as u32),
+            free_bytes: u64::MAX,
+            random: self.rng.next().max(1),
+        }
+    }
+
+    pub(super) fn name(&self, index: usize) -> String {
+        let server = self.hosts[index].server.as_ref();
+        server.map_or(format!("m{index}"), |server| server.name.clone())
+    }
+}
+
+impl Rescue {
+    /// Lets some time pass, unless the process was killed.
+    fn step(&self, is_pause: bool) -> Result<(), String> {
+        let (site, mut steps_left) = (&mut *self.site.borrow_mut(), self.steps_left.borrow_mut());
+        *steps_left = steps_left.checked_sub(1).ok_or("it was killed")?;
+        let has_faults = site.promise.is_some();
+        if is_pause || has_faults && site.rng.one_in(40) {
+            if has_faults {
+                site.write_somewhere();
+                let index = site.rng.below(40 * site.hosts.len() as u64) as usize;
+                // A fence must survive that.
+                if index != self.index
+                    && site.hosts.get(index).is_some_and(|host| host.obstacle.is_some())
+                {
+                    site.kill(index, site.now_ms);
+                }
+            }
+            site.step();
+        }
+        Ok(())
+    }
+}
+
+impl quorate_rescue::Site for Rescuer {
+    type Disk = SimDisk;
+    type Scratch = SimDisk;
+
+    fn local(&mut self) -> Transport {
+        let rescue = self.0.clone();
+        Rc::new(move |request| {
+            rescue.step(false)?;
+            Ok(respond(&Survivor(&rescue, rescue.index), request.into(), true).into())
+        })
+    }
+
+    fn remote(&mut self, url: &str) -> Transport {
+        let (rescue, to) = (self.0.clone(), address(url));
+        Rc::new(move |request| {
+            rescue.step(false)?;
+            let site = rescue.site.borrow();
+            if site.is_cut(rescue.index, to) || !site.hosts[to].is_up() {
+                return Err("the handshake has failed".to_owned());
+            }
+            let has_secret = site.hosts[to].server.is_some();
+            drop(site);
+            Ok(respond(&Survivor(&rescue, to), request.into(), has_secret).into())
+        })
+    }
+
+    fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>> {
+        let (site, from) = (self.0.site.borrow(), self.0.index);
+        let probe = |to: usize| {
+            let is_cut = site.cuts.contains(&(from.min(to), from.max(to)));
+            let accepts = site.hosts[to].is_up() && !is_cut && to != from;
+            if accepts { Ok(()) } else { Err("connection refused".to_owned()) }
+        };
+        urls.iter().map(|url| probe(address(url))).collect()
+    }
+
+    fn backup(&mut self) -> Option<Result<Repository, BackupError>> {
+        self.0.site.borrow().promise.as_ref()?.backup.clone().map(Ok)
+    }
+
+    fn open(&mut self, from: &str) -> Result<Given, WriteError> {
+        unreachable!("the operator does not pass {from}")
+    }
+
+    fn scratch(&mut self) -> Result<Journal<SimDisk>, LogError> {
+        let (disk, config) = (SimDisk::new(), self.0.site.borrow().log_config());
+        let identity = Identity::create(&disk, config, [1; 16], 0, 0)?;
+        Ok(Journal::open(disk, identity.directory, config, None)?.0)
+    }
+
+    fn pause(&mut self) {
+        let _ = self.0.step(true);
+    }
+
+    fn install(
+        &mut self,
+        fence: &Fence,
+        member: u64,
+        write: &mut dyn FnMut(NewMember<SimDisk>) -> Result<NewCluster, WriteError>,
+    ) -> Result<NewCluster, WriteError> {
+        let (disk, index) = (SimDisk::new(), self.0.index);
+        let mut site = self.0.site.borrow_mut();
+        let (journal, directory) = (site.log_config(), u128::from(site.rng.next()).to_be_bytes());
+        drop(site);
+        let cluster = ClusterId::Given(fence.successor);
+        let cluster =
+            write(NewMember { disk: disk.clone(), journal, directory, cluster, id: member })?;
+        self.0.step(false)?;
+        let site = &mut *self.0.site.borrow_mut();
+        if !fence.holds(&site.hosts[index].node.disk)? {
+            return Err("another rescue has taken over".into());
+        }
+        site.hosts[index].move_aside(disk);
+        site.hosts[index].node.is_corrupt = false;
+        // The power may fail at once.
+        site.kill(index, site.now_ms);
+        Ok(cluster)
+    }
+}
+
+impl quorate_rescue::Host for Survivor<'_> {
+    type Disk = SimDisk;
+
+    fn introduce(&self) -> (String, u64, Activity) {
+        let Self(rescue, index) = *self;
+        rescue.surveyed.borrow_mut().insert(index);
+        let site = rescue.site.borrow();
+        let activity = match &site.hosts[index].node.member {
+            None => Activity::Stopped,
+            Some(member) if member.is_quarantined() => Activity::Quarantined,
+            Some(member) => {
+                let is_voter = member.state_machine.membership().voters().any(|id| id == member.id);
+                let has_leader = is_voter && member.status().leader.is_some();
+                if has_leader { Activity::Working } else { Activity::Leaderless }
+            }
+        };
+        (site.name(index), index as u64, activity)
+    }
+
+    fn moved_directories(&self) -> Vec<String> {
+        let count = self.0.site.borrow().hosts[self.1].moved.len();
+        (0..count).map(|number| number.to_string()).collect()
+    }
+
+    fn open(&self, directory: &str) -> Result<SimDisk, DiskError> {
+        let host = &self.0.site.borrow().hosts[self.1];
+        Ok(directory.parse().map_or(&host.node.disk, |number: usize| &host.moved[number]).clone())
+    }
+
+    fn fence(&self, fence: &Fence, expected: Option<&Fence>) -> Result<bool, WriteError> {
+        let site = &mut *self.0.site.borrow_mut();
+        let (due_ms, host) = (site.now_ms + site.rng.below(300), &mut site.hosts[self.1]);
+        let is_fenced = fence.replace(&host.node.disk, expected)?;
+        if is_fenced && host.is_up() && host.force.is_none() {
+            host.restarts_ms = Some(due_ms);
+        }
+        Ok(is_fenced)
+    }
+}

@@ -1,0 +1,92 @@
+//! `quorate rescue`: its arguments, and the call of the server.
+
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
+use quorate_daemon::config::{self, ParsedFlags};
+use quorate_daemon::rescue::{Task, execute};
+use quorate_rescue::{Mode, Options};
+
+use crate::output::{Done, print};
+use crate::owner::act_as_owner;
+
+/// Bring back a cluster that has lost its quorum or has damaged data.
+///
+/// Run this on the host of any server that is left. It reads this data directory, the other
+/// servers and the backup, and prints a plan: which data it found, and what would be lost. Without
+/// --apply, it changes nothing.
+///
+/// With --apply, it stops the old members that respond, and makes this server the only member of a
+/// new cluster. The old files are kept. It refuses if the cluster can recover by itself.
+///
+/// If the server is not running, its settings are read from the ETCD_* variables.
+#[derive(Clone, Debug, Eq, Parser, PartialEq)]
+#[command(name = "quorate rescue", bin_name = "quorate rescue", disable_version_flag = true)]
+pub struct Rescue {
+    /// The server's --data-dir.
+    #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
+    data_dir: PathBuf,
+    /// Carry out the plan.
+    #[arg(long)]
+    apply: bool,
+    /// Confirm that these silent voters are lost.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    lost: Vec<String>,
+    /// If there are several histories, keep the one with this source.
+    #[arg(long, value_name = "NAME")]
+    history: Option<String>,
+    /// Also read this data directory, snapshot or continuous backup.
+    ///
+    /// May be repeated. The server's user must be able to read it.
+    #[arg(long, value_name = "DIR|FILE|URL")]
+    from: Vec<String>,
+    /// Neither read the server's backup nor continue it.
+    #[arg(long)]
+    ignore_backup: bool,
+    /// Skip keys that have a lease, such as locks and Patroni's leader key.
+    #[arg(long)]
+    without_leased_keys: bool,
+    /// Proceed even if the old cluster works, or a silent voter shows life.
+    ///
+    /// Two clusters may then accept writes.
+    #[arg(long)]
+    accept_split_brain: bool,
+}
+
+/// Executes `quorate rescue`.
+///
+/// # Errors
+/// The text for the operator.
+pub fn rescue(command: &Rescue) -> Done {
+    // The server has another working directory.
+    let absolute = |from: &String| match std::path::absolute(from) {
+        Ok(path) if !from.contains("://") => path.display().to_string(),
+        _ => from.clone(),
+    };
+    let options = Options {
+        mode: Mode::Rescue,
+        applies: command.apply,
+        lost: command.lost.clone(),
+        history: command.history.clone(),
+        from: command.from.iter().map(absolute).collect(),
+        ignores_backup: command.ignore_backup,
+        omits_leased_keys: command.without_leased_keys,
+        accepts_split_brain: command.accept_split_brain,
+    };
+    perform(&command.data_dir, &Task::Rescue(options))
+}
+
+pub(crate) fn perform(data_dir: &Path, task: &Task) -> Done {
+    let owner = act_as_owner(data_dir)?;
+    let read_config = || {
+        let read_file = |path: &Path| owner.as_root(|| std::fs::read_to_string(path));
+        match config::parse(Vec::new(), std::env::vars_os(), read_file) {
+            Ok(ParsedFlags::Run((config, _))) => Ok(config),
+            Ok(ParsedFlags::Query(_)) => unreachable!("there are no flags"),
+            Err(error) => Err(error.to_string().into()),
+        }
+    };
+    let (is_ok, text) =
+        execute(&owner.dir, task, read_config).map_err(|error| error.to_string())?;
+    print(quorate_net::redact(&text)).map(|_| is_ok)
+}
