@@ -5,6 +5,7 @@
 //! Reads `cargo metadata`, this crate's `dependencies.txt` and `budgets.txt`, and the table headed
 //! `| crate | why | licence |` in `docs/decisions/dependencies.md`.
 
+mod advice;
 mod citations;
 mod invariants;
 mod modules;

@@ -1,0 +1,45 @@
+//! Checks that no message, alert or chart text tells an operator to destroy a server's data.
+
+use std::fs::read_to_string;
+
+use anyhow::Result;
+use regex::Regex;
+
+use quorate_tools::workspace::{has_ending, root, walk};
+
+/// The folders whose texts operators see. The demo destroys its own data on request.
+const FOLDERS: [&str; 7] =
+    ["core", "server", "features", "tools/ctl", "tools/fleet", "tools/util", "packaging/helm"];
+const DESTRUCTIVE: &str = concat!(
+    r"(?i)\brm -r|\bwipe\b|delete (the |its |their )?(pvc|data director)|kubectl delete pvc",
+    r"|\bempty (the|this|that|its|their) (\S+ )?(data )?director",
+);
+
+/// The destructive phrases of a file, outside its comments and tests.
+fn find(text: &str) -> Result<Vec<String>> {
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = product.lines().map(str::trim).filter(|line| !line.starts_with("//"));
+    let joined = lines.map(|line| line.trim_end_matches([' ', '\\'])).collect::<Vec<_>>().join(" ");
+    Ok(Regex::new(DESTRUCTIVE)?.find_iter(&joined).map(|found| found.as_str().to_owned()).collect())
+}
+
+/// ADVICE-1
+#[test]
+fn no_message_advises_destroying_data() -> Result<()> {
+    assert_eq!(
+        find("// rm -r\n\"then Empty the \\\n data directory\"")?,
+        ["Empty the data director"]
+    );
+    let mut violations = Vec::new();
+    for folder in FOLDERS {
+        for file in walk(&root().join(folder))? {
+            let name = file.strip_prefix(root())?.display().to_string();
+            if has_ending(&file, &["rs", "js", "yaml", "txt"]) && !name.contains("/test") {
+                let found = find(&read_to_string(&file)?)?;
+                violations.extend(found.iter().map(|phrase| format!("{name}: {phrase}")));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+    Ok(())
+}
