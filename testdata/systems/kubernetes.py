@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import pathlib
+import shlex
 import time
 
 import yaml
@@ -37,6 +38,51 @@ def on_replicas(program):
             progress()
         kill_members(database, progress, 1)
     return database.usage()
+
+
+def rescue(program):
+    """Only a stale member is left. The API server keeps running, and an informer follows it."""
+    api = ApiServer(Database(program, tls=True))
+    (stale, *lost), path = api.database.members, api.namespace("rescue")
+    seen, cursor = set(), {}
+
+    def inform():
+        with contextlib.suppress(*BROKEN, AssertionError):
+            if not cursor:
+                listed = api.call("GET", path)
+                seen.clear()
+                seen.update(names(listed))
+                cursor["at"] = version(listed)
+            for kind, resource in api.watch(path, f"resourceVersion={cursor['at']}&timeoutSeconds=2"):
+                if kind == "ERROR":
+                    return cursor.clear()
+                cursor["at"] = version(resource)
+                if kind != "BOOKMARK":
+                    (seen.discard if kind == "DELETED" else seen.add)(resource["metadata"]["name"])
+
+    def create(name):
+        wait_for("write", lambda: api.request("POST", path, {"metadata": {"name": name}})[0] in (201, 409))
+        return version(wait_for("read", lambda: api.call("GET", f"{path}/{name}")))
+
+    with repeating(inform, 0.1):
+        create("before")
+        wait_for("write on the stale member", lambda: run(
+            os.environ["QUORATECTL"], "--endpoints", api.database.urls[0], *api.database.client_flags,
+            "get", "--keys-only", "/registry/configmaps/rescue/before").strip())
+        stale.kill()
+        missed = create("missed")
+        wait_for("event", lambda: "missed" in seen)
+        for member in lost:
+            member.kill()
+        stale.start()
+        plan = wait_for("plan", lambda: run(program, "rescue", f"--data-dir={stale.name}"))
+        print(run(program, *shlex.split(plan.splitlines()[-1])[1:]))
+        began = time.monotonic()
+        assert create("after") > missed
+        wait_for("informer with the rescued state", lambda: seen == {"before", "after"})
+        recovery_s = time.monotonic() - began
+        assert set(names(api.call("GET", f"{path}?resourceVersion=0"))) == seen, "the cache is stale"
+    return {"informer current after the rescue, s": recovery_s}
 
 
 def whole(program):

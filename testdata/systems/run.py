@@ -22,6 +22,7 @@ system, quorate, *etcd = sys.argv[1:]
 scenario = {
     "kubernetes-short": kubernetes.short,
     "kubernetes-replicas": kubernetes.on_replicas,
+    "kubernetes-rescue": kubernetes.rescue,
     "kubernetes": kubernetes.whole,
     "kubernetes-failover": kubernetes_failover.measure,
     "kubernetes-recovery": kubernetes_recovery.check,
@@ -37,7 +38,8 @@ scenario = {
     "patroni-restore-v3": lambda program: postgres.check_restore(program, "etcd3"),
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
-                "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2", "patroni-restore-v3", "tenants"]
+                "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
+                "patroni-restore-v3", "tenants"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

@@ -80,7 +80,7 @@ const CLIENTS: [&str; 3] =
     ["etcdctl::", "console::an_operator_finds_compacted_deletions", "systems::kubernetes_short"];
 
 /// The tests that need no more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 8] = [
+const INTEROP: [&str; 9] = [
     "commands::",
     "console::",
     "examples::",
@@ -88,6 +88,7 @@ const INTEROP: [&str; 8] = [
     "snapshot::",
     "swap::short",
     "systems::kubernetes_recovery",
+    "systems::kubernetes_rescue",
     "tls::",
 ];
 

@@ -64,6 +64,12 @@ fn kubernetes_on_replicas() {
     run_kubernetes("kubernetes-replicas");
 }
 
+/// RESCUE-5
+#[test]
+fn kubernetes_rescue() {
+    run_kubernetes("kubernetes-rescue");
+}
+
 #[test]
 fn kubernetes_failover() {
     run_kubernetes("kubernetes-failover");
