@@ -5,11 +5,12 @@ use std::fmt;
 
 use quorate_store::command::{Op, Txn};
 use quorate_store::{
-    Command, KeyEnd, KeyRange, KeyVersion, Operation, ReplicatedState, Store, StoreId, Value,
-    ValueAt,
+    Command, Key, KeyEnd, KeyRange, KeyVersion, Operation, ReplicatedState, Revision, Store,
+    StoreId, Value, ValueAt,
 };
 
-/// The most items of a list that are printed.
+/// The most items that are printed of a list of losses, and of any other list.
+const MAX_PRINTED_LOSSES: usize = 10_000;
 const MAX_PRINTED: usize = 50;
 
 /// Keys, users, leases and tenants, each as a line for the operator.
@@ -120,6 +121,13 @@ pub(crate) fn served(
     stores.map(|(id, store)| (store.tenant().map(|tenant| &*tenant.name), id, store))
 }
 
+/// The keys that have a lease or a TTL at a revision.
+pub(crate) fn expiring_keys(store: &Store, revision: Revision) -> Vec<Key> {
+    let all = KeyRange { start: vec![0].into(), end: KeyEnd::Open };
+    let rows = store.scan(&all, revision).filter(|row| row.version.expiry.ends().is_some());
+    rows.map(|row| row.key.clone()).collect()
+}
+
 /// The length and checksum of a version's value.
 fn content(version: &KeyVersion) -> (u32, u32) {
     let at = match &version.value {
@@ -145,8 +153,9 @@ impl fmt::Display for Items {
             return Ok(());
         }
         writeln!(out, "{}:", self.heading)?;
-        self.lines.iter().take(MAX_PRINTED).try_for_each(|line| writeln!(out, "  {line}"))?;
-        match self.lines.len().saturating_sub(MAX_PRINTED) {
+        let max = if self.heading.starts_with("LOST") { MAX_PRINTED_LOSSES } else { MAX_PRINTED };
+        self.lines.iter().take(max).try_for_each(|line| writeln!(out, "  {line}"))?;
+        match self.lines.len().saturating_sub(max) {
             0 => Ok(()),
             more => writeln!(out, "  and {more} more"),
         }

@@ -10,7 +10,7 @@ use quorate_store::{Command, Key, MemberInfo, Role, StoreId};
 
 use crate::WriteError;
 use crate::history::History;
-use crate::losses::{Items, served};
+use crate::losses::{Items, expiring_keys, served};
 use crate::rebuild::{Rebuilt, Replay, Segments};
 use crate::server::Activity;
 use crate::source::{Source, Summary};
@@ -292,12 +292,12 @@ impl Planner<'_> {
         let mut leased = Items::new(if self.options.omits_leased_keys {
             "Left out, because of --without-leased-keys"
         } else {
-            "Comes back with its lease; its holder may have changed (see --without-leased-keys)"
+            "Comes back with its lease or TTL; its holder may have changed (see --without-leased-keys)"
         });
-        for (_, id, store) in served(state) {
-            for key in store.leases().values().flat_map(|lease| &lease.keys) {
-                leased.add_key(state, id, key);
-                plan.omitted.extend(self.options.omits_leased_keys.then(|| (id, key.clone())));
+        for (_, id, store) in served(state).filter(|(.., store)| store.mirror().is_none()) {
+            for key in expiring_keys(store, store.revision()) {
+                leased.add_key(state, id, &key);
+                plan.omitted.extend(self.options.omits_leased_keys.then_some((id, key)));
             }
         }
         plan.items.extend([unanswered, leased]);

@@ -14,9 +14,10 @@ use quorate_backup::{Generation, REVISION_BUMP, Repository, Restored, revision_a
 use quorate_etcd_files::{Import, Imported, Options};
 use quorate_log::{Disk, Journal};
 use quorate_member::handshake::cluster_id;
-use quorate_store::{Key, KeyEnd, KeyRange, MemberInfo, StoreId};
+use quorate_store::{Key, MemberInfo, StoreId};
 
 use crate::directory::{FirstState, NewCluster, WriteError, renew_leases};
+use crate::losses::expiring_keys;
 
 /// Number of leased keys that a note names.
 const LISTED_KEYS: usize = 20;
@@ -177,13 +178,11 @@ fn leased_keys(restored: &Restored) -> BTreeSet<(StoreId, Key)> {
     let default = (!restored.head.is_incomplete()).then_some((StoreId::DEFAULT, &restored.head));
     let tenants = restored.tenants.heads.iter();
     let tenants = tenants.filter(|(_, tenant, head)| tenant.is_listed() && head.mirror.is_none());
-    let all = KeyRange { start: vec![0].into(), end: KeyEnd::Open };
     let mut keys = BTreeSet::new();
     for (id, head) in default.into_iter().chain(tenants.map(|(id, _, head)| (*id, head))) {
         let store = restored.state_machine.state().get(id).into_iter();
-        let rows = store.flat_map(|store| store.scan(&all, head.revision));
-        let leased = rows.filter(|row| row.version.expiry.ends().is_some());
-        keys.extend(leased.map(|row| (id, row.key.clone())));
+        let leased = store.flat_map(|store| expiring_keys(store, head.revision));
+        keys.extend(leased.map(|key| (id, key)));
     }
     keys
 }

@@ -33,7 +33,6 @@ Restore and repair:
   quorate rescue                     Bring back a cluster after quorum loss or damage
   quorate restore --from FILE|URL    Create a data directory from a snapshot or continuous backup
   quorate util move-aside            Keep a member's files, and let the server join anew
-  quorate util force-new-cluster     Rescue without a plan to review
   quorate util reset-root-password   Reset the root password from --root-password-file
   quorate util verify DIR            Check a data directory for corruption
   quorate util snapshot status FILE  Print a snapshot's hash, revision, key count and size
@@ -49,7 +48,6 @@ Common server flags:
   --join-secret-file FILE            Secret shared by all servers; required with --join
   --backup-to URL                    Back up continuously to a directory or bucket
   --config-file FILE                 Read all settings from a YAML or JSON file
-  --version                          Print version information
 
 Run 'quorate --help' for all server flags, or 'quorate help COMMAND' for a command's flags.
 Use quoratectl to read and write keys and to manage a running cluster.";

@@ -43,7 +43,7 @@ pub struct Rescue {
     /// Neither read the server's backup nor continue it.
     #[arg(long)]
     ignore_backup: bool,
-    /// Skip keys that have a lease, such as locks and Patroni's leader key.
+    /// Skip keys that have a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
     /// Proceed even if the old cluster works, or a silent voter shows life.

@@ -148,7 +148,7 @@ fn an_expired_authority_is_refused_and_reported() {
 #[test]
 fn the_help_lists_all_commands() {
     let help = run(program("quorate").arg("--help")).success();
-    let util = ["verify", "snapshot status", "force-new-cluster", "import", "export"];
+    let util = ["verify", "snapshot status", "move-aside", "import", "export"];
     for command in util.iter().chain(&["certificates", "completion"]) {
         assert!(help.contains(&format!("quorate util {command} ")), "{command}");
     }
