@@ -249,3 +249,34 @@ impl<D: Disk> Scanner<'_, D> {
         self.remains.runs.push(Run::default());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::{Config, Entry, EntryKind, HardState, Journal, MemoryDisk};
+
+    /// REMAINS-1
+    #[test]
+    fn a_run_ends_at_damage_and_loses_the_entries_that_were_replaced() {
+        let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 1 << 14 });
+        let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
+        let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
+        let mut locations = Vec::new();
+        for (index, term) in [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (4, 2)] {
+            let entry = Entry { index, term, kind: EntryKind::Normal, data: vec![7; 200].into() };
+            let (hard, mut at) = (HardState { term, vote: 0, commit: 0 }, Vec::new());
+            journal.append(Some(hard), &[entry], 0, &mut at).unwrap();
+            journal.sync().unwrap();
+            locations.append(&mut at);
+        }
+        disk.write_at(&segment_name(1), locations[1].1.offset.into(), &[0]).unwrap();
+        disk.remove("identity").unwrap();
+        let remains = scan(&disk).unwrap().unwrap();
+        let marks = |run: &Run| run.entries.iter().map(|entry| (entry.index, entry.term)).collect();
+        let runs: Vec<Vec<_>> = remains.runs.iter().map(marks).collect();
+        assert_eq!(runs, [vec![(1, 1)], vec![(3, 1), (4, 2)]]);
+        assert_eq!((remains.directory, remains.damage.len()), (directory, 2));
+    }
+}

@@ -25,7 +25,8 @@ impl Advice {
             ),
             Self::Rejoin => format!(
                 "To join as a new member, run `quorate util move-aside --data-dir={path}`, which \
-                 keeps the old files. Without --join, also remove the member and add it again"
+                 keeps the old files. Without --join, then remove the member, add it again, and \
+                 restart the server with the settings that `member add` prints"
             ),
         }
     }

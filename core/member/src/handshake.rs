@@ -53,7 +53,9 @@ use self::hello::proof;
 pub use self::hello::{Hello, PROTOCOL, PeerRefusal};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
-pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated};
+pub use self::outdated::{
+    MOVED_MARKER, OUTDATED_MARKER, is_moved_aside, is_outdated, mark_outdated, set_moved_aside,
+};
 pub use self::startup::Startup;
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;

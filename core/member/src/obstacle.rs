@@ -24,9 +24,11 @@ pub struct Fence {
     pub successor: u64,
     /// The name of the server that runs the rescue.
     pub server: String,
+    /// The first revision of the new cluster.
+    pub revision: u64,
 }
 
-wire! { struct Fence { successor, server } }
+wire! { struct Fence { successor, server, revision } }
 
 /// Why a server does not run its member.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -43,6 +45,13 @@ pub enum Obstacle {
         .0.server, .0.successor
     )]
     Fence(Fence),
+    /// Without `--join`: its files were moved aside, and its settings would create a cluster.
+    #[error(
+        "this server's files were moved aside, so it creates no cluster. To join one, add it with \
+         `quoratectl member add`, and restart it with the settings that this prints. To create an \
+         empty cluster, run `quorate util move-aside --new-cluster`"
+    )]
+    MovedAside,
 }
 
 impl Fence {
@@ -124,7 +133,9 @@ impl Obstacle {
         let cluster = match self {
             Self::Fork(_) => return None,
             Self::Fence(fence) => Some(fence.successor),
-            Self::Damage(_) => Identity::load(disk).ok().flatten().map(|identity| identity.cluster),
+            Self::Damage(_) | Self::MovedAside => {
+                Identity::load(disk).ok().flatten().map(|identity| identity.cluster)
+            }
         };
         Some(Directory::Retired { cluster, joining: None })
     }

@@ -35,8 +35,8 @@ pub enum OpenError {
     Halt(#[from] Halt),
     /// The log cannot be applied, and other members cannot send their state.
     #[error(
-        "{0}; the other members cannot replace this member's state because they have no quorum \
-         without it, or because its vote and last entry are unreadable"
+        "{0}; it cannot be repaired, because there is no quorum without this member, or its vote \
+         and last entry are unreadable"
     )]
     Corrupt(Corrupt),
     /// Entries are missing between the state and the log.

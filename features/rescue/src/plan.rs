@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_backup::{Point, REVISION_BUMP};
-use quorate_member::Advice;
+use quorate_member::{Advice, Fence};
 use quorate_planted::planted;
 use quorate_store::{Command, Key, MemberInfo, Role, StoreId};
 
@@ -33,7 +33,7 @@ pub enum Refusal {
     Fork(Vec<String>),
     /// The cluster can recover by itself. The advice is for this server, if it is not part of that.
     #[error(
-        "this history needs no rescue: {reason}. Start its members if they are stopped. If they \
+        "this history needs no rescue: {reason}. Restart its members if they are stopped. If they \
          elect no leader, `quoratectl doctor` shows why"
     )]
     Works {
@@ -44,9 +44,10 @@ pub enum Refusal {
     },
     /// A silent voter may be at this URL.
     #[error(
-        "something accepts connections at {url}, but cannot be surveyed: {reason}. A member there \
-         may still be working. Fix that error, or stop that server and repeat the command. If it is \
-         only a proxy, run `quorate rescue` with --accept-split-brain"
+        "something accepts connections at {url}, but cannot be surveyed: {reason}. Check \
+         `quoratectl status` there first. If its cluster works and has your data, run `quorate util \
+         move-aside` here, and join it. Otherwise fix that error or stop that server, and repeat \
+         the command. If it is only a proxy, run `quorate rescue` with --accept-split-brain"
     )]
     Alive {
         /// The peer URL.
@@ -198,7 +199,8 @@ impl Planner<'_> {
     fn silent_voters(&self, history: &History, rebuilt: &Rebuilt) -> Vec<MemberInfo> {
         let mut voters = voters(rebuilt);
         // A server with another history of this directory is fenced, too.
-        let servers = self.survey.servers.iter().filter_map(|survivor| survivor.source);
+        let servers = self.survey.servers.iter();
+        let servers = servers.flat_map(|one| one.source.iter().chain(&one.moved).copied());
         let current = |source: &Source| {
             self.survivors(history).iter().any(|(_, other)| other.name == source.name)
         };
@@ -229,9 +231,14 @@ impl Planner<'_> {
             }
         }
         let rescuers = servers.iter().filter_map(|one| Some(&one.fence.as_ref()?.server));
-        for name in rescuers.filter(|name| **name != servers[0].server.name && !name.is_empty()) {
-            if servers.iter().any(|one| one.server.name == *name && one.has_files) {
-                return Err(Refusal::Begun(name.clone()));
+        let local = &servers[0].server.name;
+        let has_begun = rescuers.clone().any(|name| name == local);
+        for name in rescuers.filter(|name| *name != local && !name.is_empty()) {
+            match servers.iter().find(|one| one.server.name == *name && one.has_files) {
+                // Of two rescues that have not finished, the one with the lower name continues.
+                Some(other) if other.fence.is_some() && has_begun && local < name => continue,
+                Some(_) => return Err(Refusal::Begun(name.clone())),
+                None => {}
             }
             if !names.contains(name) {
                 names.push(name.clone());
@@ -331,12 +338,22 @@ impl Planner<'_> {
                 theirs.saturating_add(unapplied).checked_sub(state.get(*id)?.revision().get())
             })
         });
-        let highest = revision.saturating_add(leads.max().unwrap_or(0));
+        // The cluster of an earlier rescue may have served, and be lost.
+        let earlier = self.earlier_fences().map(|fence| fence.revision);
+        let highest = earlier.fold(revision.saturating_add(leads.max().unwrap_or(0)), u64::max);
         let mut first = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
+        // This rescue's own fences have replaced the earlier ones.
+        first = self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max);
         for (location, _) in &self.survey.locations {
             first = first.max(location.plan_founding(self.settings.random, highest)?.revision);
         }
         Ok(if planted!(RescueKeepsRevisions) { revision } else { first })
+    }
+
+    /// The fences of other rescues.
+    fn earlier_fences(&self) -> impl Iterator<Item = &Fence> {
+        let fences = self.survey.fences.iter().map(|(_, fence)| fence);
+        fences.filter(|fence| fence.successor != self.settings.random)
     }
 
     /// One line for each source, by history, and for each server without data.
@@ -351,7 +368,7 @@ impl Planner<'_> {
                 let ((term, index), name) = (source.tip(), &source.name);
                 let moment = moment(&source.summary);
                 lines.push(format!(
-                    "  {name}: up to entry {index} of term {term}; {moment} by itself"
+                    "  {name}: log up to entry {index} (term {term}), known to be committed up to {moment}"
                 ));
                 lines.extend(source.damage.iter().take(3).map(|damage| format!("    {damage}")));
             }
@@ -360,6 +377,24 @@ impl Planner<'_> {
         lines.extend(
             empty.map(|survivor| format!("{} has no readable data.", survivor.server.name)),
         );
+        for (url, contact) in &self.survey.contacts {
+            if let Contact::Alive(reason) = contact {
+                lines.push(format!("The server at {url} could not be read: {reason}."));
+            }
+        }
+        let exists = |id| self.survey.sources.iter().any(|source| source.cluster == Some(id));
+        let unknown = self.earlier_fences().filter(|fence| !exists(fence.successor));
+        lines
+            .extend(unknown.map(|fence| &fence.server).collect::<BTreeSet<_>>().iter().map(|name| {
+            format!(
+                "A rescue had begun on {name}. If it finished, its cluster's writes are not here."
+            )
+        }));
+        if self.settings.are_guessed {
+            let remark = "The server is not running, so its settings come from the ETCD_* variables. \
+                If it has peer certificates, --join or a backup, set them, or start it first.";
+            lines.push(remark.to_owned());
+        }
         if self.survey.locations.is_empty() {
             lines.push("No backup was surveyed. If there is one, pass it with --from.".to_owned());
         }

@@ -44,17 +44,32 @@ pub fn rescue(
     settings: &Settings,
     options: &Options,
 ) -> Result<Outcome, WriteError> {
-    let (mut known_urls, mut fenced) = (BTreeSet::new(), Vec::new());
+    let mut fenced = BTreeSet::new();
+    attempt(site, (settings, options), &mut fenced).map_err(|error| {
+        let names = fenced.into_iter().collect::<Vec<_>>().join(", ");
+        if names.is_empty() {
+            return error;
+        }
+        format!("{error}. {names} stay fenced until a rescue succeeds: repeat the command").into()
+    })
+}
+
+fn attempt(
+    site: &mut impl Site,
+    (settings, options): (&Settings, &Options),
+    fenced_names: &mut BTreeSet<String>,
+) -> Result<Outcome, WriteError> {
+    let mut known_urls = BTreeSet::new();
     for _ in 0..MAX_SURVEYS {
         let (survey, mut histories) = Survey::take(site, (settings, options), &known_urls)?;
         let (plan, chosen) = Planner { survey: &survey, settings, options }.plan(&histories)?;
-        let is_alone = survey.is_alone();
+        let (is_alone, fenced) = (survey.is_alone(), fenced_names.iter().cloned().collect());
         let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
         let Some(chosen) = chosen.filter(|_| acts && plan.refusal.is_none()) else {
             return Ok(Outcome { plan, cluster: None, fenced, is_alone });
         };
         let server = survey.servers[0].server.name.clone();
-        let fence = Fence { successor: settings.random, server };
+        let fence = Fence { successor: settings.random, server, revision: plan.revision };
         let servers = survey.servers.iter().take(if plan.splits { 1 } else { usize::MAX });
         let mut unfenced: Vec<_> = servers.filter(|one| one.needs(&fence)).collect();
         if unfenced.is_empty() || planted!(SkipsFence) {
@@ -67,13 +82,13 @@ pub fn rescue(
         unfenced.sort_by_key(|survivor| (&survivor.server.name, survivor.server.process));
         for survivor in unfenced {
             survivor.stop(site, &fence)?;
-            fenced.push(survivor.server.name.clone());
+            fenced_names.insert(survivor.server.name.clone());
         }
         let contacts = survey.contacts.into_iter();
         let surveyed = contacts.filter(|(_, contact)| matches!(contact, Contact::Surveyed));
         known_urls.extend(surveyed.map(|(url, _)| url));
     }
-    Err("further servers keep appearing: run the command again".into())
+    Err("further servers keep appearing".into())
 }
 
 impl Survivor {
@@ -86,7 +101,7 @@ impl Survivor {
     /// Fences the server, and waits until its member has stopped.
     fn stop(&self, site: &mut impl Site, fence: &Fence) -> Result<(), WriteError> {
         let (client, name) = (&self.server.client, &self.server.name);
-        let failed = |error| format!("cannot fence {name}: {error}. Run the command again");
+        let failed = |error| format!("cannot fence {name}: {error}");
         if !client.fence(fence.clone(), self.fence.clone()).map_err(failed)? {
             return Err(failed("another rescue has just fenced it".to_owned()).into());
         }
@@ -113,7 +128,7 @@ fn write<S: Site>(
     let revision = rebuilt.state_machine.default_store().revision().get();
     let member = new_member(settings, survey, &rebuilt.state_machine.members());
     let size = rebuilt.state_machine.membership().cluster_size().map(|size| size.voters);
-    let size = settings.cluster_size.map(|default| size.unwrap_or(default));
+    let size = size.or(settings.cluster_size);
     let first = FirstState {
         members: vec![member.clone()],
         size: size.map(|voters| ClusterSize { voters, ..ClusterSize::default() }),
@@ -202,13 +217,13 @@ impl Outcome {
 fn done(cluster: &NewCluster, settings: &Settings) -> String {
     let others = match settings.cluster_size {
         Some(_) => "Empty and fenced servers join it by themselves",
-        None => "Add the other servers with `quoratectl member add`",
+        None => "Without --join, add further members with `quoratectl member add`",
     };
     let notes: String = cluster.notes.iter().map(|note| format!("Note: {note}.\n")).collect();
     format!(
         "{notes}Rescued: this server is now the only member of a new cluster, at {}. Its old files \
-         were moved aside.\n{others}. On any other server that has data of the old cluster, run \
-         `quorate rescue` to see what only it has, and then `quorate util move-aside`.",
+         were moved aside.\n{others}. If another server cannot join because of its old data, run \
+         `quorate rescue` there: it shows what only that server has, and what to do.",
         cluster.summary()
     )
 }

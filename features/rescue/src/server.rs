@@ -138,7 +138,7 @@ fn try_respond(host: &impl Host, request: Bytes, is_trusted: bool) -> Result<Res
         id.is_some_and(|id| proof(u128::from_be_bytes(id.0)) == request.proof)
     };
     if !is_trusted && !directories().any(is_proven) {
-        return Err("its data directory is not one that this server has on record".into());
+        return Err("it lets only members of its own cluster read its files".into());
     }
     Ok(match request.call {
         Call::Describe => {

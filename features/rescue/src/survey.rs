@@ -78,6 +78,8 @@ pub enum Given {
 pub struct Settings {
     /// Its data directory, quoted for a shell.
     pub data_dir: String,
+    /// They come from the environment of a command, because the server is not running.
+    pub are_guessed: bool,
     /// Its peer URLs.
     pub peer_urls: Vec<String>,
     /// The peer URLs of other servers, according to its flags.
@@ -145,6 +147,8 @@ pub(crate) struct Survivor {
     pub(crate) server: Server,
     /// The position among the sources, if it has data.
     pub(crate) source: Option<usize>,
+    /// The positions of the directories that it has moved aside.
+    pub(crate) moved: Vec<usize>,
     /// It has a member, even if that has no state yet, or nothing of it can be read.
     pub(crate) has_files: bool,
     pub(crate) fence: Option<Fence>,
@@ -157,6 +161,8 @@ pub(crate) struct Survey {
     /// This server comes first.
     pub(crate) servers: Vec<Survivor>,
     pub(crate) sources: Vec<Source>,
+    /// The fences of all sources, with the positions of these.
+    pub(crate) fences: Vec<(usize, Fence)>,
     pub(crate) contacts: BTreeMap<String, Contact>,
     /// All backup locations. The server's own one is marked, and has the id of its last cluster.
     pub(crate) locations: Vec<(Repository, Option<Option<u64>>)>,
@@ -210,24 +216,38 @@ impl Survey {
         let (_, files) = server.directories.first().ok_or("a server has no data directory")?;
         let source = self.add_directory(server.name.clone(), files.clone())?;
         let (fence, has_files) = (Fence::load(files)?, !files.list()?.is_empty());
-        let is_sound = source.map(|source| &self.sources[source]).is_some_and(|source| {
-            let can_start = source.damage.is_empty() && !source.checkpoints.is_empty();
-            match server.activity {
-                Activity::Stopped => can_start,
-                Activity::Quarantined => false,
-                Activity::Leaderless | Activity::Working => true,
-            }
-        });
+        let is_sound = match source {
+            Some(source) => self.is_sound(source, server.activity)?,
+            None => false,
+        };
         let is_intact = is_sound && fence.is_none() && !is_outdated(files)?;
+        let first_moved = self.sources.len();
         for (name, files) in server.directories.iter().skip(1) {
             let added = self.add_directory(format!("{}/{name}", server.name), files.clone())?;
             added.into_iter().for_each(|at| self.sources[at].is_optional = true);
             if planted!(IgnoresMovedFiles) && added.is_some() {
                 self.sources.pop();
+                self.fences.retain(|(at, _)| Some(*at) != added);
             }
         }
-        self.servers.push(Survivor { server, source, has_files, fence, is_intact });
+        let moved = (first_moved..self.sources.len()).collect();
+        self.servers.push(Survivor { server, source, moved, has_files, fence, is_intact });
         Ok(())
+    }
+
+    /// Whether the member of a source can vote, and needs no repair that its peers cannot make.
+    fn is_sound(&self, position: usize, activity: Activity) -> Result<bool, WriteError> {
+        let source = &self.sources[position];
+        let is_undamaged = source.damage.is_empty() && !source.checkpoints.is_empty();
+        Ok(match activity {
+            Activity::Quarantined => false,
+            _ if source.summary.members.len() == 1 => {
+                let rebuilt = Replay::new(&self.sources, &[position]).best()?;
+                is_undamaged && rebuilt.is_some_and(|rebuilt| rebuilt.lost_values.is_empty())
+            }
+            Activity::Stopped => is_undamaged,
+            Activity::Leaderless | Activity::Working => true,
+        })
     }
 
     /// Returns the position of the new source, if the directory has data.
@@ -244,6 +264,7 @@ impl Survey {
             return Ok(None);
         };
         let (position, committed) = (self.sources.len(), source.committed().1);
+        self.fences.extend(Fence::load(&source.files)?.map(|fence| (position, fence)));
         self.sources.push(source);
         if let Some(rebuilt) = Replay::new(&self.sources, &[position]).up_to(committed)? {
             self.sources[position].summary = Summary::of(&rebuilt.state_machine);
@@ -354,6 +375,11 @@ impl Survey {
                 source.member = Some(*member).filter(|_| source.backup.is_none());
                 source.cluster = source.cluster.or(cluster.filter(|_| source.backup.is_none()));
             }
+        }
+        // A rescue that has succeeded has read all that it has fenced.
+        for (at, fence) in &self.fences {
+            let is_rescued = self.sources.iter().any(|one| one.cluster == Some(fence.successor));
+            self.sources[*at].is_optional |= is_rescued;
         }
         // Files that were moved aside count if their cluster still exists.
         let current = self.sources.iter().filter(|source| !source.is_optional);

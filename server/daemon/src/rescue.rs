@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_member::handshake::set_moved_aside;
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
@@ -38,11 +39,11 @@ const MAX_RESTART_CHECKS: usize = 1_200;
 pub enum Task {
     /// Plan a rescue, and perhaps carry it out.
     Rescue(Options),
-    /// Move the member's files aside.
-    MoveAside,
+    /// Move the member's files aside. With `true`, the server may then create a cluster.
+    MoveAside(bool),
 }
 
-wire! { enum Task { 1 => Rescue(options), 2 => MoveAside, } else "task of a command" }
+wire! { enum Task { 1 => Rescue(options), 2 => MoveAside(may_create), } else "task of a command" }
 
 /// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
 /// for the operator. `read_config` is called only if no server runs.
@@ -69,7 +70,7 @@ pub fn execute(
     let finish = || if is_plan { Ok(()) } else { aside::finish_interrupted(&path) };
     finish()?;
     let (is_ok, mut text) = match task {
-        Task::MoveAside => move_aside(&path)?,
+        Task::MoveAside(may_create) => move_aside(&path, *may_create)?,
         Task::Rescue(options) => quorate_net::runtime()?.block_on(async {
             let mut config = read_config()?;
             join::fill_defaults(&mut config).await?;
@@ -84,20 +85,27 @@ pub fn execute(
     };
     finish()?;
     if is_ok && !is_plan {
-        text += "\nNext, start the server.";
+        text += "\nThe server is not running: start it.";
     }
     Ok((is_ok, text))
 }
 
-fn move_aside(path: &Path) -> Result<(bool, String), WriteError> {
+fn move_aside(path: &Path, may_create: bool) -> Result<(bool, String), WriteError> {
+    if may_create || aside::has_member_files(path)? {
+        set_moved_aside(&FsDisk::open(path)?, !may_create)?;
+    }
     let Some(moved) = aside::begin_move(path)? else {
         return Ok((true, format!("{} has no member, so nothing was moved.", path.display())));
     };
-    let text = format!(
+    let mut text = format!(
         "Moved the member's files to {}. `quorate rescue` still reads them there. Keep them until \
          you know that the cluster has all their data.",
         moved.display()
     );
+    if !may_create {
+        text += "\nThe server now only joins an existing cluster. Without --join, it waits or exits \
+            until you add it with `quoratectl member add`, and restart it with the new settings.";
+    }
     Ok((true, text))
 }
 
@@ -107,6 +115,7 @@ impl LocalServer {
         loop {
             let request = RESCUE.receive(self.path()).await;
             let task = Task::decode(&mut Read::new(request.content.clone().into()));
+            let is_move = matches!(task, Ok(Task::MoveAside(_)));
             let work = async {
                 match async { self.perform(task?).await }.await {
                     Ok((is_ok, text)) => format!("{}{is_ok}\n{text}", RESCUE.success),
@@ -115,16 +124,18 @@ impl LocalServer {
             };
             RESCUE.serve(self.path(), request, work).await;
             // After the response, because the server may exit without a member.
-            if aside::is_moving(self.path()) {
+            if is_move {
                 self.restart();
             }
         }
     }
 
     async fn perform(self: &Arc<Self>, task: Task) -> Result<(bool, String), WriteError> {
-        let Task::Rescue(options) = task else {
-            let server = self.clone();
-            return blocking(move || move_aside(server.path())).await;
+        let options = match (task, self.clone()) {
+            (Task::Rescue(options), _) => options,
+            (Task::MoveAside(may_create), server) => {
+                return blocking(move || move_aside(server.path(), may_create)).await;
+            }
         };
         let (outcome, text) = self.rescue(options).await?;
         let Some(cluster) = &outcome.cluster else {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use quorate_api::grpc;
 use quorate_log::LogError;
 use quorate_member::Obstacle;
-use quorate_member::handshake::{FORCE_MARKER, is_force_armed};
+use quorate_member::handshake::{FORCE_MARKER, is_force_armed, is_moved_aside};
 use quorate_member::join::{Agreement, Directory};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
@@ -214,6 +214,7 @@ impl Server<'_> {
         let mut takeover = Takeover::begin(&self.data_dir, &self.config)?;
         self.config.member.data_dir = takeover.files().to_owned();
         let (settings, mut dir, tls) = open(&self.config, &self.data_dir)?;
+        let is_first = self.local.is_none();
         let local = self.local.get_or_insert_with(|| {
             let local =
                 LocalServer::new(self.config.clone(), tls.clone(), Some(self.restarts.0.clone()));
@@ -221,7 +222,8 @@ impl Server<'_> {
             local
         });
         let local = local.clone();
-        if is_force_due(&self.config, &dir)? {
+        // Only the start of the process counts, and not each of its members.
+        if is_first && is_force_due(&self.config, &dir)? {
             if let Some(end) = self.force(&local, &tls, listeners).await? {
                 return Ok(end);
             }
@@ -583,6 +585,9 @@ async fn start_in(
         (None, true) => bootstrap::warn_of_ignored(config),
         (None, false) => {
             let plan = bootstrap::plan(config, dir.is_retry(), &tls).await?;
+            if !plan.joining && is_moved_aside(dir.disk())? {
+                return Err(OpenError::blocked(Obstacle::MovedAside, &settings.data_dir).into());
+            }
             dir.check_room(&settings)?;
             // If this start failed and etcd took over, the empty member would later hide its data.
             takeover.map(Takeover::lock_out_etcd).transpose()?;

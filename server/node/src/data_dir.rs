@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_log::DiskError;
 use quorate_member::Advice;
+use quorate_member::handshake::MOVED_MARKER;
 use quorate_member::join::AGREEMENT_FILE;
 use quorate_proto::shell;
 
@@ -129,7 +130,7 @@ pub(crate) fn is_of_etcd(path: &Path) -> bool {
 /// Whether an entry of a data directory is not part of its member.
 fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    ["lost+found", "lock", "fixtures", AGREEMENT_FILE].contains(&&name[..])
+    ["lost+found", "lock", "fixtures", AGREEMENT_FILE, MOVED_MARKER].contains(&&name[..])
         || name.starts_with(MOVED)
         || name.starts_with(RESCUE)
 }

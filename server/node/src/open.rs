@@ -9,7 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_audit::AuditLog;
-use quorate_member::handshake::{Startup, is_outdated, mark_outdated, record_force_flag};
+use quorate_member::handshake::{
+    Startup, is_outdated, mark_outdated, record_force_flag, set_moved_aside,
+};
 use quorate_member::{Advice, Obstacle};
 use quorate_net::tls::Tls;
 use quorate_store::Requester;
@@ -59,6 +61,7 @@ impl Running {
             return Err(OpenError::Outdated(advise(Advice::Rescue, &config.data_dir)));
         }
         let audit_log = config.audit.as_ref().map(open_audit_log).transpose()?;
+        set_moved_aside(&disk, false)?;
         record_force_flag(&disk, config.force_new_cluster)?;
         let mut replayed = ReplayedMember::read(config, identity, disk, journal).await?;
         replayed.choose_syncs()?;

@@ -140,7 +140,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::RestoresBesideWriter => (Join, 2141),
         Bug::DisplacesLiveMember => (Join, 7),
         Bug::ReadmitsRemovedName => (Join, 67),
-        Bug::FormsWithoutListening => (Join, 8114),
+        Bug::FormsWithoutListening => (Join, 550),
         Bug::MovesForeignData => (Join, 339),
         Bug::ShrinksBelowQuorum => (Join, 1000),
         Bug::StopsWithAnother => (Join, 4259),

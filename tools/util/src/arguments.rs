@@ -48,8 +48,12 @@ pub enum UtilCommand {
     /// Move a member's files into a subdirectory, so that the server can join as a new member.
     ///
     /// Nothing is deleted, and `quorate rescue` still reads the files. A running server restarts
-    /// without its member. Unless it uses --join, remove the member and add it again first.
+    /// without its member, and then only joins an existing cluster. Unless it uses --join, remove
+    /// the member and add it again.
     MoveAside {
+        /// Also let the server create a new, empty cluster.
+        #[arg(long)]
+        new_cluster: bool,
         /// The server's --data-dir.
         #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
         data_dir: PathBuf,

@@ -51,7 +51,9 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
                 &Task::Rescue(Options { mode: Mode::Force, applies: true, ..options }),
             )
         }
-        UtilCommand::MoveAside { data_dir } => perform(data_dir, &Task::MoveAside),
+        UtilCommand::MoveAside { data_dir, new_cluster } => {
+            perform(data_dir, &Task::MoveAside(*new_cluster))
+        }
         UtilCommand::ResetRootPassword { data_dir } => {
             let path = layout::files(&act_as_owner(data_dir)?.dir)?;
             data_dir::check(&path)?;

@@ -3,8 +3,10 @@
 //! FORCE-1: of consecutive starts with the flag, none acts after one has succeeded. Otherwise a
 //!     forgotten flag would leave the members that were added since.
 
-use quorate_log::{Disk, LogError, create_marker, file_exists};
+use quorate_log::{Disk, LogError, file_exists};
 use quorate_planted::planted;
+
+use super::outdated::set_marker;
 
 /// An empty file that exists if the directory's member last started with the flag.
 pub const FORCE_MARKER: &str = "forced";
@@ -22,10 +24,5 @@ pub fn is_force_armed(disk: &impl Disk) -> Result<bool, LogError> {
 /// # Errors
 /// Those of the disk.
 pub fn record_force_flag(disk: &impl Disk, is_set: bool) -> Result<(), LogError> {
-    match (is_set, file_exists(disk, FORCE_MARKER)?) {
-        (true, false) => create_marker(disk, FORCE_MARKER)?,
-        (false, true) => disk.remove(FORCE_MARKER).and_then(|()| disk.sync_dir())?,
-        (true, true) | (false, false) => {}
-    }
-    Ok(())
+    set_marker(disk, FORCE_MARKER, is_set)
 }

@@ -11,7 +11,7 @@ use super::forming::{Agreement, Forming, RestorePoint, hash};
 use super::messages::{Application, ServerStatus, Standing, Verdict};
 use super::reason::WaitReason;
 use crate::clocks::Monotonic;
-use crate::handshake::is_outdated;
+use crate::handshake::{is_moved_aside, is_outdated};
 use crate::open::has_no_state;
 use crate::ordinal::split_ordinal;
 
@@ -73,7 +73,8 @@ pub enum Directory {
     Agreed(Agreement),
     /// A member that cannot run.
     Retired {
-        /// The id of the cluster that it may join; `None` if its identity is unreadable.
+        /// The id of the cluster that it may join; `None` if its identity is unreadable or
+        /// was moved aside.
         cluster: Option<u64>,
         /// Its id, if it was stopped before it received its first state, and so may continue.
         /// `None` if it was removed, or is outdated.
@@ -164,7 +165,8 @@ impl Directory {
             return Ok(retired(true).filter(|_| is_refused));
         }
         let agreed = Agreement::load(disk)?.map(Self::Agreed);
-        Ok(Some(agreed.or(retired(false)).unwrap_or(Self::Empty)))
+        let moved = is_moved_aside(disk)?.then_some(Self::Retired { cluster: None, joining: None });
+        Ok(Some(agreed.or(retired(false)).or(moved).unwrap_or(Self::Empty)))
     }
 }
 

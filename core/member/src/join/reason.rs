@@ -56,8 +56,9 @@ pub enum WaitReason {
     )]
     NoQuorum(String),
     #[error(
-        "this server cannot be a member with its data, and no member that could admit it again is \
-         responding. Start them. {advice}",
+        "this server has had data, so it forms no cluster, and no member that could admit it is \
+         responding. Start them. {advice}. To give up that data and form an empty cluster, run \
+         `quorate util move-aside --new-cluster` on all servers",
         advice = Advice::Rescue
     )]
     NoMember,

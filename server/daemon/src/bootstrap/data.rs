@@ -64,7 +64,7 @@ fn check_only_member(
     Ok(Some(format!(
         "--initial-cluster={setting} is ignored: the data in {directory} belongs to a cluster \
          whose only member is {member}. To add the other members, use `quoratectl member add`. To \
-         create a new cluster without this data, run `quorate util move-aside \
+         create a new cluster without this data, run `quorate util move-aside --new-cluster \
          --data-dir={directory}`, which keeps the old files"
     )))
 }
@@ -113,7 +113,8 @@ pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String
         format!(
             "--initial-cluster={setting} is ignored: the data in {directory} was created with \
              different settings, for a cluster ({}) that has never elected a leader. If those \
-             settings were wrong, run `quorate util move-aside --data-dir={directory}`",
+             settings were wrong, run `quorate util move-aside --new-cluster \
+             --data-dir={directory}`",
             members.join(",")
         )
     })

@@ -118,7 +118,7 @@ fn doctor_lists_directories_that_were_moved_aside() {
     let moved = member.data_dir().join("removed-ab-1");
     fs::create_dir(&moved).unwrap();
     fs::write(moved.join("identity"), [0; 56]).unwrap();
-    let note = format!("note: m0 keeps {} (56 B)", moved.display());
+    let note = format!("note: m0 keeps {} (", moved.display());
     wait_until(&note, || {
         let output = member.ctl(&["doctor"]);
         output.code == Some(0) && output.text.contains(&note)

@@ -35,8 +35,9 @@ fn follow_plan(member: &Member, flags: &[&str]) -> String {
     plan
 }
 
-fn move_aside(member: &Member) {
-    run(program("quorate").args(["util", "move-aside", "--data-dir"]).arg(member.data_dir()))
+fn move_aside(member: &Member, flags: &[&str]) {
+    let mut command = program("quorate");
+    run(command.args(["util", "move-aside", "--data-dir"]).arg(member.data_dir()).args(flags))
         .success();
 }
 
@@ -116,7 +117,7 @@ fn a_rescue_needs_the_names_of_silent_voters_and_is_refused_while_one_shows_life
     servers[..2].iter_mut().for_each(Member::restart);
     servers[..2].iter_mut().for_each(|server| server.process().wait_for_log("no leader yet"));
     let refusal = rescue(&servers[0], &["--apply", "--lost=q-1,q-2"]).failure();
-    assert!(refusal.contains("different join secret"), "{refusal}");
+    assert!(refusal.contains("the join secrets differ"), "{refusal}");
     wipe(&mut servers[1]);
     let refusal = rescue(&servers[0], &["--apply", "--lost=q-1"]).failure();
     assert!(refusal.contains("Nothing was changed") && refusal.contains("--lost="), "{refusal}");
@@ -152,15 +153,19 @@ fn a_single_member_keeps_what_precedes_a_hole_and_the_plan_lists_the_rest() {
 fn a_rescue_brings_back_files_that_were_moved_aside_by_mistake() {
     let [mut member] = cluster(&[]);
     member.put("key", "value");
-    move_aside(&member);
+    move_aside(&member, &[]);
+    wait_for_reason(&member, "creates no cluster");
+    follow_plan(&member, &[]);
+    assert_eq!(member.get("key").as_deref(), Some("value"));
+
+    // Also after another cluster has taken their place.
+    let id = member.header_id("member_id");
+    move_aside(&member, &["--new-cluster"]);
     member.wait_ready();
     assert_eq!(member.get("key"), None);
     member.put("other", "value");
-    let refusal = rescue(&member, &[]).failure();
-    let name = refusal.split("--history=").last().expect("a choice").trim().trim_end_matches('.');
-    let name = Some(name).filter(|name| name.contains('/'));
-    let name = name.or(refusal.split("--history=").nth(1).and_then(|rest| rest.split(' ').next()));
-    let plan = follow_plan(&member, &[&format!("--history={}", name.expect("a name"))]);
+    let history = format!("--history={}/removed-{id:x}-1", member.name);
+    let plan = follow_plan(&member, &[&history]);
     assert!(plan.starts_with("LOST") && plan.contains("key \"other\""), "{plan}");
     assert_eq!(member.get("key").as_deref(), Some("value"));
 }
@@ -188,15 +193,26 @@ fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() 
     }
     members.iter_mut().for_each(Member::restart);
     write_keys(&members);
-    members.iter_mut().for_each(|member| _ = member.stop());
     let [rolled_back @ .., good] = &mut members;
+    good.kill();
+    wait_until("a write", || rolled_back[0].ctl(&["put", "key", "value"]).code == Some(0));
+    let term = rolled_back[0].header_id("raft_term");
+    rolled_back.iter_mut().for_each(Member::kill);
     for member in rolled_back.iter_mut() {
         fs::remove_dir_all(member.data_dir()).unwrap();
         fs::rename(member.path("copy"), member.data_dir()).unwrap();
         member.restart();
     }
     rolled_back.iter_mut().for_each(Member::wait_ready);
-    (0..2 * KEYS).for_each(|number| _ = rolled_back[0].put("forked", &number.to_string()));
+    // With a newer term than theirs, the good member could lead, and the other two would stop.
+    let ids = [1, 0].map(|other| format!("{:x}", rolled_back[other].header_id("member_id")));
+    wait_until("a later term", || {
+        for (member, id) in rolled_back.iter().zip(&ids) {
+            member.ctl(&["move-leader", id]);
+        }
+        rolled_back[0].header_id("raft_term") > term + 1
+    });
+    wait_until("a write", || rolled_back[0].ctl(&["put", "forked", "value"]).code == Some(0));
     good.restart();
     wait_until("the end of the good member", || {
         let read = good.try_call("kv/range", json!({"key": base64("k0")}));
@@ -212,7 +228,32 @@ fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() 
     assert!(plan.contains("key \"forked\""), "{plan}");
     assert_eq!(count_keys(good), KEYS);
     rolled_back.iter().for_each(|member| wait_for_reason(member, "a rescue on"));
-    let newest = format!("--history={}", good.name);
-    let advice = rescue(&rolled_back[0], &[&newest]).failure();
-    assert!(advice.contains("key \"forked\"") && advice.contains("move-aside"), "{advice}");
+    let advice = rescue(&rolled_back[0], &[]).failure();
+    assert!(advice.contains("needs no rescue") && advice.contains("move-aside"), "{advice}");
+
+    // The new cluster is lost, too. The fences remember its revisions.
+    let revision = good.put("key", "of the rescued cluster");
+    good.kill();
+    follow_plan(&rolled_back[0], &[]);
+    assert!(rolled_back[0].revision() > revision + 1_000_000_000);
+}
+
+/// FENCE-2
+#[test]
+fn one_of_two_interrupted_rescues_can_be_finished() {
+    let mut members = cluster::<3>(&[FAST]);
+    members[0].put("key", "value");
+    members.iter_mut().for_each(Member::kill);
+    for (member, successor) in members[..2].iter_mut().zip([1_u64, 2]) {
+        let name = member.name.as_bytes();
+        let fence =
+            [&successor.to_le_bytes(), &(name.len() as u32).to_le_bytes()[..], name, &[0; 8]];
+        fs::write(member.data_dir().join("fenced"), fence.concat()).unwrap();
+        member.restart();
+        wait_for_reason(member, &format!("a rescue on {}", member.name));
+    }
+    let refusal = rescue(&members[1], &[]).failure();
+    assert!(refusal.contains(&format!("already begun on {}", members[0].name)), "{refusal}");
+    follow_plan(&members[0], &[]);
+    assert_eq!(members[0].get("key").as_deref(), Some("value"));
 }

@@ -92,5 +92,5 @@ fn a_server_without_a_password_file_rejects_a_reset() {
     let mut reset = program("quorate");
     reset.args(["util", "reset-root-password", "--data-dir"]);
     let output = run(reset.arg(member.data_dir()));
-    assert!(output.failure().contains("request rejected"));
+    assert!(output.failure().contains("restart this server with --root-password-file"));
 }

@@ -50,10 +50,11 @@ const NEXT: &str = "\
 all$ rm quorate_*.deb
 all$ ln -s /next/*.deb .";
 
-/// A majority of the members ends.
+/// A majority of the members ends, and the third notices that it has no quorum.
 const LOST: &str = "\
 m2$ systemctl stop quorate
-m4$ systemctl stop quorate";
+m4$ systemctl stop quorate
+m1$ sleep 5";
 
 /// Returns the number of commands, and how many outputs differ from the documented ones.
 pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {

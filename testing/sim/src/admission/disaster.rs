@@ -1,4 +1,4 @@
-//! Disasters that cost a cluster its quorum, its only member, or the agreement on its history (P11).
+//! Disasters that cost a cluster its quorum, its only member, or its single history (P11).
 //!
 //! A cluster of one, three or five takes writes. Some members fall behind, or lead while they are
 //! cut off. Then each host suffers a [`Damage`], and the hosts start again in any order, while

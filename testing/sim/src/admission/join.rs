@@ -264,6 +264,7 @@ impl Site {
             let mut candidates = self.shuffled_servers();
             candidates
                 .retain(|index| running.contains(index) && self.hosts[*index].history == history);
+            candidates.retain(|index| self.hosts[*index].member().state_machine.applied().0 > 0);
             let revision = self.hosts[survivor].state().default_store().revision();
             self.force(candidates[0]);
             let rescued = self.hosts[candidates[0]].state().default_store();
@@ -358,7 +359,9 @@ impl Site {
         self.execute(self.cluster(), &put(2, 8));
         self.run_for(500);
         hosts[..3].iter().for_each(|index| _ = self.wipe_server(*index));
-        self.hosts[lagging].node.starts_ms = self.now_ms;
+        // The founders must listen for long enough to hear of them.
+        self.hosts[lagging].node.starts_ms = self.now_ms + 1_200;
+        hosts[3..].iter().for_each(|index| self.hosts[*index].node.paused_ms = self.now_ms + 1_200);
         self.run_for(2 * JOINING_MS);
         let running = self.hosts.iter().filter(|host| host.process.is_some());
         assert!(running.count() == 2, "JOIN-1: founders have formed a cluster beside its members");

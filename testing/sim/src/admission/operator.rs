@@ -4,6 +4,7 @@
 //! picks any of them. Where a plan leaves a choice, the operator chooses at random.
 
 use quorate_member::Advice;
+use quorate_member::handshake::set_moved_aside;
 use quorate_rescue::{Options, Refusal};
 use quorate_store::{MemberChange, Operation, Role};
 
@@ -91,7 +92,7 @@ impl Site {
                     self.follow(other, Options::default(), servers);
                 }
             }
-            // "Start its members if they are stopped."
+            // "Restart its members if they are stopped."
             Some(Refusal::Works { .. }) if !self.hosts[index].is_up() => {
                 self.hosts[index].node.starts_ms = self.now_ms;
             }
@@ -104,7 +105,9 @@ impl Site {
         if self.hosts[index].server.is_some() {
             self.count("moves files aside");
             self.kill(index, self.now_ms);
-            return self.hosts[index].move_aside(SimDisk::new());
+            let disk = SimDisk::new();
+            set_moved_aside(&disk, true).expect("an empty disk");
+            return self.hosts[index].move_aside(disk);
         }
         let Some(leader) = self.main_leader(servers).filter(|leader| *leader != index) else {
             return;

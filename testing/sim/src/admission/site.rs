@@ -8,7 +8,7 @@ use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
 use quorate_member::handshake::{
     Handshake, PeerUrls, Startup, cluster_id, is_force_armed, is_outdated, mark_outdated,
-    record_force_flag,
+    record_force_flag, set_moved_aside,
 };
 use quorate_member::join::Joiner;
 use quorate_member::{Committed, Obstacle, StateMachine, has_no_state};
@@ -343,6 +343,7 @@ impl Site {
         if is_outdated(&host.node.disk).expect("an intact disk") {
             return self.stop(index, format_args!("its directory is marked as outdated"));
         }
+        set_moved_aside(&disk, false).expect("an intact disk");
         record_force_flag(&disk, force.is_some()).expect("an intact disk");
         if let Err(reason) = host.node.start(self.now_ms, 1_000, &mut self.rng) {
             return self.halt(index, &reason);
@@ -382,12 +383,13 @@ impl Site {
         let result = host.node.run_threads(self.now_ms, &mut self.rng, &mut events);
         // The assumption of ADMISSION-1: the next segment is prepared before the current is full.
         host.member_mut().work_on_files();
-        if let Some(disk) = host.member_mut().kept_disks.pop() {
-            host.moved.push(disk);
-            *self.stats.decisions.entry("keeps its files before a repair").or_default() += 1;
-        }
         if let Some(promise) = &mut self.promise {
             promise.observe(index, host.member(), &events);
+        }
+        if let Some(disk) = host.member_mut().kept_disks.pop() {
+            host.moved.push(disk);
+            self.count("keeps its files before a repair");
+            self.note(format_args!("host {index} keeps its files"));
         }
         for event in events {
             self.handle(index, event);
@@ -414,7 +416,7 @@ impl Site {
     pub(super) fn block(&mut self, index: usize, obstacle: Obstacle) {
         self.note(format_args!("host {index}: {obstacle}"));
         self.count(match obstacle {
-            Obstacle::Damage(_) => "waits with damaged files",
+            Obstacle::Damage(_) | Obstacle::MovedAside => "waits with damaged files",
             Obstacle::Fork(_) => "waits with another history",
             Obstacle::Fence(_) => "waits behind a fence",
         });

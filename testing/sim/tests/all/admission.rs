@@ -48,14 +48,13 @@ fn join_scenario_reaches_every_step_of_a_server() {
     assert_reached(join, 96, &decisions);
 }
 
-/// P11, RESCUE-2, FENCE-2, REPAIR-5
+/// P11, RESCUE-2
 #[test]
 fn the_operator_meets_every_obstacle_and_follows_every_advice() {
     let decisions = [
         "waits with damaged files",
         "waits with another history",
         "waits behind a fence",
-        "keeps its files before a repair",
         "rescues",
         "repeats a failed rescue",
         "chooses a history",
@@ -64,6 +63,13 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
         "moves files aside",
     ];
     assert_reached(disaster, 200, &decisions);
+}
+
+/// REPAIR-5: in this run, the leader does not have the last entry of a corrupt log.
+#[test]
+fn a_member_keeps_its_files_unless_the_leader_has_its_last_entry() {
+    let decisions = disaster(550, Trace::Silent).decisions;
+    assert!(decisions.contains_key("keeps its files before a repair"), "{decisions:?}");
 }
 
 #[test]
