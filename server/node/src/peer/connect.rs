@@ -92,7 +92,10 @@ impl LinkError {
             Self::Refused { status: 500.., .. } => {
                 (false, "the server at its address is not a member: its log and /readyz say why")
             }
-            Self::Refused { .. } | Self::WrongMember(_) | Self::NotQuorate => {
+            Self::NotQuorate => {
+                (false, "another program responds at its address: check its peer URL")
+            }
+            Self::Refused { .. } | Self::WrongMember(_) => {
                 (true, "it and the queried member refuse each other: see their logs")
             }
         };
