@@ -1,4 +1,4 @@
-//! What an operator is told to do about a server's data.
+//! Advice for operators about a server's data.
 //!
 //! Advice is a value, so that the simulator can follow it.
 //!

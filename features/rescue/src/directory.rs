@@ -213,7 +213,7 @@ fn restore_tenants(
             Phase::Serving | Phase::Moved(_) => None,
         };
         notes.extend(warning.map(|warning| format!("tenant {} {warning}", tenant.name)));
-        // A copy must keep the revision of its source, and goes on refusing clients.
+        // A copy must keep the revision of its source, and still refuses clients.
         if tenant.is_listed() && !is_mirror {
             // The revision of one tenant must not fail the restore of all others.
             let room = (Revision::MAX_ASSIGNED.get()).saturating_sub(head.revision.get());

@@ -33,8 +33,8 @@ pub struct Outcome {
     pub is_alone: bool,
 }
 
-/// Plans a rescue, and carries it out if `options` say so. For that, this server's member must be
-/// stopped.
+/// Plans a rescue, and carries it out if `options` say so. It fences this server's member like the
+/// others, so that member may still be running.
 ///
 /// # Errors
 /// The text for the operator. The old files are in place, but servers may be fenced. The rescue can
