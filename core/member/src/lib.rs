@@ -203,7 +203,7 @@ pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
-pub use obstacle::{FENCE_FILE, Fence, Obstacle};
+pub use obstacle::{FENCE_FILE, Fence, Obstacle, Previous, Start};
 pub use open::{
     OpenError, Opened, begin_restored, has_no_state, load_checkpoint, write_genesis, write_rows,
 };

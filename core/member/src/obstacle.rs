@@ -11,6 +11,7 @@ use quorate_planted::planted;
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::wire;
 
+use crate::handshake::is_moved_aside;
 use crate::join::Directory;
 use crate::{Halt, OpenError, has_no_state};
 
@@ -52,6 +53,58 @@ pub enum Obstacle {
          empty cluster, run `quorate util move-aside --new-cluster`"
     )]
     MovedAside,
+}
+
+/// How the previous member of a server's process has ended.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub enum Previous {
+    /// There was none, or its files may have been replaced since.
+    #[default]
+    None,
+    /// With `--join`: its cluster no longer accepts the data directory.
+    Expelled,
+    /// It could not start, or has halted.
+    Blocked(Obstacle),
+}
+
+/// What a server does with its data directory.
+#[derive(Clone, Debug)]
+pub enum Start {
+    /// It starts its member. Without `--join`, it first creates one if there is none.
+    Run,
+    /// It has no member that may run, and takes part in joining.
+    Join(Directory),
+    /// It stays up without its member. With a directory, it also takes part in joining.
+    Wait(Obstacle, Option<Directory>),
+    /// It exits: nobody would survey it, and an exit is what a supervisor notices.
+    Exit(Obstacle),
+}
+
+impl Start {
+    /// `has_peers` tells whether a server without `--join` may have any, and may read the log.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn decide(
+        disk: &impl Disk,
+        previous: Previous,
+        has_join: bool,
+        has_peers: impl FnOnce() -> bool,
+    ) -> Result<Self, LogError> {
+        let obstacle = match (Obstacle::read(disk)?, previous) {
+            (Some(obstacle), _) | (None, Previous::Blocked(obstacle)) => obstacle,
+            (None, _) if !has_join => return Ok(Self::Run),
+            (None, previous) => {
+                let directory = Directory::read(disk, previous == Previous::Expelled)?;
+                return Ok(directory.map_or(Self::Run, Self::Join));
+            }
+        };
+        if matches!(obstacle, Obstacle::Damage(_)) && !has_join && !has_peers() {
+            return Ok(Self::Exit(obstacle));
+        }
+        let directory = obstacle.directory(disk).filter(|_| has_join);
+        Ok(Self::Wait(obstacle, directory))
+    }
 }
 
 impl Fence {
@@ -111,6 +164,15 @@ impl Obstacle {
         }
     }
 
+    /// The obstacle to a new member of a server without `--join`. `is_joining`: it would not be a
+    /// founder.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn of_bootstrap(disk: &impl Disk, is_joining: bool) -> Result<Option<Self>, LogError> {
+        Ok((!is_joining && is_moved_aside(disk)?).then_some(Self::MovedAside))
+    }
+
     /// The obstacle behind a failed start; `None` if another start may succeed.
     pub fn of_start(error: &OpenError) -> Option<Self> {
         let is_damage = match error {
@@ -129,7 +191,7 @@ impl Obstacle {
     /// How a server with `--join` takes part in joining. It is never a founder, and keeps its files
     /// until a leader has admitted it (JOIN-2). `None`: it waits for the operator, who must choose
     /// between two histories.
-    pub fn directory(&self, disk: &impl Disk) -> Option<Directory> {
+    fn directory(&self, disk: &impl Disk) -> Option<Directory> {
         let cluster = match self {
             Self::Fork(_) => return None,
             Self::Fence(fence) => Some(fence.successor),

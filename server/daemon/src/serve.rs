@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use quorate_api::grpc;
 use quorate_log::LogError;
-use quorate_member::Obstacle;
-use quorate_member::handshake::{FORCE_MARKER, is_force_armed, is_moved_aside};
-use quorate_member::join::{Agreement, Directory};
+use quorate_member::handshake::{FORCE_MARKER, is_force_armed};
+use quorate_member::join::Agreement;
+use quorate_member::{Obstacle, Previous, Start};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
@@ -375,34 +375,33 @@ fn waiting_server(
     dir: &MemberDir,
     previous: End,
 ) -> Result<Option<WaitingServer>, ServeError> {
-    let (obstacle, fork) = match (Obstacle::read(dir.disk())?, previous) {
-        (Some(obstacle), _) => (obstacle, None),
-        (None, End::Blocked(obstacle, fork)) => (obstacle, fork),
-        (None, _) if config.join.is_none() => return Ok(None),
-        (None, previous) => {
-            let directory = Directory::read(dir.disk(), previous == End::Expelled)?;
-            return Ok(directory.map(|directory| WaitingServer::new(config, Some(directory), None)));
-        }
+    let (previous, fork) = match previous {
+        End::Blocked(obstacle, fork) => (Previous::Blocked(obstacle), fork),
+        End::Expelled => (Previous::Expelled, None),
+        End::Stopped | End::Restart => (Previous::None, None),
     };
-    let error = OpenError::blocked(obstacle.clone(), &config.member.data_dir);
-    // Nobody would survey it, and an exit is what a supervisor notices.
-    if matches!(obstacle, Obstacle::Damage(_)) && !may_have_peers(config, dir) {
-        return Err(error.into());
+    let blocked = |obstacle| OpenError::blocked(obstacle, &config.member.data_dir);
+    let has_peers = || may_have_peers(config, dir);
+    match Start::decide(dir.disk(), previous, config.join.is_some(), has_peers)? {
+        Start::Run => Ok(None),
+        Start::Join(directory) => Ok(Some(WaitingServer::new(config, Some(directory), None))),
+        Start::Exit(obstacle) => Err(blocked(obstacle).into()),
+        Start::Wait(obstacle, directory) => {
+            let fork = fork.filter(|_| matches!(obstacle, Obstacle::Fork(_)));
+            let error = blocked(obstacle);
+            tracing::error!("{error}");
+            let mut server = WaitingServer::new(config, directory, Some(error.to_string()));
+            server.fork = fork;
+            Ok(Some(server))
+        }
     }
-    tracing::error!("{error}");
-    let directory = obstacle.directory(dir.disk());
-    let mut server = WaitingServer::new(config, directory, Some(error.to_string()));
-    server.fork = fork;
-    Ok(Some(server))
 }
 
 fn may_have_peers(config: &Config, dir: &MemberDir) -> bool {
     let is_alone =
         matches!(&config.initial_cluster, InitialCluster::Static(named) if named.len() == 1);
     let rebuilt = || Rebuilt::of_directory(Files::of(dir.disk().clone())).ok().flatten();
-    config.join.is_some()
-        || !is_alone
-        || rebuilt().is_some_and(|(rebuilt, _)| rebuilt.state_machine.members().len() > 1)
+    !is_alone || rebuilt().is_some_and(|(rebuilt, _)| rebuilt.state_machine.members().len() > 1)
 }
 
 /// Publishes the member, and calls `open_client_port` once clients may be served.
@@ -585,8 +584,8 @@ async fn start_in(
         (None, true) => bootstrap::warn_of_ignored(config),
         (None, false) => {
             let plan = bootstrap::plan(config, dir.is_retry(), &tls).await?;
-            if !plan.joining && is_moved_aside(dir.disk())? {
-                return Err(OpenError::blocked(Obstacle::MovedAside, &settings.data_dir).into());
+            if let Some(obstacle) = Obstacle::of_bootstrap(dir.disk(), plan.joining)? {
+                return Err(OpenError::blocked(obstacle, &settings.data_dir).into());
             }
             dir.check_room(&settings)?;
             // If this start failed and etcd took over, the empty member would later hide its data.

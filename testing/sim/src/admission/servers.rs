@@ -5,7 +5,7 @@ use quorate_member::join::{
     self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
     Probe, RestorePoint, ServerStatus, Verdict,
 };
-use quorate_member::{Monotonic, Obstacle, has_no_state, write_genesis};
+use quorate_member::{Monotonic, Obstacle, Previous, has_no_state, write_genesis};
 
 use super::host::{Endpoint, Exchange, Fate, NEVER, Response, Server, StatusRequest, address, url};
 use super::site::{Site, peers_of};
@@ -76,16 +76,9 @@ impl Site {
     }
 
     fn start_server(&mut self, index: usize) {
-        if let Some(obstacle) =
-            Obstacle::read(&self.hosts[index].node.disk).expect("a disk with power")
-        {
-            return self.block(index, obstacle);
-        }
         let is_refused = self.server(index).is_refused;
-        let directory = Directory::read(&self.hosts[index].node.disk, is_refused);
-        match directory.expect("an intact disk") {
-            Some(directory) => self.begin_joining(index, directory),
-            None => self.start(index),
+        if self.may_run(index, if is_refused { Previous::Expelled } else { Previous::None }) {
+            self.start(index);
         }
     }
 

@@ -11,7 +11,7 @@ use quorate_member::handshake::{
     record_force_flag, set_moved_aside,
 };
 use quorate_member::join::Joiner;
-use quorate_member::{Committed, Obstacle, StateMachine, has_no_state};
+use quorate_member::{Committed, Obstacle, Previous, Start, StateMachine, has_no_state};
 use quorate_store::{MemberInfo, Operation};
 
 use super::host::{Exchange, Fate, Host, NEVER, Process, Response, url};
@@ -335,8 +335,12 @@ impl Site {
         if force.is_some() && !is_new && is_force_armed(&disk).expect("an intact disk") {
             return self.start_with_force(index);
         }
-        if let Some(obstacle) = Obstacle::read(&disk).expect("a disk with power") {
-            return self.block(index, obstacle);
+        if self.hosts[index].server.is_none() {
+            let is_joining = self.hosts[index].node.bootstrap.members.is_empty();
+            let obstacle = Obstacle::of_bootstrap(&disk, is_joining).expect("a disk with power");
+            if !self.may_run(index, obstacle.map_or(Previous::None, Previous::Blocked)) {
+                return;
+            }
         }
         let host = &mut self.hosts[index];
         host.node.counter = 0;
@@ -407,24 +411,42 @@ impl Site {
             StopReason::Log(_) => None,
         };
         match obstacle.filter(|_| self.hosts[index].fate != Fate::Runs && self.promise.is_some()) {
-            Some(obstacle) => self.block(index, obstacle),
+            Some(obstacle) => _ = self.may_run(index, Previous::Blocked(obstacle)),
             None => self.stop(index, format_args!("{reason}")),
         }
     }
 
+    /// Returns whether a server may start its member. Otherwise lets it wait, or exit.
+    pub(super) fn may_run(&mut self, index: usize, previous: Previous) -> bool {
+        let (disk, has_join) = (&self.hosts[index].node.disk, self.hosts[index].server.is_some());
+        let start = Start::decide(disk, previous, has_join, || self.size > 1);
+        match start.expect("a disk with power") {
+            Start::Run => return true,
+            Start::Join(directory) => self.begin_joining(index, directory),
+            Start::Wait(obstacle, directory) => {
+                self.block(index, obstacle);
+                directory.into_iter().for_each(|directory| self.begin_joining(index, directory));
+            }
+            Start::Exit(obstacle) => {
+                self.note(format_args!("host {index} exits: {obstacle}"));
+                self.count("exits with damaged files");
+                self.kill(index, NEVER);
+            }
+        }
+        false
+    }
+
     /// Leaves a server running without its member.
-    pub(super) fn block(&mut self, index: usize, obstacle: Obstacle) {
+    fn block(&mut self, index: usize, obstacle: Obstacle) {
         self.note(format_args!("host {index}: {obstacle}"));
         self.count(match obstacle {
-            Obstacle::Damage(_) | Obstacle::MovedAside => "waits with damaged files",
+            Obstacle::Damage(_) => "waits with damaged files",
+            Obstacle::MovedAside => "waits instead of founding",
             Obstacle::Fork(_) => "waits with another history",
             Obstacle::Fence(_) => "waits behind a fence",
         });
         self.kill(index, self.now_ms);
-        let host = &mut self.hosts[index];
-        let directory = obstacle.directory(&host.node.disk).filter(|_| host.server.is_some());
-        host.obstacle = Some(obstacle);
-        directory.into_iter().for_each(|directory| self.begin_joining(index, directory));
+        self.hosts[index].obstacle = Some(obstacle);
     }
 
     fn handle(&mut self, index: usize, event: MemberEvent) {
