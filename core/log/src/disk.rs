@@ -47,6 +47,11 @@ pub trait Disk: Clone {
 
     /// Makes the names of all files durable.
     fn sync_dir(&self) -> Result<(), DiskError>;
+
+    /// Whether a file also has a name in another directory, so that a write would change that copy.
+    fn is_linked(&self, _name: &str) -> Result<bool, DiskError> {
+        Ok(false)
+    }
 }
 
 /// The kind of a failure, for callers that can act on it.

@@ -122,7 +122,7 @@ impl<D: Disk> Reserve<D> {
             // reused.
             let segment = segment_name(*number);
             let fits = self.disk.len(&segment)? == u64::from(self.segment_bytes);
-            if fits && spare_count <= RESERVE_SEGMENTS {
+            if fits && spare_count <= RESERVE_SEGMENTS && !self.disk.is_linked(&segment)? {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
                 spare_count += 1;
             } else {

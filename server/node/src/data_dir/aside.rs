@@ -251,7 +251,7 @@ fn has_extension(file: &Path, extension: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_log::Disk as _;
+    use quorate_log::{DirectoryId, Disk as _, Reserve, segment_name};
 
     use super::*;
 
@@ -310,10 +310,10 @@ mod tests {
     #[test]
     fn a_kept_copy_does_not_change_with_the_log() {
         let parent = tempfile::tempdir().unwrap();
-        let (path, names) = (parent.path(), ["1.segment", "2.segment", "3.segment"]);
-        write(path, &names.map(|name| (name, "old")));
-        let (kept, disk) = (keep_copy(path).unwrap(), FsDisk::open(path).unwrap());
-        disk.rename("1.segment", "1.spare").unwrap();
+        let (path, names) = (parent.path(), [1, 2, 3].map(segment_name));
+        write(path, &names.each_ref().map(|name| (&name[..], "old")));
+        let (copy, disk) = (keep_copy(path).unwrap(), FsDisk::open(path).unwrap());
+        Reserve::new(disk.clone(), DirectoryId([0; 16]), 3, 0, false).recycle(&[1]).unwrap();
         disk.list().unwrap().iter().for_each(|name| drop(disk.write_at(name, 0, b"new")));
         assert_eq!(names.map(|name| fs::read_to_string(kept.join(name)).unwrap()), ["old"; 3]);
     }

@@ -350,12 +350,12 @@ impl Disk for FsDisk {
         Ok(())
     }
 
+    fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
+        let stat = rustix::fs::statat(&self.shared.directory, name, AtFlags::empty());
+        Ok(stat.map_err(|error| refused("inspect", name, &error.into()))?.st_nlink > 1)
+    }
+
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        // A segment that was also kept in another directory must not be reused as a spare.
-        let stat = || rustix::fs::statat(&self.shared.directory, from, AtFlags::empty());
-        if from.ends_with(".segment") && stat().is_ok_and(|file| file.st_nlink > 1) {
-            return self.remove(from);
-        }
         let mut files = self.files();
         let directory = &self.shared.directory;
         renameat(directory, from, directory, to)
