@@ -27,6 +27,7 @@ use quorate_member::{Obstacle, Previous, Start};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
+use quorate_node::data_dir::aside;
 use quorate_node::{MemberDir, Node, OpenError, Running};
 use quorate_proto::inspect::LastWrite;
 use quorate_rescue::{Files, Rebuilt};
@@ -216,6 +217,7 @@ impl Server<'_> {
         let (settings, mut dir, tls) = open(&self.config, &self.data_dir)?;
         let is_first = self.local.is_none();
         let local = self.local.get_or_insert_with(|| {
+            aside::discard_leftovers(&self.config.member.data_dir);
             let local =
                 LocalServer::new(self.config.clone(), tls.clone(), Some(self.restarts.0.clone()));
             self.requests.spawn(local.clone().serve_requests());

@@ -8,7 +8,7 @@
 //!     of the new one with the old ones beside them.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
@@ -133,6 +133,13 @@ pub fn finish_interrupted(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Removes the partial files of a rescue or a copy. Neither may be in progress.
+pub fn discard_leftovers(path: &Path) {
+    for leftover in [NEW, COPY] {
+        let _ = fs::remove_dir_all(path.join(leftover));
+    }
+}
+
 /// Moves the member's files durably, without the space that they only reserve.
 fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
     let files = files(path)?;
@@ -146,9 +153,7 @@ fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
             None => fs::remove_file(file)?,
         }
     }
-    for leftover in [NEW, COPY] {
-        let _ = fs::remove_dir_all(path.join(leftover));
-    }
+    discard_leftovers(path);
     sync(moving)?;
     sync(path)
 }
@@ -156,20 +161,18 @@ fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
 /// Keeps the files of a running member as they are now. Those that never change are only linked.
 pub(crate) fn keep_copy(path: &Path) -> io::Result<PathBuf> {
     let (copy, files) = (create_empty(path.join(COPY))?, files(path)?);
-    for file in files.iter().filter(|file| is_data_file(file)) {
+    let copied = files.iter().filter(|file| is_data_file(file)).try_for_each(|file| {
         let target = copy.join(file.file_name().unwrap_or_default());
         let may_change = open_segments(&files).any(|segment| segment == file);
-        // Not every file system has links, and a bad block cannot be copied.
-        if may_change || fs::hard_link(file, &target).is_err() {
-            copy_used(file, &target).or_else(|error| {
-                fs::remove_file(&target).and_then(|()| fs::hard_link(file, &target)).or(Err(error))
-            })?;
-        }
-    }
-    let kept = unused_name(path);
-    sync(&copy)?;
-    fs::rename(copy, &kept)?;
-    sync(path).map(|()| kept)
+        // Not every file system has links.
+        let is_linked = !may_change && fs::hard_link(file, &target).is_ok();
+        if is_linked { Ok(()) } else { copy_readable(file, &target) }
+    });
+    // The disk may be full, and the member needs that space.
+    copied.and_then(|()| sync(&copy)).inspect_err(|_| drop(fs::remove_dir_all(&copy)))?;
+    let directory = unused_name(path);
+    fs::rename(copy, &directory)?;
+    sync(path).map(|()| directory)
 }
 
 /// The segments that may be unfinished: the one that is written, and the one prepared after it.
@@ -177,11 +180,19 @@ fn open_segments(files: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {
     files.iter().rev().filter(|file| has_extension(file, "segment")).take(2)
 }
 
-fn copy_used(from: &Path, to: &Path) -> io::Result<()> {
-    let (source, mut target) = (File::open(from)?, File::create_new(to)?);
+/// Leaves holes in place of zeros and bad blocks.
+fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let (source, target) = (File::open(from)?, File::create_new(to)?);
     let metadata = source.metadata()?;
     target.set_permissions(metadata.permissions())?;
-    io::copy(&mut (&source).take(used_bytes(&source)?), &mut target)?;
+    for offset in (0..metadata.len()).step_by(ZEROS.len()) {
+        let mut block = ZEROS;
+        let len = (metadata.len() - offset).min(ZEROS.len() as u64) as usize;
+        if source.read_exact_at(&mut block[..len], offset).is_ok() && block != ZEROS {
+            target.write_all_at(&block[..len], offset)?;
+        }
+    }
     target.set_len(metadata.len())?;
     target.sync_all()
 }
@@ -313,8 +324,18 @@ mod tests {
         let (path, names) = (parent.path(), [1, 2, 3].map(segment_name));
         write(path, &names.each_ref().map(|name| (&name[..], "old")));
         let (copy, disk) = (keep_copy(path).unwrap(), FsDisk::open(path).unwrap());
-        Reserve::new(disk.clone(), DirectoryId([0; 16]), 3, 0, false).recycle(&[1]).unwrap();
+        Reserve::new(disk.clone(), 3).recycle(&[1]).unwrap();
         disk.list().unwrap().iter().for_each(|name| drop(disk.write_at(name, 0, b"new")));
-        assert_eq!(names.map(|name| fs::read_to_string(kept.join(name)).unwrap()), ["old"; 3]);
+        assert_eq!(names.map(|name| fs::read_to_string(copy.join(name)).unwrap()), ["old"; 3]);
+    }
+
+    #[test]
+    fn a_copy_has_the_same_bytes_but_no_blocks_of_zeros() {
+        let parent = tempfile::tempdir().unwrap();
+        let (path, segment) = (parent.path(), format!("a{}b", "\0".repeat(4 << 20)));
+        write(path, &[("1.segment", &segment)]);
+        let copy = keep_copy(path).unwrap().join("1.segment");
+        assert!(fs::read_to_string(&copy).unwrap() == segment);
+        assert!(copy.metadata().unwrap().blocks() * 512 < 1 << 20);
     }
 }

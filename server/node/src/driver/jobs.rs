@@ -228,9 +228,9 @@ impl Worker for JobThread<'_> {
     }
 
     fn keep_files(&mut self) -> Result<(), LogError> {
-        let kept =
+        let copy =
             aside::keep_copy(self.disk.path()).map_err(|error| refused("copy", ".", &error))?;
-        tracing::warn!(directory = %kept.display(), "kept a copy of the data that the repair replaces");
+        tracing::warn!(directory = %copy.display(), "kept a copy of the data that the repair replaces");
         Ok(())
     }
 
