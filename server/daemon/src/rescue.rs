@@ -116,15 +116,18 @@ impl LocalServer {
             let request = RESCUE.receive(self.path()).await;
             let task = Task::decode(&mut Read::new(request.content.clone().into()));
             let is_move = matches!(task, Ok(Task::MoveAside(_)));
+            let mut has_moved = false;
             let work = async {
-                match async { self.perform(task?).await }.await {
+                let result = async { self.perform(task?).await }.await;
+                has_moved = is_move && result.is_ok();
+                match result {
                     Ok((is_ok, text)) => format!("{}{is_ok}\n{text}", RESCUE.success),
                     Err(error) => error.to_string(),
                 }
             };
             RESCUE.serve(self.path(), request, work).await;
             // After the response, because the server may exit without a member.
-            if is_move {
+            if has_moved {
                 self.restart();
             }
         }
