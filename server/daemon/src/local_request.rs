@@ -22,12 +22,15 @@ pub(crate) const RESCUE: LocalRequest = LocalRequest {
     file: "rescue",
     success: "result: ",
     no_response: "It may still be starting: repeat the command, or stop the server first",
+    // It may read and write all data, over a slow network.
+    result_timeout: Duration::from_secs(4 * 3_600),
 };
 /// `quorate util reset-root-password`. The request is empty.
 pub const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
     file: "reset-root-password",
     success: "root password reset from --root-password-file",
     no_response: "This command requires a member that was started with --root-password-file",
+    result_timeout: Duration::from_secs(120),
 };
 
 /// How often a command looks for the result.
@@ -45,6 +48,8 @@ pub struct LocalRequest {
     pub(crate) success: &'static str,
     /// Advice for when the server does not take the request.
     no_response: &'static str,
+    /// Timeout for the result of a request that the server has taken.
+    result_timeout: Duration,
 }
 
 /// A request that the server has read. By now, its name may belong to a later request.
@@ -66,7 +71,7 @@ impl LocalRequest {
     /// operator; `None` if no server uses the directory.
     ///
     /// # Errors
-    /// If the server does not take the request in time, or rejects it.
+    /// If the server does not take or finish the request in time, or rejects it.
     pub fn send(&self, path: &Path, content: &[u8]) -> Result<Option<String>, String> {
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
         // A running server holds this lock, except for a moment while it restarts its member.
@@ -99,9 +104,14 @@ impl LocalRequest {
                 return Err("another command has replaced this request: repeat it".to_owned());
             }
         };
+        while matches!(result.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            if began.elapsed() > self.result_timeout {
+                return Err("the server has not finished, and may still do so: see its log".into());
+            }
+            sleep(RESULT_INTERVAL);
+        }
         let mut text = String::new();
-        let read = result.lock_shared().and_then(|()| result.read_to_string(&mut text));
-        match read.ok().and(text.strip_suffix('\n')) {
+        match result.read_to_string(&mut text).ok().and(text.strip_suffix('\n')) {
             Some(text) if text.starts_with(self.success) => Ok(Some(text.to_owned())),
             Some(text) => Err(text.to_owned()),
             None => Err("the server exited before it finished: repeat the command".to_owned()),
@@ -194,5 +204,19 @@ mod tests {
         let _repeated = write_locked(&path, b"").unwrap();
         let request = Received::read(&path).unwrap();
         RESCUE.take(dir.path(), &request).unwrap();
+    }
+
+    #[test]
+    fn a_command_gives_up_on_a_server_that_hangs_with_its_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, kind) = (dir.path(), LocalRequest { result_timeout: Duration::ZERO, ..RESCUE });
+        let _server = DirLock::take(&FsDisk::open(path).unwrap()).unwrap();
+        std::thread::scope(|scope| {
+            let command = scope.spawn(|| kind.send(path, b""));
+            let attempt =
+                |_| (sleep(RESULT_INTERVAL), Received::read(&path.join(kind.file))).1.ok();
+            let _result = kind.take(path, &(0..1_000).find_map(attempt).unwrap()).unwrap();
+            assert!(command.join().unwrap().unwrap_err().contains("has not finished"));
+        });
     }
 }
