@@ -18,6 +18,7 @@ use quorate_net::{CallResponse, Handler, Parsed};
 use quorate_node::{Node, peer};
 use quorate_proto::Reason;
 use quorate_proto::inspect::LastWrite;
+use tokio::sync::Semaphore;
 
 use super::peers::refuse_other_history;
 use crate::Survivor;
@@ -30,6 +31,9 @@ pub const APPLY: &str = "/quorate/join";
 /// Path for the requests of a rescue, by POST.
 pub const RESCUE: &str = "/quorate/rescue";
 const MAX_BODY_BYTES: usize = 64 << 10;
+/// Checking the proof of a rescue reads the disk, and anybody can ask for that. So these requests
+/// get only a few of the blocking threads, which the member needs, too.
+const MAX_UNPROVEN_REQUESTS: usize = 2;
 
 /// A server that waits to become a member.
 pub trait Waiting: Send + Sync + 'static {
@@ -85,7 +89,13 @@ pub(super) async fn respond_to_rescue(
 ) -> Response<Body> {
     let is_trusted = request.extensions().get::<ProvedSecret>().is_some();
     let body = read(request).await;
-    let response = tokio::task::spawn_blocking(move || survivor.respond(body, is_trusted));
+    static UNPROVEN: Semaphore = Semaphore::const_new(MAX_UNPROVEN_REQUESTS);
+    let permit = if is_trusted { None } else { Some(UNPROVEN.acquire().await) };
+    let response = tokio::task::spawn_blocking(move || {
+        // The work continues if the caller disconnects.
+        let _permit = permit;
+        survivor.respond(body, is_trusted)
+    });
     response.await.map_or_else(|_| bad_request(), |body| Response::new(body.into()))
 }
 
@@ -173,6 +183,11 @@ impl Handler for WaitingRouter {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::time::Duration;
+
+    use tokio::task::JoinSet;
+
     use super::*;
 
     #[tokio::test]
@@ -181,5 +196,29 @@ mod tests {
             let request = Request::new(Body::from(vec![0; sent * MAX_BODY_BYTES]));
             assert_eq!(read(request).await.len(), expected);
         }
+    }
+
+    #[derive(Debug, Default)]
+    struct SlowDisk {
+        readers: AtomicUsize,
+        max_readers: AtomicUsize,
+    }
+
+    impl Survivor for SlowDisk {
+        fn respond(&self, _: Bytes, _: bool) -> Vec<u8> {
+            self.max_readers.fetch_max(self.readers.fetch_add(1, SeqCst) + 1, SeqCst);
+            std::thread::sleep(Duration::from_millis(2));
+            self.readers.fetch_sub(1, SeqCst);
+            Vec::new()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_rescue_requests_takes_few_threads() {
+        let disk = Arc::new(SlowDisk::default());
+        let request = |_| respond_to_rescue(disk.clone(), Request::new(Body::empty()));
+        let responses = (0..200).map(request).collect::<JoinSet<_>>().join_all().await;
+        assert!(responses.iter().all(|response| response.status().is_success()));
+        assert!(disk.max_readers.load(SeqCst) <= MAX_UNPROVEN_REQUESTS);
     }
 }
