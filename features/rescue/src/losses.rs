@@ -18,13 +18,19 @@ const MAX_PRINTED: usize = 50;
 pub struct Items {
     /// What they have in common.
     pub heading: String,
+    /// The new cluster lacks them.
+    pub are_lost: bool,
     /// The lines, such as `key "/config"`.
     pub lines: BTreeSet<String>,
 }
 
 impl Items {
     pub(crate) fn new(heading: impl Into<String>) -> Self {
-        Self { heading: heading.into(), lines: BTreeSet::new() }
+        Self { heading: heading.into(), ..Self::default() }
+    }
+
+    pub(crate) fn lost(reason: impl fmt::Display) -> Self {
+        Self { are_lost: true, ..Self::new(format!("LOST, because {reason}")) }
     }
 
     pub(crate) fn add_key(&mut self, state: &ReplicatedState, store: StoreId, key: &[u8]) {
@@ -153,7 +159,7 @@ impl fmt::Display for Items {
             return Ok(());
         }
         writeln!(out, "{}:", self.heading)?;
-        let max = if self.heading.starts_with("LOST") { MAX_PRINTED_LOSSES } else { MAX_PRINTED };
+        let max = if self.are_lost { MAX_PRINTED_LOSSES } else { MAX_PRINTED };
         self.lines.iter().take(max).try_for_each(|line| writeln!(out, "  {line}"))?;
         match self.lines.len().saturating_sub(max) {
             0 => Ok(()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_backup::{Point, REVISION_BUMP};
+use quorate_backup::{Point, revision_above};
 use quorate_member::{Advice, Fence};
 use quorate_planted::planted;
 use quorate_store::{Command, Key, MemberInfo, Role, StoreId};
@@ -268,10 +268,9 @@ impl Planner<'_> {
     ) -> Result<(), WriteError> {
         let (sources, state) = (&self.survey.sources, rebuilt.state_machine.state());
         let (reached, committed) = (rebuilt.mark(), history.committed(sources).1);
-        let mut lost = Items::new("LOST, because no source has an intact copy of its value");
+        let mut lost = Items::lost("no source has an intact copy of its value");
         rebuilt.lost_values.iter().for_each(|(store, key)| lost.add_key(state, *store, key));
-        let mut cut_off =
-            Items::new(format!("LOST, because the log is damaged after entry {}", reached.1));
+        let mut cut_off = Items::lost(format!("the log is damaged after entry {}", reached.1));
         let mut unanswered = Items::new("Kept, although their clients may have got an error");
         let mut values = Segments::new(sources, rebuilt.values.base);
         let has_peers = voters(rebuilt).len() > 1;
@@ -317,7 +316,7 @@ impl Planner<'_> {
         let others = histories.iter().filter(|other| other.newest != history.newest);
         for (name, other) in others.filter_map(|one| Some((self.name(one), one.rebuilt.as_ref()?)))
         {
-            let mut lost = Items::new(format!("LOST, because only the history of {name} has it"));
+            let mut lost = Items::lost(format!("only the history of {name} has it"));
             lost.add_surplus((other.state_machine.state(), state), true);
             let mut back = Items::new(format!("Comes back, but the history of {name} lacks it"));
             back.add_surplus((state, other.state_machine.state()), false);
@@ -341,7 +340,7 @@ impl Planner<'_> {
         // The cluster of an earlier rescue may have served, and be lost.
         let earlier = self.earlier_fences().map(|fence| fence.revision);
         let highest = earlier.fold(revision.saturating_add(leads.max().unwrap_or(0)), u64::max);
-        let mut first = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
+        let mut first = revision_above(highest);
         // This rescue's own fences have replaced the earlier ones.
         first = self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max);
         for (location, _) in &self.survey.locations {

@@ -47,12 +47,12 @@ const EMPTY_SEGMENTS: u64 = 3;
 pub(super) struct ServerSite {
     server: Arc<LocalServer>,
     /// The URLs that have responded.
-    known_urls: Rc<RefCell<BTreeSet<String>>>,
+    knlocal_urls: Rc<RefCell<BTreeSet<String>>>,
 }
 
 impl ServerSite {
     pub(super) fn new(server: Arc<LocalServer>) -> Self {
-        Self { server, known_urls: Rc::default() }
+        Self { server, knlocal_urls: Rc::default() }
     }
 
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
@@ -101,18 +101,18 @@ impl Site for ServerSite {
     }
 
     fn remote(&mut self, url: &str) -> Transport {
-        let (server, known_urls, url) =
-            (self.server.clone(), self.known_urls.clone(), url.to_owned());
+        let (server, knlocal_urls, url) =
+            (self.server.clone(), self.knlocal_urls.clone(), url.to_owned());
         Rc::new(move |request| {
             let (client, request) = (Client(server.tls.clone()), Bytes::from(request));
             let limit =
-                if known_urls.borrow().contains(&url) { RESTART_TIMEOUT } else { 3 * PAUSE };
+                if knlocal_urls.borrow().contains(&url) { RESTART_TIMEOUT } else { 3 * PAUSE };
             let began = Instant::now();
             loop {
                 let posting = post(&client, &url, RESCUE, request.clone(), REQUEST_TIMEOUT);
                 match server.runtime.block_on(posting) {
                     Ok(response) => {
-                        known_urls.borrow_mut().insert(url.clone());
+                        knlocal_urls.borrow_mut().insert(url.clone());
                         return Ok(response);
                     }
                     Err(PostError::Request(_)) if began.elapsed() < limit => {
@@ -127,10 +127,10 @@ impl Site for ServerSite {
     fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>> {
         let LocalServer { config, runtime, tls, restarts, .. } = &*self.server;
         // A command may not know the URLs of its server, and does not listen there.
-        let own_urls = config.member.advertise_peer_urls.iter().filter(|_| restarts.is_some());
-        let own_urls: Vec<_> = own_urls.map(Url::to_string).collect();
+        let local_urls = config.member.advertise_peer_urls.iter().filter(|_| restarts.is_some());
+        let local_urls: Vec<_> = local_urls.map(Url::to_string).collect();
         let spawn = |url: &String| {
-            (!own_urls.contains(url)).then(|| runtime.spawn(probe(tls.clone(), url.clone())))
+            (!local_urls.contains(url)).then(|| runtime.spawn(probe(tls.clone(), url.clone())))
         };
         let probes: Vec<_> = urls.iter().map(spawn).collect();
         let results = probes.into_iter().map(|probe| match probe {

@@ -49,7 +49,7 @@ impl Site {
         };
         let mut accounted =
             keys_of(&self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean)));
-        let losses = outcome.plan.items.iter().filter(|items| items.heading.starts_with("LOST"));
+        let losses = outcome.plan.items.iter().filter(|items| items.are_lost);
         let lines = losses.flat_map(|items| &items.lines);
         accounted
             .extend(lines.filter_map(|line| Some(line.strip_prefix("key ")?.replace('"', ""))));
