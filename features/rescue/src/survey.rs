@@ -161,8 +161,8 @@ pub(crate) struct Survey {
     /// This server comes first.
     pub(crate) servers: Vec<Survivor>,
     pub(crate) sources: Vec<Source>,
-    /// The fences of all sources, with the positions of these.
-    pub(crate) fences: Vec<(usize, Fence)>,
+    /// The fences of all directories, with their positions among the sources if they have data.
+    pub(crate) fences: Vec<(Option<usize>, Fence)>,
     pub(crate) contacts: BTreeMap<String, Contact>,
     /// All backup locations. The server's own one is marked, and has the id of its last cluster.
     pub(crate) locations: Vec<(Repository, Option<Option<u64>>)>,
@@ -227,7 +227,7 @@ impl Survey {
             added.into_iter().for_each(|at| self.sources[at].is_optional = true);
             if planted!(IgnoresMovedFiles) && added.is_some() {
                 self.sources.pop();
-                self.fences.retain(|(at, _)| Some(*at) != added);
+                self.fences.retain(|(at, _)| *at != added);
             }
         }
         let moved = (first_moved..self.sources.len()).collect();
@@ -260,11 +260,13 @@ impl Survey {
         while self.sources.iter().any(|source| source.name == name) {
             name.push('+');
         }
-        let Some(source) = Source::of_directory(name, files)? else {
+        let (position, fence) = (self.sources.len(), Fence::load(&files)?);
+        let source = Source::of_directory(name, files)?;
+        self.fences.extend(fence.map(|fence| (source.is_some().then_some(position), fence)));
+        let Some(source) = source else {
             return Ok(None);
         };
-        let (position, committed) = (self.sources.len(), source.committed().1);
-        self.fences.extend(Fence::load(&source.files)?.map(|fence| (position, fence)));
+        let committed = source.committed().1;
         self.sources.push(source);
         if let Some(rebuilt) = Replay::new(&self.sources, &[position]).up_to(committed)? {
             self.sources[position].summary = Summary::of(&rebuilt.state_machine);
@@ -379,7 +381,7 @@ impl Survey {
         // A rescue that has succeeded has read all that it has fenced.
         for (at, fence) in &self.fences {
             let is_rescued = self.sources.iter().any(|one| one.cluster == Some(fence.successor));
-            self.sources[*at].is_optional |= is_rescued;
+            at.iter().for_each(|at| self.sources[*at].is_optional |= is_rescued);
         }
         // Files that were moved aside count if their cluster still exists.
         let current = self.sources.iter().filter(|source| !source.is_optional);
