@@ -44,10 +44,11 @@ pub enum Refusal {
     },
     /// A silent voter may be at this URL.
     #[error(
-        "something accepts connections at {url}, but cannot be surveyed: {reason}. Check \
-         `quoratectl status` there first. If its cluster works and has your data, run `quorate util \
-         move-aside` here, and join it. Otherwise fix that error or stop that server, and repeat \
-         the command. If it is only a proxy, run `quorate rescue` with --accept-split-brain"
+        "something accepts connections at {url}, but cannot be surveyed: {reason}. It may have \
+         newer data, so run `quorate rescue` there, too, and compare. To keep that data, follow the \
+         plan there; if that cluster works, run `quorate util move-aside` here, and join it. To keep \
+         the data shown here, fix that error or stop that server, and repeat the command. If it is \
+         only a proxy, run `quorate rescue` with --accept-split-brain"
     )]
     Alive {
         /// The peer URL.
