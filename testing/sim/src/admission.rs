@@ -7,6 +7,7 @@
 //! operator. In [`mod@disaster`], the [`operator`] knows only what the product tells it.
 
 mod audit;
+mod backup;
 mod clients;
 mod disaster;
 mod host;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_backup::REVISION_BUMP;
 use quorate_log::Identity;
-use quorate_member::{Committed, DiskValues, Fence, Opened};
+use quorate_member::{Committed, DiskValues, Fence, Opened, has_no_state};
 use quorate_rescue::Outcome;
 
 use super::promise::{Keys, Promise, keys_of};
@@ -18,16 +18,19 @@ impl Site {
         self.promise.as_mut().expect("the scenario has disasters")
     }
 
-    /// The committed keys of a directory from which a member could start. `has_tail`: also those of
-    /// the entries that the directory does not know to be committed.
-    pub(super) fn keys_on(&self, disk: &SimDisk, has_tail: bool) -> Keys {
-        let disk = disk.survivors(Crash::Clean);
+    /// The state of a directory from which a member could start.
+    pub(super) fn intact_state(&self, disk: &SimDisk) -> Option<Opened<SimDisk>> {
         let (values, config) = (DiskValues(disk.clone()), self.log_config());
-        let open = |identity: Identity| {
-            Opened::read(disk.clone(), identity.directory, config, 0, &values, &mut |_| {}).ok()
-        };
-        let opened = Identity::load(&disk).ok().flatten().and_then(open);
-        let Some(mut opened) = opened.filter(|opened| opened.quarantine.is_none()) else {
+        let directory = Identity::load(disk).ok()??.directory;
+        let opened = Opened::read(disk.clone(), directory, config, 0, &values, &mut |_| {}).ok();
+        opened.filter(|opened| opened.quarantine.is_none())
+    }
+
+    /// The committed keys of such a directory. `has_tail`: also those of the entries that the
+    /// directory does not know to be committed.
+    pub(super) fn keys_on(&self, disk: &SimDisk, has_tail: bool) -> Keys {
+        let values = DiskValues(disk.survivors(Crash::Clean));
+        let Some(mut opened) = self.intact_state(&values.0) else {
             return Keys::new();
         };
         for entry in opened.recovered.entries.drain(..).filter(|_| has_tail) {
@@ -44,15 +47,17 @@ impl Site {
         outcome: &Outcome,
         surveyed: &BTreeSet<usize>,
     ) {
-        let (Some(cluster), Some(promise)) = (&outcome.cluster, &self.promise) else {
+        let (Some(cluster), Some(promise)) = (&outcome.cluster, &mut self.promise) else {
             return;
         };
-        let mut accounted =
-            keys_of(&self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean)));
         let losses = outcome.plan.items.iter().filter(|items| items.are_lost);
-        let lines = losses.flat_map(|items| &items.lines);
-        accounted
-            .extend(lines.filter_map(|line| Some(line.strip_prefix("key ")?.replace('"', ""))));
+        let keys =
+            losses.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
+        promise.listed.extend(keys.map(|key| key.replace('"', "")));
+        self.check_first_revision(cluster.revision, surveyed, index);
+        let promise = self.promise.as_ref().expect("it was checked");
+        let state = self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean));
+        let accounted = &keys_of(&state) | &promise.listed;
         let identity = |disk: &SimDisk| Identity::load(disk).ok().flatten();
         // The directories that were in use until now. The rescue has just moved its own aside.
         let was_fenced = |disk: &&SimDisk| {
@@ -65,8 +70,9 @@ impl Site {
             .map(|other| &self.hosts[*other].node.disk);
         let current: Vec<_> =
             others.chain(self.hosts[index].moved.last().filter(was_fenced)).collect();
+        let with_state = current.iter().filter(|disk| has_no_state(**disk) == Ok(false));
         let clusters: BTreeSet<_> =
-            current.iter().filter_map(|disk| Some(identity(disk)?.cluster)).collect();
+            with_state.filter_map(|disk| Some(identity(disk)?.cluster)).collect();
         let moved = surveyed.iter().flat_map(|other| &self.hosts[*other].moved);
         let moved =
             moved.filter(|disk| identity(disk).is_some_and(|one| clusters.contains(&one.cluster)));
@@ -84,9 +90,6 @@ impl Site {
             missing.is_empty(),
             "RESCUE-1: the rescue on host {index} silently loses {missing:?}"
         );
-        let highest = clusters.iter().filter_map(|id| promise.revisions.get(id)).min().copied();
-        let is_above = cluster.revision >= highest.unwrap_or(0) % REVISION_BUMP + REVISION_BUMP;
-        assert!(is_above, "RESCUE-5: the new cluster starts at revision {}", cluster.revision);
         for (other, host) in self.hosts.iter().enumerate().filter(|(other, _)| *other != index) {
             let is_cut = self.cuts.contains(&(other.min(index), other.max(index)));
             let is_silent = outcome.plan.silent.contains(&self.name(other));
@@ -101,9 +104,38 @@ impl Site {
             current.iter().filter_map(|disk| Some(identity(disk)?.directory.0)).collect();
         let count = self.hosts.len();
         let promise = self.promise();
+        // The plan cannot name the writes in a damaged part, but has said that they are lost.
+        let mut lines = outcome.plan.items.iter().flat_map(|items| &items.lines);
+        if lines.any(|line| line.starts_with("any writes")) {
+            promise.listed.extend(&promise.committed - &accounted);
+        }
         promise.fenced.extend(fenced);
         promise.unsurveyed.extend((0..count).filter(|other| !surveyed.contains(other)));
         promise.rescuer = Some(index);
+        promise.revisions.insert(cluster.id, cluster.revision);
+    }
+
+    /// RESCUE-5: the new cluster on `rescuer` starts far above the states of the surveyed hosts. It
+    /// also starts above all revisions of each cluster that such a state, a fence or the backup
+    /// names.
+    fn check_first_revision(&self, first: u64, surveyed: &BTreeSet<usize>, rescuer: usize) {
+        let promise = self.promise.as_ref().expect("the scenario has disasters");
+        let mut clusters = vec![promise.backed_up.1];
+        for (index, host) in surveyed.iter().map(|index| (*index, &self.hosts[*index])) {
+            for disk in host.moved.iter().chain((index != rescuer).then_some(&host.node.disk)) {
+                let fence = Fence::load(disk).expect("it has power");
+                clusters.extend(fence.map(|fence| fence.successor));
+                let Some(opened) = self.intact_state(&disk.survivors(Crash::Clean)) else {
+                    continue;
+                };
+                let revision = opened.state_machine.default_store().revision().get();
+                assert!(first >= revision + REVISION_BUMP, "RESCUE-5: {first} after {revision}");
+                let identity = Identity::load(disk).ok().flatten().filter(|_| revision > 1);
+                clusters.extend(identity.map(|identity| identity.cluster));
+            }
+        }
+        let highest = clusters.iter().filter_map(|id| promise.revisions.get(id)).max();
+        assert!(highest < Some(&first), "RESCUE-5: {first} was used before, up to {highest:?}");
     }
 
     /// P11, once the operator has finished. `leader` leads the cluster that is left, if any.

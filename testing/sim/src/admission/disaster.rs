@@ -2,23 +2,17 @@
 //!
 //! A cluster of one, three or five takes writes. Some members fall behind, or lead while they are
 //! cut off. Then each host suffers a [`Damage`], and the hosts start again in any order, while
-//! clients write wherever they can. Finally the [`operator`](super::operator) takes over.
+//! clients write wherever they can. Finally the [`operator`](super::operator) takes over. In
+//! some runs, a second disaster strikes after a rescue, even before the other servers have joined.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
-
-use bytes::Bytes;
-use quorate_backup::{CopyUpload, ObjectStore, Point, Repository, Request, Response, StoreResult};
-use quorate_log::Disk as _;
-use quorate_member::transfer::Sending;
-use quorate_member::{DiskValues, HoldPurpose};
+use quorate_log::{Disk as _, file_exists};
+use quorate_member::handshake::set_moved_aside;
+use quorate_store::Operation;
 use quorate_store::command::Blob;
-use quorate_store::{Operation, UnixMs};
 
 use super::host::{Fate, NEVER, Server};
-use super::promise::{Keys, Promise, keys_of};
-use super::site::{AdmissionStats, Site};
+use super::promise::{Keys, Promise};
+use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::{Crash, SimDisk};
 use crate::plan::Plan;
 use crate::tally::Fault;
@@ -74,7 +68,7 @@ const DISASTERS: [&[Damage]; 8] = {
     ]
 };
 
-/// Runs a cluster through one disaster, and lets an operator follow all advice.
+/// Runs a cluster through one or two disasters, and lets an operator follow all advice.
 ///
 /// # Panics
 /// If P11 or an invariant of `quorate_rescue` is broken; the message names it.
@@ -98,10 +92,15 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
     }
     site.settle(history);
     let copies = site.run_before_disaster(history);
-    let servers = site.strike(DISASTERS[(seed / 5 % 8) as usize], copies);
-    let leader = site.operate(servers);
-    site.count(if leader.is_some() { "ends with a cluster" } else { "ends without a cluster" });
+    let servers = site.strike(DISASTERS[(seed / 5 % 8) as usize], copies, true);
+    let (strikes_again, strikes_early) = (seed / 40 % 4 >= 2, seed / 40 % 4 == 3);
+    let mut leader = site.operate(servers, strikes_early);
     site.check_promise(leader);
+    if let Some(first) = leader.filter(|_| strikes_again && site.promise().rescuer.is_some()) {
+        leader = site.strike_again(first);
+        site.check_promise(leader);
+    }
+    site.count(if leader.is_some() { "ends with a cluster" } else { "ends without a cluster" });
     site.stats.tally.ms = site.now_ms;
     site.stats
 }
@@ -155,12 +154,7 @@ impl Site {
 
     /// Makes the members differ. Returns an earlier copy of each directory.
     fn run_before_disaster(&mut self, history: u64) -> Vec<SimDisk> {
-        let copy = |site: &Self| {
-            (0..site.size)
-                .map(|index| site.hosts[index].node.disk.survivors(Crash::Clean))
-                .collect()
-        };
-        let (mut copies, mut stale): (Vec<_>, _) = (copy(self), Vec::new());
+        let (mut copies, mut stale) = (self.copy_disks(), Vec::new());
         for _ in 0..1 + self.rng.below(4) {
             let (leader, index) = (self.leader(history), self.rng.below(self.size as u64) as usize);
             let may_fail = 2 * (stale.len() + 1) < self.size;
@@ -179,43 +173,66 @@ impl Site {
                     self.kill(leader, self.now_ms + 1_500);
                     self.run_for(2_500);
                 }
-                (3, _) => copies = copy(self),
+                (3, _) => copies = self.copy_disks(),
                 (4, Some(leader)) if !stale.contains(&leader) => self.back_up(leader),
                 _ => {}
             }
             let writing_ms = self.rng.below(5_000);
             self.write_for(writing_ms);
+            // The backup continues with the log, but may be behind.
+            let has_backup = self.promise().backup.is_some() && !writing_ms.is_multiple_of(4);
+            let leader = self.leader(history).filter(|leader| !stale.contains(leader));
+            leader.filter(|_| has_backup).into_iter().for_each(|leader| self.back_up(leader));
         }
         copies
     }
 
-    /// Takes a full copy of this host's committed state.
-    fn back_up(&mut self, index: usize) {
-        let disk = self.hosts[index].node.disk.survivors(Crash::Clean);
-        let (mut state_machine, values) = (self.read_state(&disk), DiskValues(disk));
-        let repository = Repository(Rc::new(MemoryStore::default()));
-        let (point, digest) =
-            (Point::of(&state_machine, UnixMs(1)), state_machine.state().digest());
-        let mut upload = CopyUpload::new(repository.clone(), point, digest, 1 << 16);
-        let mut sending = Sending::begin(&mut state_machine, HoldPurpose::FullCopy);
-        let (head, mut rows) = (sending.head(), Vec::new());
-        while sending.frame(&state_machine, &values, (100, 1 << 16), &mut rows).expect("intact") {}
-        for frame in [head, rows, sending.end().expect("nothing revokes it")] {
-            upload.add(&frame).expect("a store in memory");
+    fn copy_disks(&self) -> Vec<SimDisk> {
+        self.hosts[..self.size].iter().map(|host| host.node.disk.survivors(Crash::Clean)).collect()
+    }
+
+    /// Strikes a rescued cluster, and the old members that are left. Returns the final leader.
+    fn strike_again(&mut self, leader: usize) -> Option<usize> {
+        self.count("strikes again");
+        let copies = self.copy_disks();
+        for _ in 0..self.rng.below(3) {
+            if self.hosts[leader].is_ready() {
+                self.back_up(leader);
+            }
+            self.write_for(1_000);
         }
-        upload.finish(&|| {}).expect("a store in memory");
-        let backed_up = (keys_of(&state_machine), self.hosts[index].identity().cluster);
-        (self.promise().backup, self.promise().backed_up) = (Some(repository), backed_up);
+        let linked: Vec<_> = self.linked_hosts(leader).chain([leader]).collect();
+        let is_one_history = (0..self.size).all(|index| linked.contains(&index));
+        let promise = self.promise();
+        (promise.required, promise.kept, promise.unsurveyed) = Default::default();
+        promise.rescuer = None;
+        let kinds = *self.rng.pick(&DISASTERS);
+        let servers = self.strike(kinds, copies, is_one_history);
+        self.operate(servers, false)
     }
 
     /// Damages all hosts, and records what is left. Returns those that the operator can reach.
-    fn strike(&mut self, kinds: &[Damage], mut copies: Vec<SimDisk>) -> Vec<usize> {
-        let damages: Vec<_> = (0..self.size).map(|_| *self.rng.pick(kinds)).collect();
+    fn strike(
+        &mut self,
+        kinds: &[Damage],
+        mut copies: Vec<SimDisk>,
+        is_one_history: bool,
+    ) -> Vec<usize> {
+        let mut damages: Vec<_> = (0..self.size).map(|_| *self.rng.pick(kinds)).collect();
+        for ((damage, host), copy) in damages.iter_mut().zip(&self.hosts).zip(&copies) {
+            // An earlier disaster has left nothing that this one could damage.
+            if [&host.node.disk, copy].iter().any(|disk| file_exists(*disk, "identity") != Ok(true))
+            {
+                *damage = Damage::Lost;
+            }
+        }
         self.note(format_args!("the disaster: {damages:?}"));
         let is_harmless = |damage: &Damage| (*damage as u8) < Damage::Emptied as u8;
-        let (is_strict, mut flipped) = (damages.iter().all(is_harmless), Vec::new());
+        let (is_strict, mut flipped) =
+            (is_one_history && damages.iter().all(is_harmless), Vec::new());
         (0..self.size).for_each(|index| self.kill(index, NEVER));
         self.cuts.clear();
+        self.promise().may_fork |= !is_strict;
         for (index, damage) in damages.iter().enumerate() {
             let (disk, starts_ms) =
                 (self.hosts[index].node.disk.clone(), self.now_ms + self.rng.below(6_000));
@@ -255,7 +272,7 @@ impl Site {
     fn damage(&mut self, index: usize, damage: Damage, copy: SimDisk) {
         let disk = self.hosts[index].node.disk.clone();
         self.stats.tally.add(Fault::Disk, u64::from(damage != Damage::None));
-        self.hosts[index].node.is_corrupt = [Damage::Value, Damage::Random].contains(&damage);
+        self.hosts[index].node.is_corrupt |= [Damage::Value, Damage::Random].contains(&damage);
         match damage {
             Damage::None => {}
             Damage::Identity if self.rng.one_in(2) => {
@@ -274,15 +291,24 @@ impl Site {
             }
             Damage::Certificate => self.hosts[index].has_expired_certificate = true,
             Damage::Partition => (0..self.size).for_each(|other| self.cut(index, other)),
-            Damage::Lost => self.hosts[index].node.disk = SimDisk::new(),
+            Damage::Lost => {
+                (self.hosts[index].node.disk, self.hosts[index].moved) = Default::default();
+            }
             Damage::Emptied | Damage::MovedAside => {
                 // Without --join, its flags make it an initial member again.
                 let is_static = self.hosts[index].server.is_none();
                 let empty = is_static
                     .then(|| self.create_directory(self.initial_cluster_id(), index as u64 + 1));
-                let host = &mut self.hosts[index];
+                let (members, host) = (self.initial_members(), &mut self.hosts[index]);
+                if is_static {
+                    host.initial_peers = peers_of(index as u64 + 1, &members);
+                    host.node.bootstrap.members = members;
+                }
                 host.move_aside(empty.unwrap_or_default());
                 host.moved.retain(|_| damage == Damage::MovedAside);
+                // Otherwise the operator has passed --new-cluster.
+                let is_marked = damage == Damage::MovedAside && self.now_ms.is_multiple_of(2);
+                set_moved_aside(&host.node.disk, is_marked).expect("an intact disk");
             }
             Damage::RolledBack => self.hosts[index].node.disk = copy,
             Damage::Random => (0..1 + self.rng.below(3)).for_each(|_| self.damage_any_file(&disk)),
@@ -308,31 +334,4 @@ fn flip(disk: &SimDisk, name: &str, at: usize) {
     let mut content = disk.content(name).expect("it exists");
     content[at] ^= 1;
     disk.put_file(name, content);
-}
-
-/// An object store without faults. Those of `crate::backup` test the writers.
-#[derive(Default)]
-struct MemoryStore(RefCell<BTreeMap<String, Bytes>>);
-
-impl ObjectStore for MemoryStore {
-    fn execute(&self, request: Request) -> StoreResult {
-        let mut objects = self.0.borrow_mut();
-        match request {
-            Request::PutIfAbsent(name, _) if objects.contains_key(&name) => {
-                return Ok(Response::AlreadyExists);
-            }
-            Request::Put(name, content) | Request::PutIfAbsent(name, content) => {
-                drop(objects.insert(name, content.into()))
-            }
-            Request::Get(name) => return Ok(Response::Object(objects.get(&name).cloned())),
-            Request::List(folder, after) => {
-                let names = objects.range(after..).map(|(name, _)| name.clone());
-                return Ok(Response::Names(
-                    names.filter(|name| name.starts_with(&folder)).collect(),
-                ));
-            }
-            Request::Delete(names) => objects.retain(|name, _| !names.contains(name)),
-        }
-        Ok(Response::Done)
-    }
 }

@@ -18,7 +18,8 @@ const ROUND_MS: u64 = 2_500;
 
 impl Site {
     /// Works until all servers that are left are members of one cluster. Returns its leader.
-    pub(super) fn operate(&mut self, mut servers: Vec<usize>) -> Option<usize> {
+    /// `ends_early`: only until a rescue has succeeded.
+    pub(super) fn operate(&mut self, mut servers: Vec<usize>, ends_early: bool) -> Option<usize> {
         for _ in 0..ROUNDS {
             self.write_for(ROUND_MS);
             let leader = self.main_leader(&servers);
@@ -28,7 +29,7 @@ impl Site {
                 .collect();
             let outsiders: Vec<_> =
                 servers.iter().copied().filter(|index| !linked.contains(index)).collect();
-            if outsiders.is_empty() {
+            if outsiders.is_empty() || ends_early && self.promise().rescuer.is_some() {
                 break;
             }
             let index = *self.rng.pick(&outsiders);
@@ -68,6 +69,10 @@ impl Site {
             }
             Some(Refusal::Fork(names)) if options.history.is_none() => {
                 self.count("chooses a history");
+                // An earlier disaster may have left another history, which the operator may prefer.
+                if self.stats.decisions.contains_key("strikes again") {
+                    self.promise().required.clear();
+                }
                 let history = Some(self.rng.pick(&names).clone());
                 self.follow(index, Options { history, ..options }, servers);
             }
@@ -79,6 +84,9 @@ impl Site {
                 if [index, other].iter().any(|at| self.hosts[*at].has_expired_certificate) {
                     self.count("renews a certificate");
                     self.hosts.iter_mut().for_each(|host| host.has_expired_certificate = false);
+                } else if self.key_count(other) > self.key_count(index) && self.rng.one_in(2) {
+                    self.count("continues on a server with more data");
+                    self.follow(other, Options::default(), servers);
                 } else if Some(other) != self.main_leader(servers) || self.rng.one_in(4) {
                     self.count("stops a server that cannot be surveyed");
                     self.kill(other, NEVER);
@@ -98,6 +106,11 @@ impl Site {
             }
             Some(_) => {}
         }
+    }
+
+    /// Stands for the last write that a plan shows.
+    fn key_count(&self, index: usize) -> usize {
+        self.keys_on(&self.hosts[index].node.disk, false).len()
     }
 
     /// Follows [`Advice::Rejoin`].

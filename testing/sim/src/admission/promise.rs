@@ -29,10 +29,14 @@ pub(super) struct Promise {
     pub(super) required: Vec<(Vec<usize>, Keys)>,
     /// The keys that must at least be in some directory.
     pub(super) kept: Keys,
+    /// The keys that the plan of any rescue has listed as lost.
+    pub(super) listed: Keys,
     /// The hosts that some rescue could not survey.
     pub(super) unsurveyed: BTreeSet<usize>,
     /// The directories that must never run again.
     pub(super) fenced: BTreeSet<[u8; 16]>,
+    /// A disaster may have left two histories with one cluster id.
+    pub(super) may_fork: bool,
     /// The host of the last rescue.
     pub(super) rescuer: Option<usize>,
 }

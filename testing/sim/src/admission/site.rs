@@ -484,7 +484,9 @@ impl Site {
                 self.submit(index, operation);
             }
             MemberEvent::Quarantined if self.hosts[index].node.is_corrupt => {}
-            MemberEvent::Diverged { .. } | MemberEvent::Quarantined => {
+            MemberEvent::Diverged { .. } | MemberEvent::Quarantined
+                if self.promise.as_ref().is_none_or(|promise| !promise.may_fork) =>
+            {
                 panic!("HANDSHAKE-1: host {index} reports {event:?}")
             }
             _ => {}

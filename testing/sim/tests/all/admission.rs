@@ -61,6 +61,10 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
         "renews a certificate",
         "stops a server that cannot be surveyed",
         "moves files aside",
+        "exits with damaged files",
+        "waits instead of founding",
+        "backs up the log",
+        "strikes again",
     ];
     assert_reached(disaster, 200, &decisions);
 }
