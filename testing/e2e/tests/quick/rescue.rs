@@ -257,3 +257,30 @@ fn one_of_two_interrupted_rescues_can_be_finished() {
     follow_plan(&members[0], &[]);
     assert_eq!(members[0].get("key").as_deref(), Some("value"));
 }
+
+#[test]
+fn a_rescue_without_a_server_keeps_the_size_and_reads_a_backup_that_it_is_given() {
+    let location = tempfile::tempdir().unwrap();
+    let mut servers = form::<3>(&[FAST, &format!("--backup-to={}", location.path().display())]);
+    servers[0].stop();
+    write_keys(&servers[1..]);
+    wait_for_backup(location.path(), servers[1].revision());
+    servers[1..].iter_mut().for_each(wipe);
+    follow_plan(&servers[0], &[&format!("--from={}", location.path().display())]);
+    servers.iter_mut().for_each(Member::restart);
+    wait_complete(&mut servers);
+    assert_eq!(count_keys(&servers[2]), KEYS);
+}
+
+#[test]
+fn a_single_member_that_runs_with_a_corrupt_value_gets_it_from_its_backup() {
+    let location = tempfile::tempdir().unwrap();
+    let [member] = cluster(&[&format!("--backup-to={}", location.path().display())]);
+    write_keys(std::slice::from_ref(&member));
+    wait_for_backup(location.path(), member.revision());
+    flip_value(&member, 7);
+    member.ctl(&["get", "k7"]).failure();
+    let plan = follow_plan(&member, &[]);
+    assert!(!plan.contains("LOST"), "{plan}");
+    assert_eq!(count_keys(&member), KEYS);
+}

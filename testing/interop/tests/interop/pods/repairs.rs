@@ -128,6 +128,38 @@ fn a_pending_pod_raises_an_alert_and_a_recovered_replica_hands_its_vote_over() {
     assert_eq!(release.ctl(2, "get key --print-value-only"), "value\n");
 }
 
+/// RESCUE-1
+#[test]
+fn a_rescue_on_a_stale_pod_completes_two_damaged_logs() {
+    let node = Node::start(Dns::Uncached);
+    let release = Release::install(&node, "");
+    node.run("kubectl cordon node; kubectl delete pod quorate-0");
+    let value = |number| format!("the-value-of-key-number-{number:03}");
+    (0..10).for_each(|number| drop(release.ctl(1, &format!("put k{number} {}", value(number)))));
+    node.run("kubectl delete --grace-period=1 pod quorate-1 quorate-2");
+    for (ordinal, value) in [(1, value(3)), (2, value(6))] {
+        let claim = node.get(&format!("persistentvolumeclaim data-quorate-{ordinal}"));
+        let volume = node.dir().join(claim["spec"]["volumeName"].as_str().unwrap());
+        node.run(&format!(
+            "file=$(grep --recursive --files-with-matches {value} {})
+             at=$(grep --text --byte-offset --only-matching {value} $file | cut -d: -f1)
+             printf u | dd of=$file bs=1 seek=$at conv=notrunc",
+            volume.display()
+        ));
+    }
+    node.run("kubectl uncordon node");
+    node.retry(
+        "kubectl exec quorate-0 -- quoratectl status 2>&1 | tee ~/status || true
+         grep 'intact data.*quorate rescue' ~/status",
+    );
+    let plan = node.retry("kubectl exec quorate-0 -- quorate rescue");
+    assert!(!plan.contains("LOST") && !plan.contains("--lost"), "{plan}");
+    node.run(&format!("kubectl exec quorate-0 -- {}", plan.lines().last().unwrap()));
+    release.wait_for_voters(3);
+    let values = release.ctl(2, "get k --prefix --print-value-only");
+    assert!(values.lines().eq((0..10).map(value)), "{values}");
+}
+
 /// Scrapes the endpoints of the Services that the chart's monitor selects, once they are `count`.
 fn start_prometheus(node: &Node, count: usize) -> Process {
     let addresses = node.retry(&format!(
