@@ -64,6 +64,8 @@ pub struct Consensus {
     clock: ClusterClock,
     /// Highest cluster time in an applied entry.
     time: ClusterTime,
+    /// When this member last heard its leader, or led and heard a majority (LEASECLOCK-4).
+    leader_seen: ClusterTime,
     /// Newest command format applied.
     format: u8,
     /// Newest command format that each connected member reads.
@@ -112,6 +114,7 @@ impl Consensus {
             incarnation: boot.settings.incarnation,
             clock: ClusterClock::new(time, now.monotonic),
             time: boot.time,
+            leader_seen: time,
             format: boot.format,
             formats: BTreeMap::new(),
             tick_ms: boot.settings.tick_ms,
@@ -529,7 +532,7 @@ impl Consensus {
                     // This may set the clock back. If it stayed ahead of the leader's, leases and
                     // TTLs would expire early once this member leads (promise P5).
                     let time = newest.map_or(time, |newest| newest.max(time));
-                    self.clock = ClusterClock::new(time, now.monotonic);
+                    (self.clock, self.leader_seen) = (ClusterClock::new(time, now.monotonic), time);
                 }
             }
             // A peer sends this once, perhaps before this member has applied its addition.

@@ -11,9 +11,13 @@
 //! expire.
 //! LEASECLOCK-3: The previous leader may renew a lease until it steps down. So during a new
 //! leader's grace period, a lease that it may know gets its TTL from the end of that period.
+//! LEASECLOCK-4: A lease that was alive when the previous leader was lost lasts until the end of
+//! that period, because its holder could not renew it. Only the logged time counts for that, so
+//! repeated elections do not keep an abandoned lease alive.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_planted::planted;
 use quorate_store::{ClusterTime, LeaseTime};
 
 use crate::effect::Renewal;
@@ -214,12 +218,16 @@ impl LeaseClocks {
     }
 
     /// This member leads, and has applied all entries of earlier leaders. A lease without a logged
-    /// expiration time gets its full TTL again, counted from `grace_end` (LEASECLOCK-3).
-    pub(crate) fn take_over(&mut self, grace_end: ClusterTime) {
+    /// expiration time gets its full TTL again, counted from `grace_end` (LEASECLOCK-3). The
+    /// previous leader was lost at `lost_at` (LEASECLOCK-4).
+    pub(crate) fn take_over(&mut self, lost_at: ClusterTime, grace_end: ClusterTime) {
         // A follower does not see renewals, so its times are stale. Rebuild them from the log.
         self.queues = Queues::default();
         for (id, lease) in &mut self.leases {
             match lease.logged {
+                Some(ends) if ends > lost_at && !planted!(RevokesAfterElection) => {
+                    (lease.ends, lease.stage) = (ends.max(grace_end), Stage::Logged);
+                }
                 Some(ends) => (lease.ends, lease.stage) = (ends, Stage::Logged),
                 None => lease.restart(grace_end),
             }
@@ -392,7 +400,7 @@ mod tests {
     #[test]
     fn no_renewal_shortens_the_grace_period() {
         let (mut clocks, now, grace_end) = (granted(), ClusterTime(100), ClusterTime(2_000));
-        clocks.take_over(grace_end);
+        clocks.take_over(now, grace_end);
         clocks.renew(ID, now);
         assert_eq!(clocks.leases[&ID].ends, ClusterTime(62_000));
         clocks.applied(2, &[LeaseEvent::Renewed { id: ID }], now, grace_end);

@@ -162,6 +162,8 @@ bugs! {
     WallClock,
     /// A new leader expires leases without a grace period.
     NoGracePeriod,
+    /// A new leader revokes the leases that have expired while there was no leader.
+    RevokesAfterElection,
     /// A lease expires although a renewal or a new grant is on its way through the log.
     ExpiresDuringRenewal,
     /// Only the leader knows when leases expire: the times are not logged.

@@ -47,7 +47,7 @@ pub use faults::{concurrent_changes, last_of_two, third_of_three};
 pub use jobs::{JOB_CASES, JOB_STEPS, JobStats, jobs};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;
-pub use leases::abandoned_lease;
+pub use leases::lease_at_failover;
 pub use lock::shared_lock;
 pub use places::few_at_once;
 pub use plan::ClusterPlan;

@@ -2,10 +2,10 @@
 //! operation.
 
 use crate::cluster::{
-    ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster,
-    concurrent_changes, corrupt_disks, corrupt_leader, diverged_leader, few_at_once,
-    flapping_links, forgotten_connections, full_default_store, full_disks, full_tenant,
-    hung_checkpoint, hung_follower, hung_receiver, last_of_two, late_forward, late_newcomer,
+    ClusterPlan, ClusterStats, Script, broken_transfers, cluster, concurrent_changes,
+    corrupt_disks, corrupt_leader, diverged_leader, few_at_once, flapping_links,
+    forgotten_connections, full_default_store, full_disks, full_tenant, hung_checkpoint,
+    hung_follower, hung_receiver, last_of_two, late_forward, late_newcomer, lease_at_failover,
     lost_leader, lost_sender, missed_put, quarantined_successor, read_in_minority,
     removal_at_hung_leader, rolled_back, shared_lock, short_suspensions, slow_disk, slow_disks,
     state_during_checkpoint, stopped_leader, third_of_three, unsynced_term,
@@ -65,7 +65,7 @@ pub fn tenants(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
 
 /// Scripts with one specific fault and its expected outcome.
 const SPECIAL: [Script; 25] = [
-    abandoned_lease,
+    lease_at_failover,
     last_of_two,
     third_of_three,
     quarantined_successor,

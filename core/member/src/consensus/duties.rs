@@ -37,7 +37,12 @@ impl Consensus {
         if !self.leads() {
             return Ok(());
         }
-        self.expire_leases_and_keys(now);
+        // Without a majority, nobody can renew a lease. A revocation would wait in the log, and
+        // take effect if this member is elected again.
+        if self.leads_at(now) {
+            self.leader_seen = self.time(now);
+            self.expire_leases_and_keys(now);
+        }
         self.expire_jobs(now);
         self.promote(now);
         self.shrink(now);

@@ -182,7 +182,8 @@ impl Consensus {
         let grace_ms = if needs_grace_period { 2 * self.election_ms } else { 0 };
         self.leadership.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));
         for timers in self.timers.0.values_mut() {
-            timers.leases.take_over(self.leadership.lease_grace_end);
+            timers.leases.take_over(self.leader_seen, self.leadership.lease_grace_end);
         }
+        self.leader_seen = time;
     }
 }

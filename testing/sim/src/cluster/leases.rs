@@ -3,7 +3,9 @@
 use quorate_member::Renewal;
 use quorate_store::command::Operation;
 
+use super::stalls::calm;
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
+use crate::tally::Fault;
 use crate::trace::Trace;
 
 /// A lease that is never renewed. Clients use other ids.
@@ -15,12 +17,46 @@ const CHANGE_MS: u64 = 10_000 + 2000;
 /// Allowance for a tick, a log entry, and clocks that are 1 % slow, in milliseconds.
 const LATE_MS: u64 = 1500;
 
-/// Grants a lease that is never renewed, and crashes the leader or all members. It must expire in
-/// time.
+/// The leader changes while a lease is alive.
 ///
 /// # Panics
-/// If the lease expires too late.
-pub fn abandoned_lease(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+/// If the lease expires too early or too late.
+pub fn lease_at_failover(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    match plan.seed % 3 {
+        1 => late_renewal(plan, trace),
+        _ => abandoned_lease(plan, trace),
+    }
+}
+
+/// The leader hangs shortly before a lease ends. Either its holder renews it at the next leader, or
+/// each further leader crashes, too (LEASECLOCK-4).
+fn late_renewal(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = calm(plan, trace);
+    let is_alive = |cluster: &Cluster| cluster.ledger.model.leases.contains_key(&ABANDONED);
+    cluster.execute(&Operation::LeaseGrant { id: ABANDONED, ttl_s: 10 });
+    cluster.rest_for(9_200);
+    let hung = cluster.await_leader();
+    cluster.stats.tally.add(Fault::Pause, 1);
+    cluster.node(hung).paused_ms = cluster.now_ms + 2_000;
+    cluster.rest_for(2_500);
+    assert!(is_alive(&cluster), "P5, LEASECLOCK-4: the lease has not outlived the election");
+    let is_renewed = cluster.rng.one_in(2);
+    if is_renewed {
+        cluster.execute(&Operation::LeaseRenew { id: ABANDONED });
+    }
+    for _ in 0..3 {
+        let leader = cluster.await_leader();
+        cluster.crash_until(leader, cluster.now_ms + 500);
+        cluster.rest_for(1_500);
+    }
+    assert_eq!(is_alive(&cluster), is_renewed, "P5, LEASECLOCK-4");
+    cluster.execute(&Operation::LeaseRevoke { id: ABANDONED });
+    cluster.settle_and_end()
+}
+
+/// Grants a lease that is never renewed, and crashes the leader or all members. It must expire in
+/// time.
+fn abandoned_lease(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = Cluster::new(plan.quiet(), trace);
     let granted = |cluster: &Cluster| cluster.ledger.model.leases.contains_key(&ABANDONED);
     while !granted(&cluster) {

@@ -5,12 +5,13 @@
 use std::ops::Range;
 
 use quorate_sim::cluster::{
-    ClusterPlan, ClusterStats, Script, abandoned_lease, broken_transfers, cluster, corrupt_disks,
-    corrupt_leader, diverged_leader, flapping_links, forgotten_connections, hung_checkpoint,
+    ClusterPlan, ClusterStats, Script, broken_transfers, cluster, corrupt_disks, corrupt_leader,
+    diverged_leader, flapping_links, forgotten_connections, hung_checkpoint,
     hung_checkpoint_on_small_disk, hung_checkpoint_with_little_memory, hung_follower,
-    hung_receiver, late_newcomer, lost_leader, lost_sender, missed_put, newcomer_with_small_disk,
-    orphaned_alarm, quarantined_successor, read_in_minority, removal_at_hung_leader,
-    returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks, stopped_leader,
+    hung_receiver, late_newcomer, lease_at_failover, lost_leader, lost_sender, missed_put,
+    newcomer_with_small_disk, orphaned_alarm, quarantined_successor, read_in_minority,
+    removal_at_hung_leader, returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks,
+    stopped_leader,
 };
 use quorate_sim::{Fault, Trace};
 
@@ -92,8 +93,8 @@ fn no_seed_of_frequent_membership_changes_breaks_a_promise() {
 }
 
 #[test]
-fn a_leader_change_extends_a_lease_by_at_most_half_its_ttl() {
-    run_all(abandoned_lease, seeds(30));
+fn a_leader_change_neither_ends_a_lease_nor_extends_it_by_more_than_half_its_ttl() {
+    run_all(lease_at_failover, seeds(30));
 }
 
 // UPKEEP-2.
