@@ -190,13 +190,10 @@ impl Consensus {
 
     /// Whether this member leads and may act on its clocks between two ticks: the process was not
     /// suspended since the last tick, and a majority was heard from within half an election
-    /// timeout. After a short suspension, those messages may be twice as old, and their senders may
-    /// have elected another leader at once. That one extends leases by two election timeouts.
+    /// timeout.
     pub fn leads_at(&self, now: Now) -> bool {
         let since = now.monotonic.0.saturating_sub(self.last_tick);
-        // Skipped for the planted bug: this check would hide the missing grace period from the
-        // simulator.
-        let is_heard = self.hears_majority(now) || planted!(NoGracePeriod);
+        let is_heard = self.has_recent_majority(now, |id| self.last_contact.get(&id).copied());
         self.leads() && since <= self.max_silence_ms() && is_heard
     }
 
@@ -211,12 +208,14 @@ impl Consensus {
         member != self.member && !self.down.contains(&member)
     }
 
-    fn hears_majority(&self, now: Now) -> bool {
+    /// Whether the `contact` of a majority is within [`Self::max_silence_ms`].
+    fn has_recent_majority(&self, now: Now, contact: impl Fn(u64) -> Option<Monotonic>) -> bool {
+        let is_recent = |contact: Monotonic| now.monotonic.0 < contact.0 + self.max_silence_ms();
         // This member is part of the majority, although it gets no frames from itself.
-        let is_recent = |contact: &Monotonic| now.monotonic.0 < contact.0 + self.max_silence_ms();
-        let is_heard =
-            |id: &u64| *id == self.member || self.last_contact.get(id).is_some_and(is_recent);
+        let is_heard = |id: &u64| *id == self.member || contact(*id).is_some_and(is_recent);
+        // This check would hide the missing grace period from the simulator.
         self.voters().filter(is_heard).count() >= quorum(self.voters().count())
+            || planted!(NoGracePeriod)
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> + '_ {
@@ -323,6 +322,13 @@ impl Consensus {
             let has_lease = |id: &StoreId| self.lease_left(now, *id, lease).is_some();
             store = (self.timers.0.keys().copied().find(has_lease)).unwrap_or(store);
         }
+        // Otherwise another member may have led for longer than its grace period (CONTACT-1).
+        let is_followed = self.has_recent_majority(now, |id| self.raft.followed_at(id))
+            || planted!(TrustsDelayedFrames)
+            || planted!(FormerLeaderRenews);
+        if !is_followed && self.lease_left(now, store, lease).is_some() {
+            return Renewal::ByLog;
+        }
         let (time, timers) = (self.time(now), self.timers.0.get_mut(&store));
         timers.map_or(Renewal::Unknown, |timers| timers.leases.renew(lease, time))
     }
@@ -351,6 +357,7 @@ impl Consensus {
     /// # Errors
     /// [`Halt`]: this member must stop.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) -> Result<(), Halt> {
+        self.raft.now = now.monotonic;
         // Each change of a connection is reported only once, so it counts in a quarantine, too.
         if let Input::Unreachable { member } = input {
             self.down.insert(member);

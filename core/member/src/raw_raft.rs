@@ -14,6 +14,7 @@
 //!     command, the log takes no more entries.
 
 mod codec;
+mod contact;
 mod history;
 mod ready;
 mod succession;
@@ -39,6 +40,7 @@ use self::ready::Outstanding;
 use self::window::Window;
 use crate::Halt;
 use crate::boot::Boot;
+use crate::clocks::Monotonic;
 use crate::logged::MESSAGE_BYTES;
 use crate::progress::PeerProgress;
 use crate::storage::RaftStorage;
@@ -87,6 +89,10 @@ pub(crate) struct RawRaft {
     /// Ticks for which the order of succession still counts (SUCCESSION-2).
     succession_ticks: usize,
     pub(crate) history: LeaderHistory,
+    /// The time of the current step.
+    pub(crate) now: Monotonic,
+    /// See [`Self::followed_at`].
+    followed_at: BTreeMap<u64, Monotonic>,
 }
 
 impl RawRaft {
@@ -139,6 +145,8 @@ impl RawRaft {
             skipped_elections: 0,
             succession_ticks: 0,
             history: LeaderHistory::after(boot.hard.commit),
+            now: boot.settings.now.monotonic,
+            followed_at: BTreeMap::new(),
         };
         raft.draw_election_timeout();
         Ok(raft)
@@ -359,10 +367,11 @@ impl RawRaft {
         unknown_sender_times: Option<RangeInclusive<ClusterTime>>,
     ) -> Result<Option<ClusterTime>, Halt> {
         let id = self.node.raft.id;
-        let Ok(message) = codec::decode(from, id, frame) else {
+        let Ok(mut message) = codec::decode(from, id, frame) else {
             // Peers are not trusted: a malformed message is dropped.
             return Ok(None);
         };
+        self.take_time(&mut message);
         // The library would adopt any term, and terms never go back.
         if message.term.saturating_sub(self.term()) > MAX_TERM_STEP {
             return Ok(None);
@@ -676,6 +685,7 @@ impl RawRaft {
         if role != self.role {
             if role.0 != self.role.0 {
                 self.history = LeaderHistory::after(self.committed());
+                self.followed_at.clear();
             }
             self.role = role;
             self.draw_election_timeout();

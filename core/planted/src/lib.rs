@@ -162,6 +162,8 @@ bugs! {
     WallClock,
     /// A new leader expires leases without a grace period.
     NoGracePeriod,
+    /// A leader renews leases while frames of a majority arrive, however old these are.
+    TrustsDelayedFrames,
     /// A new leader revokes the leases that have expired while there was no leader.
     RevokesAfterElection,
     /// A lease expires although a renewal or a new grant is on its way through the log.

@@ -5,7 +5,7 @@
 //! when an end closed may still arrive, also after frames of the next connection.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -166,6 +166,8 @@ pub(crate) struct Network {
     /// Pairs whose connections and dials are silent.
     stalled: BTreeSet<Pair>,
     max_delay_ms: u64,
+    /// Further delays by sender and receiver, in milliseconds.
+    pub(crate) lags: BTreeMap<Pair, u64>,
 }
 
 impl Network {
@@ -230,8 +232,10 @@ impl Network {
             if !connection.is_forgotten && !self.stalled.contains(&connection.pair) {
                 // With a window of a few frames, long delays would make a transfer take minutes.
                 let limit_ms = connection.state_sender().map_or(u64::MAX, |_| 20);
-                let mut delay_ms = || rng.below(self.max_delay_ms.min(limit_ms) + 1);
-                for from in 0..2 {
+                let (dialer, acceptor) = connection.pair;
+                for (from, pair) in [(0, (dialer, acceptor)), (1, (acceptor, dialer))] {
+                    let lag_ms = self.lags.get(&pair).copied().unwrap_or(0);
+                    let mut delay_ms = || lag_ms + rng.below(self.max_delay_ms.min(limit_ms) + 1);
                     connection.carry(from, now_ms, &mut delay_ms);
                 }
             }

@@ -244,6 +244,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::FastClock => (Members, 0),
         Bug::WallClock => (Members, 185),
         Bug::NoGracePeriod => (Members, 20),
+        Bug::TrustsDelayedFrames => (Members, 8),
         Bug::RevokesAfterElection => (Members, 808),
         Bug::ExpiresDuringRenewal => (Members, 217),
         Bug::LeaseTimesNotLogged => (Members, 408),

@@ -178,7 +178,7 @@ impl Consensus {
     /// no other member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
         let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
-        // The previous leader may still renew leases for a while: see `leads_at`.
+        // The previous leader may still renew leases for a while: see `renew`.
         let grace_ms = if needs_grace_period { 2 * self.election_ms } else { 0 };
         self.leadership.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));
         for timers in self.timers.0.values_mut() {

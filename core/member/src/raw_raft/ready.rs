@@ -182,6 +182,7 @@ impl RawRaft {
                 Outgoing::State(to)
             } else {
                 self.describe_log(&mut message);
+                self.add_time(&mut message);
                 match codec::encode(&message, HEAD) {
                     Some(frame) => Outgoing::Frame(to, frame),
                     None => continue,

@@ -1,7 +1,7 @@
 //! Checks of leases in a cluster (P5).
 
 use quorate_member::Renewal;
-use quorate_store::command::Operation;
+use quorate_store::{Operation, StoreId};
 
 use super::stalls::calm;
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
@@ -23,9 +23,34 @@ const LATE_MS: u64 = 1500;
 /// If the lease expires too early or too late.
 pub fn lease_at_failover(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     match plan.seed % 3 {
+        0 => abandoned_lease(plan, trace),
         1 => late_renewal(plan, trace),
-        _ => abandoned_lease(plan, trace),
+        _ => delayed_frames(plan, trace),
     }
+}
+
+/// The frames to the leader take longer and longer. Then it is cut off, but still receives those
+/// that are in flight, and renews a lease if it may (CONTACT-1).
+fn delayed_frames(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = calm(plan, trace);
+    cluster.execute(&Operation::LeaseGrant { id: ABANDONED, ttl_s: 10 });
+    let (leader, store) = (cluster.await_leader(), StoreId::DEFAULT);
+    cluster.stats.tally.add(Fault::Partition, 1);
+    for step in 0..65 {
+        let (to_leader_ms, from_leader_ms) =
+            if step <= 40 { (100 * step, 0) } else { (9_000, 9_000) };
+        for id in cluster.ids() {
+            let lags = [((id, leader), to_leader_ms), ((leader, id), from_leader_ms)];
+            cluster.network.lags.extend(lags);
+        }
+        let sent_ms = cluster.now_ms;
+        cluster.renew_now(leader, RenewalRequest { store, lease: ABANDONED, sent_ms });
+        cluster.rest_for(200);
+    }
+    cluster.network.lags.clear();
+    cluster.execute(&Operation::LeaseRevoke { id: ABANDONED });
+    cluster.rest_for(9_000);
+    cluster.settle_and_end()
 }
 
 /// The leader hangs shortly before a lease ends. Either its holder renews it at the next leader, or

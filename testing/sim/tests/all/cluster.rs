@@ -92,6 +92,7 @@ fn no_seed_of_frequent_membership_changes_breaks_a_promise() {
     assert!(changes > 75, "members change: {changes}");
 }
 
+/// CONTACT-1, LEASECLOCK-4
 #[test]
 fn a_leader_change_neither_ends_a_lease_nor_extends_it_by_more_than_half_its_ttl() {
     run_all(lease_at_failover, seeds(30));

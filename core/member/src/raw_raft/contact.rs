@@ -1,0 +1,46 @@
+//! Until when each member is known to have followed this leader.
+//!
+//! A frame that arrives now may have been sent long ago, so it proves nothing about the present.
+//! The leader therefore appends its own clock to the context of each heartbeat, which followers of
+//! all versions return unchanged.
+//!
+//! CONTACT-1: a member that has answered a heartbeat had not voted in a later term when that
+//!     heartbeat was sent.
+
+use raft::eraftpb::{Message, MessageType};
+
+use super::RawRaft;
+use crate::clocks::Monotonic;
+
+/// The length of a time in a context. The library's own contexts have 0 or 8 bytes.
+const TIME_BYTES: usize = 6;
+
+impl RawRaft {
+    /// When the newest heartbeat was sent that `member` has answered.
+    pub(crate) fn followed_at(&self, member: u64) -> Option<Monotonic> {
+        self.followed_at.get(&member).copied()
+    }
+
+    pub(super) fn add_time(&self, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeat {
+            let time = self.now.0.to_le_bytes();
+            message.context = [&message.context[..], &time[..TIME_BYTES]].concat().into();
+        }
+    }
+
+    /// Removes the time from a response, before the library sees it.
+    pub(super) fn take_time(&mut self, message: &mut Message) {
+        let len = message.context.len();
+        if message.get_msg_type() != MessageType::MsgHeartbeatResponse || len % 8 != TIME_BYTES {
+            return;
+        }
+        let mut time = [0; 8];
+        time[..TIME_BYTES].copy_from_slice(&message.context.split_off(len - TIME_BYTES));
+        // The time of another term may be that of another process.
+        let is_current = self.is_leader() && message.term == self.term();
+        if is_current && self.node.raft.prs().get(message.from).is_some() {
+            let newest = self.followed_at.entry(message.from).or_default();
+            *newest = Monotonic(u64::from_le_bytes(time)).min(self.now).max(*newest);
+        }
+    }
+}
