@@ -43,7 +43,11 @@ pub(crate) async fn hold(
         _ = signals.next() => Err(Failure::error("context canceled")),
     };
     let done = match lock {
-        Ok(lock) if command.is_empty() => wait_for_signal(context, &lock, &mut signals).await,
+        Ok(lock) if command.is_empty() => tokio::select! {
+            done = wait_for_signal(context, &lock, &mut signals) => done,
+            // The exit is the only sign of the loss, so it must not wait for a revocation.
+            _ = lock.lost() => return Err(Failure::error(LOST)),
+        },
         Ok(lock) => {
             let mut job = Command::new(&command[0]);
             job.args(&command[1..])
@@ -71,10 +75,8 @@ async fn wait_for_signal(
 ) -> Result<(), Failure> {
     let response = super::get::read(context, &lock.grant().key).await?;
     super::get::show(context, &response)?;
-    tokio::select! {
-        _ = lock.lost() => Err(Failure::error(LOST)),
-        _ = signals.next() => Ok(()),
-    }
+    signals.next().await;
+    Ok(())
 }
 
 /// Runs a command, and kills it if `loss` completes. Forwards signals to it.
