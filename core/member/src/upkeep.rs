@@ -35,8 +35,8 @@ use self::disk::DiskUpkeep;
 use self::memory::MemoryUpkeep;
 pub use self::memory::MemoryUse;
 use self::share::ShareUpkeep;
-use self::shortage::can_compact;
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
+use self::shortage::{can_compact, revision_for};
 use crate::clocks::{Monotonic, Now};
 use crate::member::Member;
 
@@ -57,17 +57,25 @@ const SILENCE_MS: u64 = 2000;
 /// same fault, each sees the alarms of the others meanwhile.
 const STUCK_ALARM_MS: u64 = 2000;
 
+/// The limits of cheap history: see [`AutoCompaction::Periodic`]. v2 clients expect 1,000 events.
+const CHEAP_REVISIONS: u64 = 1_000;
+const CHEAP_PART_OF_QUOTA: u64 = 32;
+const CHEAP_PART_OF_MEMORY: u64 = 16;
+/// Without a quota, the default one counts for that, in bytes.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+
 /// Automatic compaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum AutoCompaction {
     /// Compact only when the history does not fit into the memory or on the disk.
     Off,
-    /// Compact revisions older than `retention`, but keep at least the last `keep_at_least`.
+    /// Compact revisions older than `retention`.
     Periodic {
         /// Not zero.
         retention: Duration,
-        /// A number of revisions; 0 if `--auto-compaction-retention` is set, as in etcd.
-        keep_at_least: u64,
+        /// Keep history that costs little, however old: the last 1,000 revisions, or as many as
+        /// fit into a 32nd of the quota and a 16th of the memory for history.
+        keeps_cheap_history: bool,
     },
     /// Compact all but the last `retention` revisions.
     Revision {
@@ -367,6 +375,7 @@ impl StoreUpkeep {
         };
         // Followers take samples, too, so that a new leader can continue the schedule.
         let scheduled = self.scheduled_compaction(now, store.revision().get());
+        let scheduled = scheduled.map(|revision| revision.min(self.oldest_cheap_revision(store)));
         let scheduled =
             scheduled.filter(|revision| leads && *revision > store.oldest().get().max(1));
         // Compacted versions count until they are purged.
@@ -469,9 +478,9 @@ impl StoreUpkeep {
 
     /// The revision to compact to according to [`AutoCompaction`], if it is time.
     fn scheduled_compaction(&mut self, now: Monotonic, latest: u64) -> Option<u64> {
-        let (retention_ms, keep_at_least) = match self.limits.compaction {
+        let retention_ms = match self.limits.compaction {
             AutoCompaction::Off => return None,
-            AutoCompaction::Periodic { retention, keep_at_least } => (ms(retention), keep_at_least),
+            AutoCompaction::Periodic { retention, .. } => ms(retention),
             AutoCompaction::Revision { retention } => {
                 let is_due = now >= self.next_compaction;
                 return is_due.then(|| {
@@ -498,7 +507,28 @@ impl StoreUpkeep {
         }
         let revision = old_enough?;
         self.next_compaction = after(now, period_ms);
-        Some(revision.min(latest.saturating_sub(keep_at_least)))
+        Some(revision)
+    }
+
+    /// A scheduled compaction keeps the history from this revision on. etcd does not compact by
+    /// default, and many clients never recover if a watch cannot resume.
+    fn oldest_cheap_revision(&self, store: &Store) -> u64 {
+        let AutoCompaction::Periodic { keeps_cheap_history: true, .. } = self.limits.compaction
+        else {
+            return u64::MAX;
+        };
+        let (latest, changes) = (store.revision(), store.history_len() as u64);
+        let quota_bytes = self.limits.quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES);
+        let max_bytes =
+            store.live_bytes_after_compaction(latest) + quota_bytes / CHEAP_PART_OF_QUOTA;
+        // Estimate from the average size how many changes fit into the memory.
+        let change_bytes = (store.history_memory_bytes() / changes.max(1)).max(1);
+        let max_changes = self.limits.history_bytes / CHEAP_PART_OF_MEMORY / change_bytes;
+        let excess = changes.checked_sub(max_changes).filter(|excess| *excess > 0);
+        let for_memory = excess.map(|excess| store.revision_at(excess as usize).unwrap_or(latest));
+        let revision =
+            for_memory.unwrap_or(store.oldest()).max(revision_for(store, latest, max_bytes));
+        revision.get().min(latest.get().saturating_sub(CHEAP_REVISIONS))
     }
 
     /// The revision to compact to because history takes too much memory.

@@ -76,3 +76,18 @@ pub(super) fn can_compact(state: &ReplicatedState, store: &Store) -> bool {
 pub(super) fn previous(revision: Revision) -> Revision {
     Revision::new(revision.get().saturating_sub(1))
 }
+
+/// The lowest revision up to `last` at which a compaction leaves at most `max_bytes` in the quota;
+/// `last` if there is none.
+pub(super) fn revision_for(store: &Store, last: Revision, max_bytes: u64) -> Revision {
+    let (mut low, mut high) = (store.oldest().min(last).get(), last.get());
+    while low < high {
+        let middle = low.midpoint(high);
+        if store.live_bytes_after_compaction(Revision::new(middle)) <= max_bytes {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+    Revision::new(high)
+}

@@ -7,11 +7,11 @@ use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn upkeep(retention: Duration, keep_at_least: u64) -> StoreUpkeep {
+fn upkeep(retention: Duration) -> StoreUpkeep {
     let limits = StateLimits {
         quota_bytes: None,
         history_bytes: u64::MAX,
-        compaction: AutoCompaction::Periodic { retention, keep_at_least },
+        compaction: AutoCompaction::Periodic { retention, keeps_cheap_history: false },
     };
     StoreUpkeep::new(1, limits, Monotonic(0))
 }
@@ -22,8 +22,8 @@ fn at(minutes: u64) -> Monotonic {
 
 /// Compactions as (minute, revision in minutes), with one write per second and one tick per
 /// minute.
-fn compactions(retention: Duration, keep_at_least: u64, minutes: u64) -> Vec<(u64, u64)> {
-    let mut upkeep = upkeep(retention, keep_at_least);
+fn compactions(retention: Duration, minutes: u64) -> Vec<(u64, u64)> {
+    let mut upkeep = upkeep(retention);
     let compacted = (0..=minutes).filter_map(|minute| {
         let revision = upkeep.scheduled_compaction(at(minute), 60 * minute)?;
         Some((minute, revision / 60))
@@ -33,29 +33,38 @@ fn compactions(retention: Duration, keep_at_least: u64, minutes: u64) -> Vec<(u6
 
 #[test]
 fn periodic_compaction_runs_once_per_retention_period() {
-    let done = compactions(10 * MINUTE, 0, 35);
+    let done = compactions(10 * MINUTE, 35);
     assert_eq!(done, [(10, 0), (20, 10), (30, 20)]);
 }
 
 #[test]
 fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
-    let done = compactions(180 * MINUTE, 0, 310);
+    let done = compactions(180 * MINUTE, 310);
     assert_eq!(done, [(180, 0), (240, 60), (300, 120)]);
 }
 
 #[test]
-fn default_compaction_keeps_one_hour_and_at_least_1000_revisions() {
-    assert_eq!(compactions(60 * MINUTE, 1000, 130), [(60, 0), (120, 60)]);
-    let mut upkeep = upkeep(60 * MINUTE, 1000);
-    assert_eq!(upkeep.scheduled_compaction(at(0), 900), None);
-    assert_eq!(upkeep.scheduled_compaction(at(60), 1200), Some(200));
-    assert_eq!(upkeep.scheduled_compaction(at(119), 5000), None);
-    assert_eq!(upkeep.scheduled_compaction(at(120), 5000), Some(1200));
+fn default_compaction_keeps_history_that_costs_little() {
+    let state = logged((0..10_000).map(|_| 0));
+    let store = state.default_store();
+    let (bytes, memory_bytes) = (store.live_bytes(), store.history_memory_bytes());
+    let oldest = |keeps_cheap_history, quota_bytes, history_bytes| {
+        let mut upkeep = upkeep(MINUTE);
+        let compaction = AutoCompaction::Periodic { retention: MINUTE, keeps_cheap_history };
+        (upkeep.limits.quota_bytes, upkeep.limits.history_bytes) = (quota_bytes, history_bytes);
+        upkeep.limits.compaction = compaction;
+        upkeep.oldest_cheap_revision(store)
+    };
+    assert_eq!(oldest(true, None, u64::MAX), store.oldest().get());
+    assert!(oldest(true, Some(16 * bytes), u64::MAX).abs_diff(5_000) < 100);
+    assert!(oldest(true, None, 4 * memory_bytes).abs_diff(7_500) < 100);
+    assert_eq!(oldest(true, Some(1), 1), 9_001, "the last 1,000 revisions");
+    assert_eq!(oldest(false, None, u64::MAX), u64::MAX, "an explicit retention");
 }
 
 #[test]
 fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
-    let mut upkeep = upkeep(MINUTE, 0);
+    let mut upkeep = upkeep(MINUTE);
     let mut state = ReplicatedState::default();
     let (alarm, low_on_space) =
         (upkeep.local_alarm, Space { is_low_on_space: true, ..Space::default() });
@@ -92,7 +101,7 @@ fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
 // UPKEEP-2.
 #[test]
 fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
-    let (mut upkeep, mut state) = (upkeep(MINUTE, 0), ReplicatedState::default());
+    let (mut upkeep, mut state) = (upkeep(MINUTE), ReplicatedState::default());
     apply(&mut state, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
     for member in 1..=3 {
         apply(&mut state, no_space(member, true, AlarmBy::Member));
@@ -114,7 +123,7 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
 fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
     let member = |id| quorate_store::MemberInfo { id, ..Default::default() };
     let (mut upkeep, mut state) =
-        (upkeep(MINUTE, 0), ReplicatedState::with_members([1, 2].map(member)));
+        (upkeep(MINUTE), ReplicatedState::with_members([1, 2].map(member)));
     let full = Space { is_low_on_space: true, ..Space::default() };
     let raise = no_space(1, true, AlarmBy::Member);
     assert_eq!(upkeep.alarm(at(0), state.default_store(), full, true), raise);
@@ -128,7 +137,7 @@ fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
 // UPKEEP-5, ADMISSION-3.
 #[test]
 fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
-    let (mut upkeep, mut state) = (upkeep(MINUTE, 0), ReplicatedState::default());
+    let (mut upkeep, mut state) = (upkeep(MINUTE), ReplicatedState::default());
     upkeep.limits.quota_bytes = Some(100_000);
     let admit = |state: &ReplicatedState, limits: &StateLimits| {
         let mut check = SpaceCheck::of(&put("key", 5_000).unwrap()).unwrap();

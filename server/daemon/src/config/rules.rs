@@ -323,7 +323,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
         // On by default, because v2 clients do not compact.
         ("periodic" | "", "") => Ok(AutoCompaction::Periodic {
             retention: Duration::from_secs(3_600),
-            keep_at_least: 1_000,
+            keeps_cheap_history: true,
         }),
         ("periodic" | "", _) => {
             // As in etcd, a bare number means hours.
@@ -335,7 +335,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
             Ok(if retention.is_zero() {
                 AutoCompaction::Off
             } else {
-                AutoCompaction::Periodic { retention, keep_at_least: 0 }
+                AutoCompaction::Periodic { retention, keeps_cheap_history: false }
             })
         }
         ("revision", "") => Ok(AutoCompaction::Off),

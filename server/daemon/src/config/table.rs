@@ -208,7 +208,8 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
              revisions (revision)."),
         flag("auto-compaction-retention", Text, "",
             "How much history to keep: hours, a duration, or a number of revisions. 0 disables \
-             auto-compaction. Default: 1h or 1000 revisions, whichever retains more history."),
+             auto-compaction. Default: 1h, but older history stays while it fits into a 32nd of \
+             the quota and a 16th of --history-memory-bytes, or has at most 1000 revisions."),
     ]),
     ("Backups", &[
         flag("backup-to", Text, "",

@@ -69,7 +69,10 @@ fn check_settings(config: &Config, warnings: &[String]) {
     assert!(config.enable_v2);
     assert_eq!(
         config.member.auto_compaction,
-        AutoCompaction::Periodic { retention: Duration::from_secs(3_600), keep_at_least: 0 }
+        AutoCompaction::Periodic {
+            retention: Duration::from_secs(3_600),
+            keeps_cheap_history: false
+        }
     );
     assert!(config.tls.clients.cert_file.is_none() && !config.tls.clients.client_cert_auth);
     assert_eq!(config.tls.peers.allowed_cns, ["a", "b"]);

@@ -187,22 +187,25 @@ fn the_election_timeout_is_between_five_heartbeats_and_fifty_seconds() {
 
 #[test]
 fn the_default_compaction_differs_from_disabled_compaction() {
-    let hours = |hours: u64, keep_at_least| AutoCompaction::Periodic {
+    let hours = |hours: u64, keeps_cheap_history| AutoCompaction::Periodic {
         retention: Duration::from_secs(hours * 3_600),
-        keep_at_least,
+        keeps_cheap_history,
     };
     for (line, expected) in [
-        ("", hours(1, 1_000)),
-        ("--auto-compaction-mode periodic", hours(1, 1_000)),
-        ("--auto-compaction-mode=", hours(1, 1_000)),
-        ("--auto-compaction-retention=", hours(1, 1_000)),
+        ("", hours(1, true)),
+        ("--auto-compaction-mode periodic", hours(1, true)),
+        ("--auto-compaction-mode=", hours(1, true)),
+        ("--auto-compaction-retention=", hours(1, true)),
         ("--auto-compaction-retention 0", AutoCompaction::Off),
         ("--auto-compaction-retention 0s", AutoCompaction::Off),
-        ("--auto-compaction-retention 1", hours(1, 0)),
-        ("--auto-compaction-mode=periodic --auto-compaction-retention=72h", hours(72, 0)),
+        ("--auto-compaction-retention 1", hours(1, false)),
+        ("--auto-compaction-mode=periodic --auto-compaction-retention=72h", hours(72, false)),
         (
             "--auto-compaction-retention 10m",
-            AutoCompaction::Periodic { retention: Duration::from_secs(600), keep_at_least: 0 },
+            AutoCompaction::Periodic {
+                retention: Duration::from_secs(600),
+                keeps_cheap_history: false,
+            },
         ),
         ("--auto-compaction-mode revision", AutoCompaction::Off),
         ("--auto-compaction-mode revision --auto-compaction-retention 0", AutoCompaction::Off),
