@@ -7,12 +7,12 @@
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
+use quorate_member::admission::REQUEST_BYTES;
+
 use crate::config::Config;
 
 /// The memory of an empty member, in bytes.
 const PROCESS_BYTES: u64 = 16 << 20;
-/// The memory of a waiting request without its command, in bytes.
-const REQUEST_BYTES: u64 = 2 << 10;
 /// The memory for which a member may have one more client, in bytes. An idle connection takes far
 /// less, but one with the unfinished head of a long request takes over 100 KiB.
 const CONNECTION_BYTES: u64 = 256 << 10;
@@ -54,8 +54,8 @@ impl MemoryBudget {
         count((self.bytes / 8).clamp(16 << 20, 64 << 20))
     }
 
-    /// For responses that clients have not read, and again for those that are being built, in
-    /// bytes.
+    /// For responses that clients have not read, again for those that are being built, and again
+    /// for the writes that wait in line, in bytes.
     pub(crate) fn unread_bytes(self) -> u64 {
         2 * self.queue_bytes() as u64
     }

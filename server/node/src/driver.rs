@@ -175,8 +175,9 @@ impl EventLoop {
         let is_due = self.drive(driver, unlocked, turn)? && !self.turns.loader.is_running();
         let is_purged = self.base.cluster.member.with(|member| member.is_purged());
         self.base.state.publish_purge(is_purged);
-        // The writes that completed in this turn may have made room for queued tenant writes.
+        // The writes that completed in this turn may have made room for those that wait.
         self.proposer.release_lanes();
+        self.base.inbox.line.note_room();
         if is_tick {
             self.base.cluster.note_leader();
             *self.peers.inspector.background.lock() = Background {

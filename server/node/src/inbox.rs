@@ -18,11 +18,12 @@ use tokio::runtime::Handle;
 use tokio::sync::watch::Sender;
 use tokio::sync::{Notify, oneshot};
 
+use crate::line::Line;
 use crate::mutex::Mutex;
 use crate::waiters::Waiters;
 
-/// Maximum number of waiting requests; further requests are refused.
-pub const MAX_WAITING: usize = 100_000;
+/// Maximum number of writes in flight; further ones wait in line.
+pub(crate) const MAX_WAITING: usize = 100_000;
 
 /// Limit on frames that wait for the driver, in bytes; beyond it, connections block.
 const MAX_FRAME_BYTES: usize = 64 << 20;
@@ -46,6 +47,7 @@ pub(crate) struct Inbox {
     wake: Notify,
     /// Notified when the driver has taken frames.
     pub(crate) room: Notify,
+    pub(crate) line: Line,
     driver_thread: ThreadId,
     /// Why the member stopped; `None` while it runs.
     stopped: Sender<Option<String>>,
@@ -90,6 +92,7 @@ impl Inbox {
             max_frame_bytes: max_frame_bytes.min(MAX_FRAME_BYTES),
             wake: Notify::new(),
             room: Notify::new(),
+            line: Line::default(),
             driver_thread: std::thread::current().id(),
             stopped: Sender::new(None),
             closed: Sender::new(false),
@@ -186,6 +189,7 @@ impl Inbox {
         queue.waiters.close();
         drop(queue);
         self.closed.send_replace(true);
+        self.line.note_room();
         self.wake();
     }
 

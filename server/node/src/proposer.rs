@@ -5,14 +5,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_accounts::{Decision, LaneId, Weight};
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_auth::Identities;
-use quorate_member::admission::{NoRoom, Pools, SpaceCheck, SpaceStep};
+use quorate_member::StateLimits;
+use quorate_member::admission::{self, Admission, Event, NoRoom, Pools, Rejection, Step, Write};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Cost, CostLimits, Outcome, Refusal, Requester, Store, StoreId, tenant};
+use quorate_store::{Cost, CostLimits, Outcome, Refusal, Requester, StoreId, tenant};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
@@ -21,13 +22,12 @@ use tracing::Instrument as _;
 use crate::base::Base;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Queue;
+use crate::line::Ticket;
 use crate::process::wall_clock;
-use crate::reader::{Reader, check_cost};
+use crate::reader::Reader;
 use crate::scope::{NoSpace, Scope};
 use crate::waiters::{ProposalResult, Responder, WaitingWrite};
 
-/// A write with a longer response waits until there is memory for it.
-const SHORT_RESPONSE_BYTES: u64 = 16 << 10;
 /// The approximate memory of a decoded operation or comparison of a txn, in bytes.
 const OPERATION_BYTES: u64 = 256;
 
@@ -38,10 +38,12 @@ pub struct Waiting {
     pub requests: usize,
     /// Their total size in bytes.
     pub bytes: usize,
-    /// The total size at which further requests are refused, in bytes.
+    /// The total size at which further requests wait in line, in bytes.
     pub max_bytes: usize,
     /// The limit on `requests`.
     pub max_requests: usize,
+    /// The memory of the writes in line, in bytes.
+    pub bytes_in_line: u64,
 }
 
 /// Proposes writes.
@@ -57,12 +59,55 @@ enum Submitted {
     Queued(oneshot::Receiver<ProposalResult>, Instant),
 }
 
-/// What bounds the memory of a write.
-enum Room {
-    /// The operator's write, with a permit if its response is long.
-    Response(Option<OwnedSemaphorePermit>),
-    /// A tenant's write, and the memory that its writes in flight may add to its store, in bytes.
-    Lane(Cost, u64),
+/// A write during its admission, and what it has got by waiting.
+struct Applicant<'a> {
+    base: &'a Base,
+    /// When it first had to wait.
+    began: Option<Instant>,
+    ticket: Option<Ticket<'a>>,
+    /// The memory of its response, if that is long.
+    response_room: Option<OwnedSemaphorePermit>,
+}
+
+impl admission::Host for Applicant<'_> {
+    fn member_id(&self) -> u64 {
+        self.base.process.member_id()
+    }
+
+    fn limits(&self) -> &StateLimits {
+        &self.base.space.limits
+    }
+
+    fn is_low_on_space(&self) -> bool {
+        self.base.space.is_low_on_space() || self.base.space.shortages.is_memory_full()
+    }
+
+    fn queue(&self) -> admission::Queue {
+        let queue = queue_of(self.base, &self.base.inbox.lock());
+        let is_first = self.ticket.as_ref().is_some_and(Ticket::is_first);
+        admission::Queue { is_behind: queue.bytes_in_line > 0 && !is_first, ..queue }
+    }
+
+    fn pools(&self) -> Pools {
+        let shortages = &self.base.space.shortages;
+        Pools { resources: shortages.resources(), usage: shortages.memory_use(), tenants: 0 }
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.began.map_or(Duration::ZERO, |began| began.elapsed())
+    }
+}
+
+/// The writes in flight, for one whose turn it is.
+fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
+    admission::Queue {
+        limits: base.space.queue,
+        peers: inbox.others,
+        requests: inbox.waiters.len(),
+        bytes: inbox.waiters.bytes(),
+        bytes_in_line: base.inbox.line.bytes(),
+        is_behind: false,
+    }
 }
 
 /// A write that gets a line in the audit log. If this is dropped while the write is queued, because
@@ -200,121 +245,126 @@ impl Proposer {
         client.in_tenant(tenant.as_ref().map_or("", |tenant| &tenant.name), user)
     }
 
-    /// Checks a write, and queues it for the driver.
+    /// Takes a write through its [`Admission`], and queues it for the driver.
     async fn submit(
         &self,
         requester: &Requester,
         operation: &Operation,
         client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
-        self.reader.admit()?;
-        let mut checked = self.check(requester, operation).await?;
-        if matches!(checked, Err(Refusal::Auth(_))) {
-            // Another member may have granted the permission just now.
-            self.reader.read_index().await?;
-            checked = self.check(requester, operation).await?;
-        }
-        let cost = match checked {
-            Ok(cost) => cost,
-            Err(Refusal::Tenant(tenant::Refusal::Closed)) => return Err(Unavailable::TenantClosed),
-            Err(refusal) => {
-                let (revision, result) = (self.reader.revision(), Err(refusal));
-                return Ok(Submitted::Refused(Outcome { revision, result }));
-            }
+        let (base, reader) = (&*self.base, &*self.reader);
+        let write = Write {
+            requester,
+            operation,
+            cost_limits: reader.cost_limits(),
+            is_limited: reader.is_limited(),
+            timeout: base.process.request_timeout(),
         };
-        let room = if self.reader.is_limited() {
-            let free_bytes = self.free_memory(operation, &cost).await;
-            free_bytes.map(|free_bytes| Room::Lane(cost, free_bytes))
-        } else if cost.response_bytes > SHORT_RESPONSE_BYTES {
-            // Boxed to keep the future of other writes small.
-            let permit = Box::pin(self.reserve_response(cost.response_bytes)).await?;
-            Ok(Room::Response(Some(permit)))
-        } else {
-            Ok(Room::Response(None))
-        };
-        // ADMISSION-1: nothing waits between this check and the queue. NOSPACE comes before the
-        // errors of `room`, because clients know it.
-        if let Some(outcome) = self.refuse_for_space(operation).await? {
-            return Ok(Submitted::Refused(outcome));
-        }
-        self.queue(requester, operation, room?, client)
-    }
-
-    /// The memory that a tenant's writes in flight may add to its store, in bytes. Fails if this
-    /// write alone has no room.
-    async fn free_memory(&self, operation: &Operation, cost: &Cost) -> Result<u64, Unavailable> {
-        let free_bytes = self.base.state.view(|state_machine| {
-            let store = self.reader.store_in(state_machine);
-            let store = store.ok_or(Unavailable::TenantClosed)?;
-            let pools = Pools {
-                resources: self.base.space.shortages.resources(),
-                usage: self.base.space.shortages.memory_use(),
-                tenants: state_machine.state().tenant_count() as u64,
-            };
-            let admitted = pools.admit(store, operation, cost.memory_bytes);
-            admitted.map_err(|reason| match reason {
-                NoRoom::MemoryLimit => self.reader.scope.meter.exceeded(tenant::Limit::MemoryBytes),
-                NoRoom::ShareUsed => Unavailable::ShareUsed,
-            })
-        });
-        free_bytes.await
-    }
-
-    /// Waits until the responses of earlier writes leave room for one of this length (APPLY-2).
-    async fn reserve_response(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Unavailable> {
-        let kib = u32::try_from(bytes >> 10).expect("`check` has limited it");
-        let room = self.base.space.response_room.clone().acquire_many_owned(kib);
-        let room = timeout(self.base.process.request_timeout(), room).await;
-        let room = room.map_err(|_| self.too_many_requests())?;
-        Ok(room.expect("it is never closed"))
-    }
-
-    /// Checks the permission, the limits and the cost of a write, under one lock of the state.
-    async fn check(
-        &self,
-        requester: &Requester,
-        operation: &Operation,
-    ) -> Result<Result<Cost, Refusal>, Unavailable> {
-        let limits = self.reader.cost_limits();
-        let check = |store: &Store| {
-            let mut lease_checks = 0;
-            if store.auth().is_enabled() {
-                // First, because it bounds the work of checking the permission.
-                lease_checks = store.lease_checks(requester, operation);
-                if lease_checks > limits.lease_checks {
-                    return Err(Unavailable::TooMuchWork);
-                } else if let Err(refusal) = store.permit(requester, operation) {
-                    return Ok(Err(refusal.into()));
+        let mut applicant = Applicant { base, began: None, ticket: None, response_room: None };
+        let mut admission = Admission::default();
+        loop {
+            reader.admit()?;
+            let step = base.state.view(|state_machine| {
+                let store = reader.store_in(state_machine)?;
+                Some(admission.step(&write, (state_machine.state(), store), &applicant))
+            });
+            let (event, limit) = match step.await.ok_or(Unavailable::TenantClosed)? {
+                // ADMISSION-1: nothing waits between the decision and the queue.
+                Step::Admit(cost, free_bytes) => {
+                    let share = free_bytes.map(|free_bytes| (cost, free_bytes));
+                    match self.queue(&write, share, &mut applicant.response_room, &client)? {
+                        Some(submitted) => return Ok(submitted),
+                        None => continue,
+                    }
                 }
-            }
-            let mut admitted = store.admit(requester, operation, limits);
-            if let Ok(cost) = &mut admitted {
-                check_cost(cost, &limits)?;
-                cost.work = cost.work.saturating_add(lease_checks);
-            }
-            Ok(admitted)
-        };
-        let checked =
-            self.base.state.view(|state_machine| self.reader.store_in(state_machine).map(check));
-        checked.await.ok_or(Unavailable::TenantClosed)?
+                Step::Wait(event, limit) => (event, limit),
+                Step::Refuse(rejection) => return self.reject(rejection).map(Submitted::Refused),
+            };
+            // Boxed to keep the future of other writes small.
+            Box::pin(self.wait(event, limit, &mut applicant)).await?;
+        }
     }
 
-    /// Queues a write for the driver, or in its tenant's lane.
+    async fn wait(
+        &self,
+        event: Event,
+        limit: Duration,
+        applicant: &mut Applicant<'_>,
+    ) -> Result<(), Unavailable> {
+        let (base, scope) = (applicant.base, &self.reader.scope);
+        applicant.began.get_or_insert_with(Instant::now);
+        applicant.ticket.take_if(|_| !matches!(event, Event::Queue(_)));
+        match event {
+            Event::ReadIndex => self.reader.read_index().await?,
+            Event::ResponseMemory(bytes) => {
+                let kib = u32::try_from(bytes >> 10).expect("the admission has limited it");
+                let room = timeout(limit, base.space.response_room.clone().acquire_many_owned(kib));
+                let room = room.await.map_err(|_| self.too_many_requests())?;
+                applicant.response_room = Some(room.expect("it is never closed"));
+            }
+            Event::Purge => {
+                // The full quota of a tenant must not abort the walks of others.
+                let is_default = scope.store() == StoreId::DEFAULT;
+                base.space.delayed_writes.fetch_add(is_default.into(), Relaxed);
+                let _ = timeout(limit, self.reader.purged()).await;
+                tokio::task::yield_now().await;
+            }
+            Event::Alarm(refusal) => {
+                // Disk alarms live in the default store, quota alarms in the store that is full.
+                let is_for_disk = refusal.refused_for_disk;
+                let owner = if is_for_disk { &base.state.scopes.default } else { scope };
+                let mut no_space = owner.no_space.subscribe();
+                base.space.refuse(scope.store(), refusal);
+                base.inbox.wake();
+                let is_raised =
+                    |alarm: &NoSpace| alarm.in_cluster || alarm.in_store && !is_for_disk;
+                let _ = timeout(limit, async { no_space.wait_for(is_raised).await.is_ok() }).await;
+                tokio::task::yield_now().await;
+            }
+            Event::Queue(bytes) => {
+                let ticket = applicant.ticket.get_or_insert_with(|| base.inbox.line.enter(bytes));
+                let _ = timeout(limit, ticket.wait()).await;
+            }
+        }
+        Ok(())
+    }
+
+    fn reject(&self, rejection: Rejection) -> Result<Outcome, Unavailable> {
+        Err(match rejection {
+            Rejection::Store(Refusal::Tenant(tenant::Refusal::Closed)) => Unavailable::TenantClosed,
+            Rejection::Store(refusal) => {
+                return Ok(Outcome { revision: self.reader.revision(), result: Err(refusal) });
+            }
+            Rejection::TooMuchWork => Unavailable::TooMuchWork,
+            Rejection::ResponseTooLong(bytes) => Unavailable::ResponseTooLong(bytes),
+            Rejection::Tenant(NoRoom::MemoryLimit) => {
+                self.reader.scope.meter.exceeded(tenant::Limit::MemoryBytes)
+            }
+            Rejection::Tenant(NoRoom::ShareUsed) => Unavailable::ShareUsed,
+            Rejection::QueueFull => self.too_many_requests(),
+        })
+    }
+
+    /// Queues a write for the driver, or in its tenant's lane. Returns `None` if another thread has
+    /// just taken the last room.
     fn queue(
         &self,
-        requester: &Requester,
-        operation: &Operation,
-        room: Room,
-        client: Option<Weak<()>>,
-    ) -> Result<Submitted, Unavailable> {
+        &Write { requester, operation, .. }: &Write<'_>,
+        share: Option<(Cost, u64)>,
+        response_room: &mut Option<OwnedSemaphorePermit>,
+        client: &Option<Weak<()>>,
+    ) -> Result<Option<Submitted>, Unavailable> {
         let (store, deadline) = (self.reader.scope.store(), self.base.process.deadline());
-        let (responder, receiver) = Responder::new(client);
+        let (responder, receiver) = Responder::new(client.clone());
         // Hold the lock from numbering the proposal to adding its waiter, so that the counter
         // matches the waiter's slot.
         let mut inbox = self.base.inbox.lock();
+        if !queue_of(&self.base, &inbox).admits(operation) {
+            return Ok(None);
+        }
         let proposal = self.proposal(&inbox, store, requester, operation)?;
         let mut lane = None;
-        if let Room::Lane(cost, free_bytes) = &room {
+        if let Some((cost, free_bytes)) = &share {
             // The member's own commands use a separate lane, so a tenant's backlog cannot block
             // them.
             let is_upkeep = *requester == Requester::Member;
@@ -335,12 +385,12 @@ impl Proposer {
                     deadline,
                 };
                 inbox.waiters.lanes.push(id, weight, write);
-                return Ok(Submitted::Queued(receiver, deadline));
+                return Ok(Some(Submitted::Queued(receiver, deadline)));
             }
             lane = Some((id, weight));
         }
         inbox.waiters.add(responder, proposal.len(), lane, deadline);
-        if let Room::Response(Some(room)) = room {
+        if let Some(room) = response_room.take() {
             inbox.waiters.reserve_for_last(room);
         }
         // Only the first request of a turn needs to wake the driver.
@@ -350,7 +400,7 @@ impl Proposer {
         if is_first {
             self.base.inbox.request_turn();
         }
-        Ok(Submitted::Queued(receiver, deadline))
+        Ok(Some(Submitted::Queued(receiver, deadline)))
     }
 
     fn enter_lane(
@@ -360,7 +410,8 @@ impl Proposer {
         weight: Weight,
         proposal: &Proposal,
     ) -> Result<Decision, Unavailable> {
-        let (is_crowded, is_disk_full) = (self.is_crowded(inbox), self.is_disk_full());
+        let (is_crowded, is_disk_full) =
+            (queue_of(&self.base, inbox).is_crowded(), self.is_disk_full());
         let decision = self.base.state.scopes.ledger.with(|accounts| {
             if is_disk_full && !lane.is_upkeep {
                 accounts.use_reserve(lane.account, proposal.len() as u64)?;
@@ -373,7 +424,7 @@ impl Proposer {
         })
     }
 
-    /// Encodes the next proposal, if the member's queue has room for it.
+    /// Encodes the next proposal.
     fn proposal(
         &self,
         inbox: &Queue,
@@ -383,10 +434,6 @@ impl Proposer {
     ) -> Result<Proposal, Unavailable> {
         if inbox.closed {
             return Err(Unavailable::Stopped);
-        }
-        let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
-        if !(self.base.space.queue).admits(operation, requests, bytes, inbox.others) {
-            return Err(self.too_many_requests());
         }
         let id = RequestId {
             member: self.base.process.member_id(),
@@ -407,11 +454,6 @@ impl Proposer {
             || self.base.state.scopes.default.no_space.borrow().in_cluster
     }
 
-    fn is_crowded(&self, inbox: &Queue) -> bool {
-        inbox.waiters.len() >= self.base.space.queue.max_requests() / 2
-            || inbox.waiters.bytes() >= self.base.space.queue.max_bytes(inbox.others) / 2
-    }
-
     fn too_many_requests(&self) -> Unavailable {
         self.base.process.metrics().requests_refused.increment();
         Unavailable::TooManyRequests
@@ -426,8 +468,8 @@ impl Proposer {
         // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
         let is_full = self.is_disk_full();
         let (now, mut inbox) = (Instant::now(), self.base.inbox.lock());
-        loop {
-            let is_crowded = self.is_crowded(&inbox);
+        while queue_of(&self.base, &inbox).has_room() {
+            let is_crowded = queue_of(&self.base, &inbox).is_crowded();
             let next = self
                 .base
                 .state
@@ -497,70 +539,10 @@ impl Proposer {
 
     /// Number and size of the unanswered proposals.
     pub fn waiting(&self) -> Waiting {
-        let inbox = self.base.inbox.lock();
-        Waiting {
-            requests: inbox.waiters.len(),
-            bytes: inbox.waiters.bytes(),
-            max_requests: self.base.space.queue.max_requests(),
-            max_bytes: self.base.space.queue.max_bytes(inbox.others),
-        }
-    }
-
-    /// Performs the waits of a [`SpaceCheck`]. Returns the outcome of a write that it refuses.
-    async fn refuse_for_space(
-        &self,
-        operation: &Operation,
-    ) -> Result<Option<Outcome>, Unavailable> {
-        let Some(mut check) = SpaceCheck::of(operation) else {
-            return Ok(None);
-        };
-        let (space, local_id) = (&self.base.space, self.base.process.member_id());
-        loop {
-            let advanced = self.base.state.view(|state_machine| {
-                let (state, store) = (state_machine.state(), self.reader.store_in(state_machine)?);
-                let step = check.advance(
-                    local_id,
-                    &space.limits,
-                    (state, store),
-                    space.is_low_on_space() || space.shortages.is_memory_full(),
-                );
-                Some((step, store.revision()))
-            });
-            let (step, revision) = advanced.await.ok_or(Unavailable::TenantClosed)?;
-            match step {
-                SpaceStep::Admit => return Ok(None),
-                SpaceStep::AwaitReadIndex => self.reader.read_index().await?,
-                SpaceStep::AwaitPurge(limit) => {
-                    // The full quota of a tenant must not abort the walks of others.
-                    let is_default = self.reader.scope.store() == StoreId::DEFAULT;
-                    space.delayed_writes.fetch_add(is_default.into(), Relaxed);
-                    let _ = timeout(limit, self.reader.purged()).await;
-                }
-                SpaceStep::AwaitAlarm(refusal, limit) => {
-                    // Disk alarms live in the default store, quota alarms in the store that is
-                    // full.
-                    let scope = if refusal.refused_for_disk {
-                        &self.base.state.scopes.default
-                    } else {
-                        &self.reader.scope
-                    };
-                    // Have the driver raise the alarm, and wait for it, so that a client that gets
-                    // the error also sees the alarm.
-                    let mut no_space = scope.no_space.subscribe();
-                    space.refuse(self.reader.scope.store(), refusal);
-                    self.base.inbox.wake();
-                    let is_raised = |alarm: &NoSpace| {
-                        alarm.in_cluster || alarm.in_store && !refusal.refused_for_disk
-                    };
-                    let raised = async { no_space.wait_for(is_raised).await.is_ok() };
-                    let _ = timeout(limit, raised).await;
-                }
-                SpaceStep::Refuse => {
-                    let result = Err(Refusal::NoSpace);
-                    return Ok(Some(Outcome { revision, result }));
-                }
-            }
-        }
+        let queue = queue_of(&self.base, &self.base.inbox.lock());
+        let admission::Queue { requests, bytes, bytes_in_line, limits, .. } = queue;
+        let (max_requests, max_bytes) = (limits.max_requests, queue.max_bytes());
+        Waiting { requests, bytes, max_bytes, max_requests, bytes_in_line }
     }
 
     /// The same for another store, whose clients are identified by `identities`.

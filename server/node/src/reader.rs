@@ -78,7 +78,6 @@ mod sorted;
 mod values;
 
 pub use access::Reader;
-pub(crate) use access::check_cost;
 pub use encoder::RangeEncoder;
 pub use hold::SnapshotSource;
 pub use pace::Pace;

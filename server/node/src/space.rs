@@ -48,7 +48,7 @@ impl Space {
         Self {
             disk,
             limits,
-            queue: QueueLimits::new(max_requests, max_bytes),
+            queue: QueueLimits::new(max_requests, max_bytes, budget.unread_bytes()),
             longest_entry: log.longest_entry(),
             reserve,
             shortages,

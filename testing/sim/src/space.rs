@@ -1,36 +1,34 @@
-//! Takes a write through the production [`SpaceCheck`], with the waits of `node::space`.
+//! Takes a write through the production [`Admission`], which it asks again at each turn.
 
-use quorate_member::admission::{SpaceCheck, SpaceStep};
-use quorate_store::{AlarmKind, Operation, StoreId};
+use std::time::Duration;
 
+use quorate_member::StateLimits;
+use quorate_member::admission::{Admission, Event, Host, Pools, Queue, Rejection, Step, Write};
+use quorate_store::{CostLimits, Operation, Requester, StoreId};
+
+use crate::member::SimMember;
 use crate::node::{ReadKey, SimNode};
 
-/// How long a write waits for the read index, in milliseconds.
-const READ_TIMEOUT_MS: u64 = 3_000;
+/// How long a write waits for the read index, or in line.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A write that is not admitted yet.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
     pub(crate) store: StoreId,
     pub(crate) operation: Operation,
-    /// `None` if it adds nothing to the state.
-    pub(crate) check: Option<SpaceCheck>,
-    /// What it has waited for last, and until when.
-    pub(crate) wait: Option<(Wait, u64)>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Wait {
-    /// The id of the read.
-    Read(u64),
-    Purge,
-    Alarm,
+    admission: Admission,
+    began_ms: Option<u64>,
+    /// The id of the read that it waits for, and until when.
+    read: Option<(u64, u64)>,
+    /// What it has waited for last.
+    pub(crate) event: Option<Event>,
 }
 
 /// The result of [`WaitingWrite::advance`].
-pub(crate) enum Admission {
+pub(crate) enum Progress {
     Admitted,
-    Refused,
+    Refused(Rejection),
     /// The member cannot confirm that its state is current.
     Unavailable,
     /// It has started this read, and waits for it.
@@ -38,58 +36,88 @@ pub(crate) enum Admission {
     Waiting,
 }
 
+struct Applicant<'a> {
+    member: &'a SimMember,
+    queue: Queue,
+    elapsed_ms: u64,
+}
+
 impl WaitingWrite {
     pub(crate) fn new(store: StoreId, operation: Operation) -> Self {
-        Self { store, check: SpaceCheck::of(&operation), operation, wait: None }
+        let admission = Admission::default();
+        Self { store, operation, admission, began_ms: None, read: None, event: None }
     }
 
     /// Takes the next step at a running member that has the store.
-    pub(crate) fn advance(&mut self, node: &mut SimNode, now_ms: u64) -> Admission {
-        let Some(check) = &mut self.check else {
-            return Admission::Admitted;
-        };
-        let (member, is_default) = (node.running_mut(), self.store == StoreId::DEFAULT);
-        let state = member.state_machine.state();
-        let store = state.get(self.store).expect("the member has the store");
-        if let Some((wait, deadline_ms)) = self.wait {
-            let is_over = match wait {
-                Wait::Read(id) => !member.is_reading(id),
-                Wait::Purge if is_default => member.is_purged(),
-                Wait::Purge => store.is_purged(),
-                Wait::Alarm => {
-                    state.is_raised_for_cluster(AlarmKind::NoSpace)
-                        || store.is_raised(AlarmKind::NoSpace)
-                }
-            };
-            if !is_over && now_ms < deadline_ms {
-                return Admission::Waiting;
-            } else if !is_over && matches!(wait, Wait::Read(_)) {
-                return Admission::Unavailable;
-            }
+    pub(crate) fn advance(&mut self, node: &mut SimNode, queue: Queue, now_ms: u64) -> Progress {
+        let member = node.running_mut();
+        if let Some((_, deadline_ms)) = self.read.filter(|(id, _)| member.is_reading(*id)) {
+            return if now_ms < deadline_ms { Progress::Waiting } else { Progress::Unavailable };
         }
-        let step =
-            check.advance(member.id, &member.limits, (state, store), member.is_low_on_space());
-        let (wait, timeout) = match step {
-            SpaceStep::Admit => return Admission::Admitted,
-            SpaceStep::Refuse => return Admission::Refused,
-            SpaceStep::AwaitReadIndex if member.is_quarantined() => return Admission::Unavailable,
-            SpaceStep::AwaitReadIndex => {
+        let (event, timeout) = match self.step(member, queue, now_ms) {
+            Step::Admit(..) => return Progress::Admitted,
+            Step::Refuse(rejection) => return Progress::Refused(rejection),
+            Step::Wait(event, timeout) => (event, timeout),
+        };
+        self.event = Some(event);
+        match event {
+            Event::ReadIndex if member.is_quarantined() => return Progress::Unavailable,
+            Event::ReadIndex => {
                 let key = node.read();
-                self.wait = Some((Wait::Read(key.2), now_ms + READ_TIMEOUT_MS));
-                return Admission::Reading(key);
+                self.read = Some((key.2, now_ms + timeout.as_millis() as u64));
+                return Progress::Reading(key);
             }
-            SpaceStep::AwaitPurge(timeout) => (Wait::Purge, timeout),
-            SpaceStep::AwaitAlarm(mut refusal, timeout) => {
+            Event::Alarm(mut refusal) if refusal.has_refused() => {
                 // A tenant has its own quota, but a full disk concerns the default store.
-                if !is_default {
+                if self.store != StoreId::DEFAULT {
                     let largest = member.tenant_refusals.entry(self.store).or_default();
                     *largest = std::mem::take(&mut refusal.refused_for_quota).max(*largest);
                 }
                 member.refusals.merge(refusal);
-                (Wait::Alarm, timeout)
             }
+            Event::Alarm(_) | Event::Purge | Event::Queue(_) | Event::ResponseMemory(_) => {}
+        }
+        Progress::Waiting
+    }
+
+    fn step(&mut self, member: &SimMember, queue: Queue, now_ms: u64) -> Step {
+        let state = member.state_machine.state();
+        let store = state.get(self.store).expect("the member has the store");
+        // Permissions and the limits of tenants are left to `apply`, where the model checks them.
+        let write = Write {
+            requester: &Requester::Member,
+            operation: &self.operation,
+            cost_limits: CostLimits::WIDE,
+            is_limited: false,
+            timeout: TIMEOUT,
         };
-        self.wait = Some((wait, now_ms + timeout.as_millis() as u64));
-        Admission::Waiting
+        let elapsed_ms = now_ms - *self.began_ms.get_or_insert(now_ms);
+        self.admission.step(&write, (state, store), &Applicant { member, queue, elapsed_ms })
+    }
+}
+
+impl Host for Applicant<'_> {
+    fn member_id(&self) -> u64 {
+        self.member.id
+    }
+
+    fn limits(&self) -> &StateLimits {
+        &self.member.limits
+    }
+
+    fn is_low_on_space(&self) -> bool {
+        self.member.is_low_on_space()
+    }
+
+    fn queue(&self) -> Queue {
+        self.queue
+    }
+
+    fn pools(&self) -> Pools {
+        Pools { resources: self.member.resources, ..Pools::default() }
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::from_millis(self.elapsed_ms)
     }
 }

@@ -1,8 +1,8 @@
 use quorate_store::command::{Blob, DeleteRange, Proposal, Put, RequestId};
-use quorate_store::{ClusterTime, Command, KeyRange, LogPosition, UnixMs};
+use quorate_store::{ClusterTime, Command, CostLimits, KeyRange, LogPosition, Requester, UnixMs};
 
 use super::*;
-use crate::admission::{NoRoom, Pools, SpaceCheck, SpaceStep};
+use crate::admission::{Admission, Host, NoRoom, Pools, Queue, QueueLimits, Step, Write};
 use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -134,16 +134,56 @@ fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
     assert_eq!(upkeep.alarm(at(2), state.default_store(), full, true), raise);
 }
 
+/// A member with enough disk space, memory and room in its queue.
+struct Member1 {
+    limits: StateLimits,
+    elapsed: Duration,
+}
+
+impl Host for Member1 {
+    fn member_id(&self) -> u64 {
+        1
+    }
+
+    fn limits(&self) -> &StateLimits {
+        &self.limits
+    }
+
+    fn is_low_on_space(&self) -> bool {
+        false
+    }
+
+    fn queue(&self) -> Queue {
+        let limits = QueueLimits::new(1, 1, 0);
+        Queue { limits, peers: 0, requests: 0, bytes: 0, bytes_in_line: 0, is_behind: false }
+    }
+
+    fn pools(&self) -> Pools {
+        Pools::default()
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.elapsed
+    }
+}
+
+fn write(operation: &Operation) -> Write<'_> {
+    let (requester, cost_limits) = (&Requester::Member, CostLimits::WIDE);
+    Write { requester, operation, cost_limits, is_limited: false, timeout: MINUTE }
+}
+
 // UPKEEP-5, ADMISSION-3.
 #[test]
 fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
     let (mut upkeep, mut state) = (upkeep(MINUTE), ReplicatedState::default());
     upkeep.limits.quota_bytes = Some(100_000);
     let admit = |state: &ReplicatedState, limits: &StateLimits| {
-        let mut check = SpaceCheck::of(&put("key", 5_000).unwrap()).unwrap();
-        let mut steps =
-            (0..4).map(|_| check.advance(1, limits, (state, state.default_store()), false));
-        steps.position(|step| matches!(step, SpaceStep::Admit))
+        let (mut admission, operation) = (Admission::default(), put("key", 5_000).unwrap());
+        let mut steps = (0..4).map(|minutes| {
+            let host = Member1 { limits: *limits, elapsed: minutes * MINUTE };
+            admission.step(&write(&operation), (state, state.default_store()), &host)
+        });
+        steps.position(|step| matches!(step, Step::Admit(..)))
     };
     for minute in 0..2_000 {
         assert!(admit(&state, &upkeep.limits).is_some());

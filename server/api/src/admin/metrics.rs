@@ -341,6 +341,7 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_waiting_requests_bound", waiting.max_requests);
     out.gauge("quorate_waiting_bytes", waiting.bytes);
     out.gauge("quorate_waiting_bytes_bound", waiting.max_bytes);
+    out.gauge("quorate_delayed_write_bytes", waiting.bytes_in_line);
     out.gauge("quorate_request_bytes_bound", config.max_request_bytes);
     out.gauge("quorate_txn_operations_bound", config.max_txn_ops);
     out.gauge("quorate_connection_streams_bound", streams);

@@ -42,7 +42,7 @@ pub struct Reader {
 }
 
 /// Refuses a command whose cost exceeds the limits with which it was computed.
-pub(crate) fn check_cost(cost: &Cost, limits: &CostLimits) -> Result<(), Unavailable> {
+pub(super) fn check_cost(cost: &Cost, limits: &CostLimits) -> Result<(), Unavailable> {
     if cost.is_too_much_work {
         Err(Unavailable::TooMuchWork)
     } else if cost.response_bytes > limits.response_bytes {
@@ -187,7 +187,7 @@ impl Reader {
             if inbox.closed {
                 return Err(Unavailable::Stopped);
             }
-            if inbox.arrived.reads.len() >= self.base.space.queue.max_requests() {
+            if inbox.arrived.reads.len() >= self.base.space.queue.max_requests {
                 self.base.process.metrics().requests_refused.increment();
                 return Err(Unavailable::TooManyRequests);
             }

@@ -1,11 +1,12 @@
 //! The way of a write through a member: its admission (`crate::space`), and the queue of proposals.
 
+use quorate_member::admission::{Event, Queue, Rejection};
 use quorate_store::command::{Blob, Operation, Proposal, RequestId};
-use quorate_store::{AlarmKind, Outcome, StoreId};
+use quorate_store::{AlarmKind, Outcome, Refusal, StoreId};
 
 use super::host::{AdmittedWrite, Response, Write};
 use super::site::Site;
-use crate::space::{Admission, Wait, WaitingWrite};
+use crate::space::{Progress, WaitingWrite};
 use crate::workload;
 
 /// How long a request waits for its result, in milliseconds.
@@ -56,18 +57,49 @@ impl Site {
     pub(super) fn run_clients(&mut self, index: usize) {
         let now_ms = self.now_ms;
         self.fail_proposals(index, |_, admitted| admitted.deadline_ms <= now_ms);
-        for mut write in std::mem::take(&mut self.hosts[index].process_mut().writes) {
-            match write.waiting.advance(&mut self.hosts[index].node, now_ms) {
-                Admission::Admitted => self.propose(index, &write),
-                Admission::Refused => self.refuse(index, &write),
-                Admission::Unavailable => self.finish(&write, Response::Unavailable),
-                Admission::Reading(_) | Admission::Waiting => {
+        let writes = std::mem::take(&mut self.hosts[index].process_mut().writes);
+        let in_line = |write: &Write| match write.waiting.event {
+            Some(Event::Queue(bytes)) => bytes,
+            _ => 0,
+        };
+        let (mut bytes_in_line, mut is_behind) = (writes.iter().map(in_line).sum::<u64>(), false);
+        for mut write in writes {
+            let queue = Queue { bytes_in_line, is_behind, ..self.queue_of(index) };
+            bytes_in_line -= in_line(&write);
+            match write.waiting.advance(&mut self.hosts[index].node, queue, now_ms) {
+                Progress::Admitted => self.propose(index, &write),
+                Progress::Refused(Rejection::Store(Refusal::NoSpace)) => self.refuse(index, &write),
+                Progress::Refused(Rejection::QueueFull) => {
+                    let is_alarm = matches!(write.waiting.operation, Operation::Alarm { .. });
+                    assert!(!is_alarm, "ADMISSION-2: an alarm is refused for a full queue");
+                    self.count("refuses for a full queue");
+                    self.finish(&write, Response::Unavailable);
+                }
+                Progress::Refused(rejection) => panic!("ADMISSION-2: {rejection:?}"),
+                Progress::Unavailable => self.finish(&write, Response::Unavailable),
+                Progress::Reading(_) | Progress::Waiting => {
+                    bytes_in_line += in_line(&write);
+                    is_behind |= in_line(&write) > 0;
                     self.hosts[index].process_mut().writes.push(write);
                 }
             }
         }
         if !self.hosts[index].is_ready() {
             self.run_startup(index);
+        }
+    }
+
+    /// The writes in flight at a running host.
+    fn queue_of(&self, index: usize) -> Queue {
+        let host = &self.hosts[index];
+        let proposals = &host.process().proposals;
+        Queue {
+            limits: self.queue,
+            peers: host.state().membership().members().len().saturating_sub(1),
+            requests: proposals.len(),
+            bytes: proposals.values().map(|admitted| admitted.bytes).sum(),
+            bytes_in_line: 0,
+            is_behind: false,
         }
     }
 
@@ -113,21 +145,13 @@ impl Site {
     }
 
     fn propose(&mut self, index: usize, write: &Write) {
-        match write.waiting.wait {
-            Some((Wait::Read(_), _)) => self.count("admits after catching up"),
-            Some((Wait::Purge, _)) => self.count("admits after a purge"),
-            Some((Wait::Alarm, _)) | None => {}
+        match write.waiting.event {
+            Some(Event::ReadIndex) => self.count("admits after catching up"),
+            Some(Event::Purge) => self.count("admits after a purge"),
+            Some(Event::Queue(_)) => self.count("admits from the line"),
+            Some(Event::Alarm(_) | Event::ResponseMemory(_)) | None => {}
         }
         let host = &mut self.hosts[index];
-        let proposals = &host.process().proposals;
-        let bytes = proposals.values().map(|admitted| admitted.bytes).sum();
-        let peers = host.state().members().len().saturating_sub(1);
-        if !self.queue.admits(&write.waiting.operation, proposals.len(), bytes, peers) {
-            let is_alarm = matches!(write.waiting.operation, Operation::Alarm { .. });
-            assert!(!is_alarm, "ADMISSION-2: an alarm is refused for a full queue");
-            self.count("refuses for a full queue");
-            return self.finish(write, Response::Unavailable);
-        }
         let (id, wall) = (host.node.next_request(), host.node.now(self.now_ms).wall);
         let command = Proposal::new(id, wall, &write.waiting.operation);
         let admitted = AdmittedWrite {

@@ -103,7 +103,7 @@ impl Site {
             cuts: BTreeSet::new(),
             muted: None,
             max_delay_ms,
-            queue: QueueLimits::new(max_requests, plan.segment_bytes as usize),
+            queue: QueueLimits::new(max_requests, plan.segment_bytes as usize, 0),
             responses: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             entries: BTreeMap::new(),

@@ -37,6 +37,10 @@ pub fn write_admission(seed: u64, trace: Trace) -> AdmissionStats {
     };
     let size = [1, 3][(seed / 2 % 2) as usize];
     let mut site = Site::new(plan, size, *rng.pick(&[2, 20]), trace);
+    // Otherwise the lines of the others would break the assumption of ADMISSION-1.
+    if quota_bytes.is_some() || size == 1 {
+        site.queue.max_line_bytes = 8 * u64::from(segment_bytes);
+    }
     site.settle(HISTORY);
     match quota_bytes {
         Some(quota_bytes) => {

@@ -1,13 +1,14 @@
-//! The writes of tenants pass the production `SpaceCheck` (`crate::space`). A full quota stops only
+//! The writes of tenants pass the production `Admission` (`crate::space`). A full quota stops only
 //! its tenant (TENANT-1), and a full disk stops all.
 
+use quorate_member::admission::{Queue, QueueLimits, Rejection};
 use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::tenant::Limit;
-use quorate_store::{AlarmBy, AlarmKind, StoreId};
+use quorate_store::{AlarmBy, AlarmKind, Refusal, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::compare::everything;
-use crate::space::{Admission, WaitingWrite};
+use crate::space::{Progress, WaitingWrite};
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
@@ -108,7 +109,7 @@ impl Cluster {
     /// Sends a request for a store to a running member.
     pub(super) fn submit(&mut self, id: u64, store: StoreId, operation: Operation) {
         let write = WaitingWrite::new(store, operation);
-        if write.check.is_some() {
+        if write.operation.growth_bytes().is_some() {
             self.writes.push(((id, self.nodes[&id].life), write));
         } else {
             self.propose_for(id, store, &write.operation);
@@ -136,19 +137,28 @@ impl Cluster {
         let has_alarm = state.is_raised_for_cluster(AlarmKind::NoSpace);
         let is_cluster_full = member.is_low_on_space()
             || (has_alarm && !state.default_store().is_raised(AlarmKind::Corrupt));
-        match write.advance(self.node(id), now_ms) {
-            Admission::Admitted => {
+        let limits = QueueLimits::new(1, 1, 0);
+        let empty =
+            Queue { limits, peers: 0, requests: 0, bytes: 0, bytes_in_line: 0, is_behind: false };
+        match write.advance(self.node(id), empty, now_ms) {
+            Progress::Admitted => {
                 assert!(!is_cluster_full, "ADMISSION-1: admitted for {:?}", write.store);
                 self.propose_for(id, write.store, &write.operation);
             }
-            Admission::Refused if is_cluster_full => self.stats.tenants.stopped_by_cluster += 1,
-            Admission::Refused => self.stats.tenants.over_quota += 1,
-            Admission::Unavailable => {}
-            Admission::Reading(key) => {
+            Progress::Refused(Rejection::Store(Refusal::NoSpace)) if is_cluster_full => {
+                self.stats.tenants.stopped_by_cluster += 1;
+            }
+            Progress::Refused(Rejection::Store(Refusal::NoSpace)) => {
+                self.stats.tenants.over_quota += 1;
+            }
+            // `apply` must refuse it, too, unless the state has changed by then.
+            Progress::Refused(_) => _ = self.propose_for(id, write.store, &write.operation),
+            Progress::Unavailable => {}
+            Progress::Reading(key) => {
                 self.requests.start_read(key);
                 return true;
             }
-            Admission::Waiting => return true,
+            Progress::Waiting => return true,
         }
         false
     }

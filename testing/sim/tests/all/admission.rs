@@ -81,6 +81,7 @@ fn space_scenario_reaches_every_step_of_admission() {
     let decisions = [
         "admits after catching up",
         "admits after a purge",
+        "admits from the line",
         "refuses for space",
         "refuses for the disk",
         "refuses for a full queue",

@@ -1,7 +1,10 @@
 //! P8: the limits of the requests that wait for the driver.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
-use quorate_node::{MAX_WAITING, Node, Unavailable};
+use futures_util::future::join_all;
+use quorate_node::{Node, Unavailable, Waiting};
 use quorate_store::command::{Blob, Op, Put, Range, Txn};
 use quorate_store::{KeyRange, Operation, Requester};
 
@@ -19,30 +22,44 @@ fn put(value_bytes: usize) -> Operation {
 }
 
 /// Proposes a command `count` times while the driver, which runs on this thread, has no turn.
-/// Returns how many were accepted.
-fn flood(node: &Node, operation: &Operation, count: usize) -> usize {
-    let proposals =
-        (0..count).map(|_| node.proposer().propose(&Requester::Member, operation.clone()));
-    let refusals = proposals.filter_map(|proposal| proposal.now_or_never());
-    let refusals =
-        refusals.inspect(|result| assert_eq!(*result, Err(Unavailable::TooManyRequests)));
-    count - refusals.count()
+/// Returns how many were in flight and in line, and how many were applied in the end.
+async fn flood(node: &Node, operation: &Operation, count: usize) -> (Waiting, usize) {
+    let mut pending = Vec::new();
+    for _ in 0..count {
+        let mut write = Box::pin(node.proposer().propose(&Requester::Member, operation.clone()));
+        match (&mut write).now_or_never() {
+            Some(result) => assert_eq!(result, Err(Unavailable::TooManyRequests)),
+            None => pending.push(write),
+        }
+    }
+    let waiting = node.proposer().waiting();
+    let outcomes =
+        join_all(pending).await.into_iter().map(|result| result.expect("a write").revision);
+    let revisions: Vec<_> = outcomes.collect();
+    assert!(revisions.is_sorted(), "ADMISSION-7: a write has overtaken another one");
+    (waiting, revisions.len())
 }
 
+/// ADMISSION-7
 #[test]
-fn requests_beyond_the_waiting_limits_are_refused_and_the_member_recovers() {
+fn writes_beyond_those_in_flight_wait_and_only_those_without_memory_are_refused() {
     block_on(async {
-        // A batch of the log must reach its own limit before the segment ends.
-        let member = Member::start_with(|config| config.member.max_segment_bytes = 64 << 20).await;
-        let node = &member.node;
-        let floods = [(put(1 << 20), 6_400, 64), (Operation::Tick, 5 * MAX_WAITING, MAX_WAITING)];
-        for (operation, count, accepted) in floods {
-            assert_eq!(flood(node, &operation, count), accepted);
-            while node.proposer().waiting().requests > 0 {
-                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-            }
+        let member = Member::start_with(|config| {
+            config.member.max_segment_bytes = 64 << 20;
+            config.member.memory_limit_bytes = Some(256 << 20);
+            // So that no write times out on a slow machine.
+            config.member.election_timeout = Duration::from_secs(50);
+        });
+        let member = member.await;
+        // A 16th of the memory is in flight, and an eighth in line.
+        let floods = [(put(1 << 20), 6_400, 16, 31), (Operation::Tick, 200_000, 8_192, 15_000)];
+        for (operation, count, in_flight, min_in_line) in floods {
+            let (waiting, applied) = flood(&member.node, &operation, count).await;
+            assert_eq!(waiting.requests, in_flight);
+            assert!(waiting.bytes_in_line <= 32 << 20, "{waiting:?}");
+            assert!(applied >= in_flight + min_in_line, "{applied} were applied");
+            assert_eq!(member.node.proposer().waiting().bytes_in_line, 0);
         }
-        assert!(node.proposer().propose(&Requester::Member, put(1)).await.is_ok());
         member.stop().await;
     });
 }
