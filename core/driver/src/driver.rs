@@ -226,8 +226,8 @@ impl Driver {
             )
         });
         for_stores.extend(compactions.iter().map(|early| (early.store, early.operation())));
-        let memory = upkeep.memory_use();
-        host.report(Event::Resources { memory, compactions });
+        let (memory, kinds) = (upkeep.memory_use(), upkeep.kinds());
+        host.report(Event::Resources { memory, kinds, compactions });
         for operation in operations {
             host.report(Event::Propose(StoreId::DEFAULT, operation));
         }

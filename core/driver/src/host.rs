@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_log::ReserveState;
 use quorate_member::{
-    Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, Member, MemoryUse, NotDone, Now,
-    Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
+    Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, Kinds, Member, MemoryUse, NotDone,
+    Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
 };
 use quorate_store::command::Proposal;
 use quorate_store::{Operation, ReplicatedState, StoreId, ValueAt};
@@ -121,7 +122,7 @@ pub enum Event {
     /// The member has a command of its own for this store. The host proposes it like a client's.
     Propose(StoreId, Operation),
     /// See [`quorate_member::Upkeep::check_resources`]. The compactions are proposed next.
-    Resources { memory: MemoryUse, compactions: Vec<EarlyCompaction> },
+    Resources { memory: MemoryUse, kinds: Arc<Kinds>, compactions: Vec<EarlyCompaction> },
     /// The log takes no new commands for now, because a blocked purge fills the memory (DRIVER-5).
     Throttled,
     /// A checkpoint is durable.

@@ -9,6 +9,7 @@
 //! 2. Memory for its response, if that is long.
 //! 3. Space. A write that makes the state grow is refused if the quota is full, the disk is down to
 //!    its reserve, or any member has raised the NOSPACE alarm. [`Upkeep`] raises and clears that.
+//!    The quota has a reserve for some writes: see `upkeep::quota`.
 //! 4. The share of the disk and the memory that its tenant has used ([`Pools`]).
 //! 5. Room among the writes in flight ([`Queue`]). They reach the log even if the disk fills up
 //!    meanwhile, so they must fit into the reserve: docs/decisions/006-full-disk.md. Further writes
@@ -36,6 +37,7 @@
 //!
 //! [`Upkeep`]: crate::Upkeep
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_accounts::max_holding;
@@ -47,7 +49,7 @@ use quorate_store::{
     UnixMs,
 };
 
-use crate::upkeep::{MemoryUse, Resources, Space, StateLimits};
+use crate::upkeep::{Kinds, MemoryUse, Resources, Space, StateLimits};
 
 /// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -85,6 +87,8 @@ pub trait Host {
     fn queue(&self) -> Queue;
     /// What its tenants share. The number of tenants need not be set.
     fn pools(&self) -> Pools;
+    /// See [`crate::Upkeep::kinds`].
+    fn kinds(&self) -> Arc<Kinds>;
     /// The time since the first [`Admission::step`] of this write.
     fn elapsed(&self) -> Duration;
 }
@@ -216,17 +220,25 @@ impl Admission {
         if let Some(step) = self.continue_wait((state, store), host) {
             return Some(step);
         }
-        let limits = host.limits().of(store);
+        let (mut limits, mut refusal) = (host.limits().of(store), None);
+        if limits.exceeds_quota(store.live_bytes(), growth_bytes) {
+            let write = (write.operation, growth_bytes);
+            (limits, refusal) = limits.with_reserve(&host.kinds(), store, write);
+            refusal.take_if(|_| state.membership().is_replica(host.member_id()));
+        }
         let is_full = [self.is_over_quota(&limits, store, growth_bytes), host.is_low_on_space()];
         let [is_over_quota, is_disk_low] =
             is_full.map(|is_full| is_full && !state.membership().is_replica(host.member_id()));
         let has_alarm = has_alarm(state, store);
-        if !is_over_quota && !has_alarm && !is_disk_low {
+        if !is_over_quota && !has_alarm && !is_disk_low && refusal.is_none() {
             return None;
         }
         // Another member may have told a client that there is space again.
         if let Some(step) = self.catch_up(write).filter(|_| !planted!(RefusesOnStaleState)) {
             return Some(step);
+        }
+        if let Some(refusal) = refusal.filter(|_| !has_alarm && !is_disk_low) {
+            return Some(Step::Refuse(Rejection::Store(refusal)));
         }
         let may_wait = self.purge_deadline.is_none() && !planted!(RefusesBeforePurge);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.

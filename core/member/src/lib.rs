@@ -214,8 +214,8 @@ pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::{CheckpointSchedule, last_freed_segment};
 pub use state_machine::{Applied, LeaseEvent, Notice, Recipients, StateMachine, StoreNotice};
 pub use upkeep::{
-    AutoCompaction, DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage, Space, StateLimits,
-    Upkeep,
+    AutoCompaction, DiskSize, EarlyCompaction, Kinds, MemoryUse, Resources, Shortage, Space,
+    StateLimits, Upkeep,
 };
 pub use values::DiskValues;
 

@@ -19,21 +19,25 @@
 
 mod disk;
 mod memory;
+mod quota;
 mod share;
 mod shortage;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_planted::planted;
 use quorate_store::tenant::{Limit, Phase, Tenant};
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, Operation, ReplicatedState, Revision, Store, StoreId,
+    Alarm, AlarmBy, AlarmKind, Operation, Refusal, ReplicatedState, Revision, Store, StoreId,
 };
 
 use self::disk::DiskUpkeep;
 use self::memory::MemoryUpkeep;
 pub use self::memory::MemoryUse;
+pub use self::quota::Kinds;
+use self::quota::{Quota, QuotaUpkeep};
 use self::share::ShareUpkeep;
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use self::shortage::{can_compact, revision_for};
@@ -89,6 +93,8 @@ pub enum AutoCompaction {
 pub struct StateLimits {
     /// Limit on [`Store::live_bytes`]; `None` for no limit.
     pub quota_bytes: Option<u64>,
+    /// Whether old history gives way when the quota of the default store is full.
+    pub compacts_for_quota: bool,
     /// Memory for history, in bytes. When it is full, history is compacted to three quarters of it.
     pub history_bytes: u64,
     /// Automatic compaction.
@@ -107,8 +113,30 @@ impl StateLimits {
             quota_bytes: Some(tenant.limits.get(Limit::QuotaBytes))
                 .filter(|bytes| *bytes > 0 && !is_complete_copy(tenant)),
             history_bytes: tenant.limits.max(Limit::HistoryBytes),
-            compaction: self.compaction,
+            ..*self
         })
+    }
+
+    /// The limits for a write of `growth_bytes` that exceeds the quota of `store`: with the
+    /// reserve, if it has one. Also returns why the write may not use that.
+    pub(crate) fn with_reserve(
+        self,
+        kinds: &Kinds,
+        store: &Store,
+        (operation, growth_bytes): (&Operation, u64),
+    ) -> (Self, Option<Refusal>) {
+        let Some(quota) = self.quota() else { return (self, None) };
+        let reserve_bytes = kinds.reserve_bytes(quota, store, growth_bytes);
+        let refusal = (reserve_bytes > 0).then(|| kinds.refusal(quota, store, operation));
+        (self.raised_by(reserve_bytes), refusal.flatten())
+    }
+
+    fn quota(&self) -> Option<Quota> {
+        self.quota_bytes.map(|bytes| Quota { bytes, compacts: self.compacts_for_quota })
+    }
+
+    fn raised_by(self, bytes: u64) -> Self {
+        Self { quota_bytes: self.quota_bytes.map(|quota| quota.saturating_add(bytes)), ..self }
     }
 
     /// Whether the quota has no space for `more` bytes, even after a purge (UPKEEP-5).
@@ -176,6 +204,7 @@ pub struct Upkeep {
     disk: DiskUpkeep,
     shares: ShareUpkeep,
     memory: MemoryUpkeep,
+    quota: QuotaUpkeep,
     /// Since when the disk has been low on space.
     low_since: Option<Monotonic>,
 }
@@ -190,6 +219,7 @@ impl Upkeep {
             disk: DiskUpkeep::default(),
             shares: ShareUpkeep::default(),
             memory: MemoryUpkeep::default(),
+            quota: QuotaUpkeep::default(),
             low_since: None,
         }
     }
@@ -211,16 +241,40 @@ impl Upkeep {
             let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
             self.memory.decide(now, state, (local_bytes, min_bytes), leads)
         });
+        let for_quota = self.check_quota(now, state, leads);
         if !self.limits_cluster(state) {
             return Vec::new();
         }
         let mut compactions = for_memory.unwrap_or_default();
+        compactions.extend(for_quota);
         if let Some(disk) = resources.disk {
             let stored_bytes = self.memory.usage.stored_bytes;
             compactions.extend(self.shares.decide(now, state, disk, stored_bytes));
             compactions.extend(self.disk.decide(now, state, disk, usage));
         }
         compactions
+    }
+
+    /// Also finds out whether the default store may use the reserve beyond its quota.
+    fn check_quota(
+        &mut self,
+        now: Monotonic,
+        state: &ReplicatedState,
+        leads: bool,
+    ) -> Option<EarlyCompaction> {
+        let (quota, store) = (self.default.limits.quota()?, state.default_store());
+        self.quota.scan(now, quota, store);
+        // An alarm lasts until there is a margin, and room for the refused write.
+        let is_raised = store.alarms().contains_key(&self.default.local_alarm);
+        let margin = if is_raised { self.default.refused_bytes.max(quota.bytes / 10) } else { 0 };
+        self.default.reserve_bytes = self.quota.kinds.reserve_bytes(quota, store, margin);
+        let helps = self.default.reserve_bytes > 0 && can_compact(state, store);
+        self.quota.compact(now, quota, store, (helps, leads))
+    }
+
+    /// The sizes of the kinds at the last [`Self::check_resources`].
+    pub fn kinds(&self) -> Arc<Kinds> {
+        self.quota.kinds.clone()
     }
 
     /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
@@ -305,6 +359,8 @@ impl Upkeep {
 #[derive(Debug)]
 struct StoreUpkeep {
     limits: StateLimits,
+    /// How far the store may exceed its quota without an alarm, in bytes.
+    reserve_bytes: u64,
     local_alarm: Alarm,
     /// The author of an alarm for a full quota.
     quota_cause: AlarmBy,
@@ -336,6 +392,7 @@ impl StoreUpkeep {
         };
         Self {
             limits,
+            reserve_bytes: 0,
             local_alarm: Alarm { member, kind: AlarmKind::NoSpace },
             quota_cause: AlarmBy::Member,
             was_low_on_space: false,
@@ -418,7 +475,7 @@ impl StoreUpkeep {
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
             // With a full quota, the alarm stays, but no longer for a full disk (UPKEEP-4).
-            let (raise, by) = if self.limits.has_space(store, 0) {
+            let (raise, by) = if self.limits.raised_by(self.reserve_bytes).has_space(store, 0) {
                 (false, AlarmBy::Member)
             } else {
                 (true, self.quota_cause)
@@ -439,14 +496,15 @@ impl StoreUpkeep {
         space: Space,
         has_peers: bool,
     ) -> Option<Operation> {
-        let refused = space.refused_for_quota;
+        let (refused, limits) =
+            (space.refused_for_quota, self.limits.raised_by(self.reserve_bytes));
         // A write that would not even fit into an empty store is its client's problem.
-        let is_over = refused > 0 && self.limits.fits_quota(refused);
+        let is_over = refused > 0 && limits.fits_quota(refused);
         // Other members may have accepted more than this member's quota or disk has space for.
         let before = std::mem::replace(&mut self.checked, store.revision());
         // Zero means that this is the first check, which has nothing to compare with.
         let has_grown = ![Revision::ZERO, store.revision()].contains(&before);
-        let is_full = space.is_low_on_space || self.limits.is_over_quota(store, 0);
+        let is_full = space.is_low_on_space || limits.is_over_quota(store, 0);
         let is_overrun = has_grown && has_peers && is_full;
         let was_low_on_space = std::mem::replace(&mut self.was_low_on_space, space.is_low_on_space);
         // A full disk raises the alarm once, and again only after another refused write (UPKEEP-1).
@@ -458,7 +516,7 @@ impl StoreUpkeep {
             self.should_raise = Some(true);
         } else if is_automatic(raised)
             && !space.is_low_on_space
-            && self.limits.has_space(store, self.refused_bytes)
+            && limits.has_space(store, self.refused_bytes)
         {
             self.should_raise = Some(false);
         }

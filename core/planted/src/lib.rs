@@ -288,6 +288,10 @@ bugs! {
     RefusesOnStaleState,
     /// A write is refused for the quota although compacted versions are about to be purged.
     RefusesBeforePurge,
+    /// The largest kind of Kubernetes objects may use the reserve beyond the quota.
+    FloodTakesReserve,
+    /// A full quota compacts the history of the last minute, too.
+    CompactsLastMinute,
     /// A write is refused for space before the alarm is raised.
     RefusesBeforeAlarm,
     /// A member with short segments queues more writes than its reserve can take.

@@ -79,6 +79,19 @@ pub enum Refusal {
     /// still work.
     #[error("database space exceeded")]
     NoSpace,
+    /// The quota is full, and the Kubernetes objects under this prefix may not grow. Only the
+    /// admission of a member says this, and the next.
+    #[error(
+        "database space exceeded: the quota is full, so {0} may not grow. Delete some of these \
+         objects, or raise --quota-backend-bytes. Other kinds, small updates and deletions still work"
+    )]
+    KindFull(alloc::string::String),
+    /// What is left of the reserve beyond the quota is for more important writes.
+    #[error(
+        "database space exceeded: the quota and most of its reserve are used, and the rest is kept \
+         for Leases and Nodes. Delete objects, or raise --quota-backend-bytes"
+    )]
+    ReserveFull,
     /// The CORRUPT alarm is raised: writes to keys, compactions and new leases are refused.
     #[error("corrupt cluster")]
     Corrupt,

@@ -15,7 +15,6 @@ use quorate_log::{
     LogError, segment_name,
 };
 use quorate_member::{Committed, LiveValue, Purged, Recipients, StateMachine, load_checkpoint};
-use quorate_store::command::{Op, Put};
 use quorate_store::{
     BytesError, Command, Key, MemberChange, MemberInfo, Operation, StoreId, Value, ValueAt, Values,
 };
@@ -205,7 +204,7 @@ impl<'a> Replay<'a> {
                 let Some(Ok(command)) = entry.map(|entry| Command::decode(&entry.data)) else {
                     continue;
                 };
-                for put in puts(&command.operation) {
+                for put in command.operation.puts() {
                     let (origin, offset) =
                         ((*source, found.at.segment), found.at.offset + put.value.at);
                     corrupt.retain(|value| {
@@ -217,25 +216,6 @@ impl<'a> Replay<'a> {
         values.check()?;
         Ok(corrupt)
     }
-}
-
-/// The puts of an operation, in both branches.
-fn puts(operation: &Operation) -> Vec<&Put> {
-    let (mut puts, mut txns) = match operation {
-        Operation::Put(put) => (vec![put], Vec::new()),
-        Operation::Txn(txn) => (Vec::new(), vec![txn]),
-        _ => return Vec::new(),
-    };
-    while let Some(txn) = txns.pop() {
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                Op::Put(put) => puts.push(put),
-                Op::Txn(txn) => txns.push(txn),
-                Op::Range(_) | Op::DeleteRange(_) => {}
-            }
-        }
-    }
-    puts
 }
 
 /// Whether a value is the current one of its key.

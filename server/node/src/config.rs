@@ -55,6 +55,8 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Size of the data above which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
+    /// Whether history that is older than a minute gives way when the quota is full.
+    pub compacts_for_quota: bool,
     /// Memory for older versions of keys, in bytes.
     pub history_memory_bytes: u64,
     /// The limit on anonymous memory, in bytes. `None`: that of the control group or the machine.

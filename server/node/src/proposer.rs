@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use quorate_accounts::{Decision, LaneId, Weight};
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_auth::Identities;
-use quorate_member::StateLimits;
 use quorate_member::admission::{self, Admission, Event, NoRoom, Pools, Rejection, Step, Write};
+use quorate_member::{Kinds, StateLimits};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Cost, CostLimits, Outcome, Refusal, Requester, StoreId, tenant};
 use tokio::runtime::Handle;
@@ -91,6 +91,10 @@ impl admission::Host for Applicant<'_> {
     fn pools(&self) -> Pools {
         let shortages = &self.base.space.shortages;
         Pools { resources: shortages.resources(), usage: shortages.memory_use(), tenants: 0 }
+    }
+
+    fn kinds(&self) -> Arc<Kinds> {
+        self.base.space.shortages.kinds()
     }
 
     fn elapsed(&self) -> Duration {

@@ -1,9 +1,10 @@
 //! Tells `Upkeep` what the machine offers, and logs and counts what it does about a shortage.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_member::{DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage};
+use quorate_member::{DiskSize, EarlyCompaction, Kinds, MemoryUse, Resources, Shortage};
 use quorate_metrics::Counter;
 use quorate_net::RecentErrors;
 use tokio::sync::watch;
@@ -11,7 +12,7 @@ use tokio::sync::watch;
 use crate::budget::MemoryBudget;
 use crate::mutex::Mutex;
 
-/// Minimum time between two warnings about early compactions.
+/// Minimum time between two warnings about early compactions, or about one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The shortages of a member since its start.
@@ -21,13 +22,17 @@ pub struct Shortages {
     pub disk_compactions: Counter,
     /// The same for its memory.
     pub memory_compactions: Counter,
+    /// The same for its quota.
+    pub quota_compactions: Counter,
     /// Its memory.
     pub budget: MemoryBudget,
     memory_use: Mutex<MemoryUse>,
     /// A copy of [`MemoryUse::is_full`], which each write reads.
     is_memory_full: AtomicBool,
     disk_size: watch::Receiver<Option<DiskSize>>,
-    warnings: Mutex<RecentErrors<()>>,
+    kinds: Mutex<Arc<Kinds>>,
+    /// By kind; `None` for early compactions.
+    warnings: Mutex<RecentErrors<Option<String>>>,
 }
 
 impl Shortages {
@@ -35,7 +40,9 @@ impl Shortages {
         Self {
             disk_compactions: Counter::default(),
             memory_compactions: Counter::default(),
+            quota_compactions: Counter::default(),
             budget,
+            kinds: Mutex::default(),
             memory_use: Mutex::default(),
             is_memory_full: AtomicBool::new(false),
             disk_size,
@@ -70,14 +77,34 @@ impl Shortages {
         }
     }
 
+    /// The Kubernetes objects in the default store, once that has 80 % of its quota.
+    pub fn kinds(&self) -> Arc<Kinds> {
+        self.kinds.lock().clone()
+    }
+
+    pub(crate) fn publish_kinds(&self, kinds: Arc<Kinds>) {
+        if let Some((kind, bytes)) = kinds.largest()
+            && self.warnings.lock().is_new(Some(kind.clone()), WARNING_INTERVAL, Instant::now())
+        {
+            tracing::warn!(
+                kind,
+                bytes,
+                "over 80% of the quota is used; when live data fills it, this largest kind of \
+                 Kubernetes objects stops growing"
+            );
+        }
+        *self.kinds.lock() = kinds;
+    }
+
     pub(crate) fn report(&self, compaction: &EarlyCompaction) {
         let (counter, cause) = match compaction.shortage {
             Shortage::Disk => (&self.disk_compactions, "not enough disk space"),
             Shortage::Memory => (&self.memory_compactions, "the memory limit is too low"),
+            Shortage::Quota => (&self.quota_compactions, "the quota is full"),
         };
         counter.increment();
         let mut warnings = self.warnings.lock();
-        if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
+        if warnings.is_new(None, WARNING_INTERVAL, Instant::now()) {
             let (store, revision) = (compaction.store.0, compaction.revision.get());
             tracing::warn!(store, revision, "compacting history early: {cause}");
         }

@@ -10,6 +10,7 @@ mod audit;
 mod backup;
 mod clients;
 mod disaster;
+mod flood;
 mod host;
 mod join;
 mod links;

@@ -103,6 +103,8 @@ pub(crate) struct SimMember {
     pub(crate) limits: StateLimits,
     /// Unlimited, unless a scenario sets them.
     pub(crate) resources: Resources,
+    /// As the driver has last reported them.
+    pub(crate) kinds: std::sync::Arc<quorate_member::Kinds>,
     /// The writes that were refused for space since the last decision of `upkeep`.
     pub(crate) refusals: Space,
     /// The largest of them in each tenant whose quota is full, in bytes.

@@ -130,6 +130,8 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ForcesAtEveryStart => (Peers, 7),
         Bug::KeepsOrphanedAlarm => (Space, 550),
         Bug::RefusesOnStaleState => (Space, 550),
+        Bug::FloodTakesReserve => (Space, 14),
+        Bug::CompactsLastMinute => (Space, 14),
         Bug::RefusesBeforePurge => (Space, 36236),
         Bug::RefusesBeforeAlarm => (Space, 550),
         Bug::QueueExceedsReserve => (Space, 295),

@@ -1,9 +1,10 @@
 //! Takes a write through the production [`Admission`], which it asks again at each turn.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::StateLimits;
 use quorate_member::admission::{Admission, Event, Host, Pools, Queue, Rejection, Step, Write};
+use quorate_member::{Kinds, StateLimits};
 use quorate_store::{CostLimits, Operation, Requester, StoreId};
 
 use crate::member::SimMember;
@@ -115,6 +116,10 @@ impl Host for Applicant<'_> {
 
     fn pools(&self) -> Pools {
         Pools { resources: self.member.resources, ..Pools::default() }
+    }
+
+    fn kinds(&self) -> Arc<Kinds> {
+        self.member.kinds.clone()
     }
 
     fn elapsed(&self) -> Duration {

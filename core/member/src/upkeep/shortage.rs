@@ -43,6 +43,8 @@ pub enum Shortage {
     Disk,
     /// The memory.
     Memory,
+    /// The quota of the default store.
+    Quota,
 }
 
 /// A compaction before the end of the retention period.

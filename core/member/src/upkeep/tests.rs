@@ -2,7 +2,9 @@ use quorate_store::command::{Blob, DeleteRange, Proposal, Put, RequestId};
 use quorate_store::{ClusterTime, Command, CostLimits, KeyRange, LogPosition, Requester, UnixMs};
 
 use super::*;
-use crate::admission::{Admission, Host, NoRoom, Pools, Queue, QueueLimits, Step, Write};
+use crate::admission::{
+    Admission, Host, NoRoom, Pools, Queue, QueueLimits, Rejection, Step, Write,
+};
 use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -10,6 +12,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn upkeep(retention: Duration) -> StoreUpkeep {
     let limits = StateLimits {
         quota_bytes: None,
+        compacts_for_quota: false,
         history_bytes: u64::MAX,
         compaction: AutoCompaction::Periodic { retention, keeps_cheap_history: false },
     };
@@ -137,6 +140,7 @@ fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
 /// A member with enough disk space, memory and room in its queue.
 struct Member1 {
     limits: StateLimits,
+    kinds: Arc<Kinds>,
     elapsed: Duration,
 }
 
@@ -162,6 +166,10 @@ impl Host for Member1 {
         Pools::default()
     }
 
+    fn kinds(&self) -> Arc<Kinds> {
+        self.kinds.clone()
+    }
+
     fn elapsed(&self) -> Duration {
         self.elapsed
     }
@@ -180,7 +188,8 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
     let admit = |state: &ReplicatedState, limits: &StateLimits| {
         let (mut admission, operation) = (Admission::default(), put("key", 5_000).unwrap());
         let mut steps = (0..4).map(|minutes| {
-            let host = Member1 { limits: *limits, elapsed: minutes * MINUTE };
+            let host =
+                Member1 { limits: *limits, kinds: Arc::default(), elapsed: minutes * MINUTE };
             admission.step(&write(&operation), (state, state.default_store()), &host)
         });
         steps.position(|step| matches!(step, Step::Admit(..)))
@@ -236,6 +245,125 @@ fn a_tenant_cannot_pin_a_long_history_with_a_corrupt_alarm() {
         pools.tenants = tenants;
         assert_eq!(pools.admit(store, &operation, 0).is_ok(), is_admitted);
     }
+}
+
+const QUOTA_BYTES: u64 = 16 << 20;
+
+/// The only member of a cluster, whose writes pass its admission.
+struct Kubernetes {
+    state: ReplicatedState,
+    upkeep: Upkeep,
+    now: Monotonic,
+}
+
+impl Kubernetes {
+    fn new() -> Self {
+        let limits = upkeep(MINUTE).limits;
+        let limits =
+            StateLimits { quota_bytes: Some(QUOTA_BYTES), compacts_for_quota: true, ..limits };
+        let (state, now) = (ReplicatedState::default(), Monotonic(0));
+        Self { state, upkeep: Upkeep::new(1, limits, now), now }
+    }
+
+    /// Lets a few ticks pass.
+    fn rest(&mut self, ms: u64) {
+        for _ in 0..ms / 100 {
+            self.now = after(self.now, 100);
+            let compaction = self.upkeep.check_quota(self.now, &self.state, true);
+            compaction.iter().for_each(|early| apply(&mut self.state, Some(early.operation())));
+        }
+    }
+
+    fn put(&mut self, key: &str, value_bytes: usize) -> Result<(), Refusal> {
+        let (mut admission, operation) = (Admission::default(), put(key, value_bytes).unwrap());
+        for minutes in 0.. {
+            let (limits, kinds) = (self.upkeep.default.limits, self.upkeep.kinds());
+            let host = Member1 { limits, kinds, elapsed: minutes * MINUTE };
+            let state = (&self.state, self.state.default_store());
+            match admission.step(&write(&operation), state, &host) {
+                Step::Admit(..) => break,
+                Step::Refuse(Rejection::Store(refusal)) => return Err(refusal),
+                Step::Refuse(_) | Step::Wait(..) => assert!(minutes < 4),
+            }
+        }
+        apply(&mut self.state, Some(operation));
+        Ok(())
+    }
+
+    /// Writes a key at each tick, until that is refused.
+    fn flood(&mut self, key: impl Fn(u64) -> String) -> Refusal {
+        let refusal = (0..500).find_map(|number| {
+            self.rest(100);
+            self.put(&key(number), 100_000).err()
+        });
+        refusal.expect("it is bounded")
+    }
+
+    /// How much of the reserve is used, in percent.
+    fn reserve_percent(&self) -> u64 {
+        let bytes = self.state.default_store().live_bytes_after_purge();
+        bytes.saturating_sub(QUOTA_BYTES) * 400 / QUOTA_BYTES
+    }
+}
+
+// QUOTA-1, QUOTA-3.
+#[test]
+fn kinds_stop_one_by_one_and_leases_are_refused_last() {
+    let mut cluster = Kubernetes::new();
+    // More keys than one step of a scan visits.
+    (0..25_000).for_each(|number| cluster.put(&format!("/registry/pods/{number}"), 1).unwrap());
+    for (kind, percent) in [("example.com/widgets", 0..1), ("secrets", 25..35), ("events", 50..70)]
+    {
+        let refusal = cluster.flood(|number| format!("/registry/{kind}/default/{number}"));
+        assert_eq!(refusal, Refusal::KindFull(format!("/registry/{kind}/")));
+        assert!(percent.contains(&cluster.reserve_percent()), "{}", cluster.reserve_percent());
+        cluster.put("/registry/pods/new", 1).unwrap();
+    }
+    let widget = "/registry/example.com/widgets/default/0";
+    assert!(matches!(cluster.put(widget, 100_513), Err(Refusal::KindFull(_))));
+    cluster.put(widget, 100_512).unwrap();
+    let lease = "/registry/leases/kube-system/scheduler";
+    assert_eq!(cluster.flood(|number| format!("other/{number}")), Refusal::ReserveFull);
+    assert!((72..=75).contains(&cluster.reserve_percent()));
+    assert_eq!(cluster.flood(|_| widget.to_owned()), Refusal::ReserveFull);
+    assert!((85..=87).contains(&cluster.reserve_percent()));
+    assert_eq!(cluster.flood(|_| lease.to_owned()), Refusal::NoSpace);
+    assert!((97..=100).contains(&cluster.reserve_percent()));
+    cluster.rest(62_000);
+    cluster.put(widget, 100_000).unwrap();
+}
+
+#[test]
+fn the_number_of_known_kinds_is_bounded() {
+    let mut cluster = Kubernetes::new();
+    (0..50_000).for_each(|number| cluster.put(&format!("/registry/{number:05}/a"), 1).unwrap());
+    cluster.rest(1_000);
+    assert_eq!(cluster.upkeep.kinds().largest(), Some(("/registry/04095/".to_owned(), 274)));
+}
+
+// QUOTA-2.
+#[test]
+fn old_history_gives_way_for_the_quota_but_only_if_that_makes_room() {
+    let mut cluster = Kubernetes::new();
+    for _ in 0..1_000 {
+        cluster.rest(1_000);
+        cluster.put("key", 100_000).unwrap();
+        let store = cluster.state.default_store();
+        assert!(store.compacted() <= 0 || store.revision().get() - store.oldest().get() > 140);
+    }
+    assert!(cluster.state.default_store().compacted() > 800);
+
+    let mut cluster = Kubernetes::new();
+    assert_eq!(cluster.flood(|_| "key".to_owned()), Refusal::NoSpace, "all history is recent");
+    assert!(cluster.reserve_percent() > 95);
+
+    let mut cluster = Kubernetes::new();
+    assert_eq!(cluster.flood(|number| number.to_string()), Refusal::NoSpace);
+    assert_eq!(cluster.reserve_percent(), 0, "as in etcd");
+    // Other members have admitted more.
+    ["a", "a", "b"].into_iter().for_each(|key| apply(&mut cluster.state, put(key, 100_000)));
+    cluster.rest(120_000);
+    assert!(cluster.state.default_store().compacted() <= 0);
 }
 
 const SEGMENT_BYTES: u64 = 100_000;

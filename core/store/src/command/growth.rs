@@ -1,5 +1,8 @@
 //! How much a command may add to the bytes that the quota counts.
 
+use alloc::vec;
+use alloc::vec::Vec;
+
 use super::tree;
 use super::{Op, Operation, Put, Txn};
 use crate::path;
@@ -38,6 +41,25 @@ impl Operation {
             | Self::Member { .. }
             | Self::Auth(_) => None,
         }
+    }
+
+    /// Its puts of v3 keys, in both branches of each txn.
+    pub fn puts(&self) -> Vec<&Put> {
+        let (mut puts, mut txns) = match self {
+            Self::Put(put) => (vec![put], Vec::new()),
+            Self::Txn(txn) => (Vec::new(), vec![txn]),
+            _ => return Vec::new(),
+        };
+        while let Some(txn) = txns.pop() {
+            for op in txn.success.iter().chain(&txn.failure) {
+                match op {
+                    Op::Put(put) => puts.push(put),
+                    Op::Txn(txn) => txns.push(txn),
+                    Op::Range(_) | Op::DeleteRange(_) => {}
+                }
+            }
+        }
+        puts
     }
 }
 

@@ -161,7 +161,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} is using {{ $value }}% of its quota"
-          action: Writes will be rejected at 100%. Compact the history, delete keys, or raise --quota-backend-bytes.
+          action: Writes will be rejected when live data fills it. Compact the history, delete keys, or raise --quota-backend-bytes.
+      - alert: QuorateKindFillsQuota
+        expr: |
+          100 * quorate_largest_kind_bytes{job=~".*(etcd|quorate).*"}
+            / ignoring (kind) (quorate_default_store_quota_bytes{job=~".*(etcd|quorate).*"} > 0) > 25
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the quota of {{ $labels.instance }} is over 80% full, and {{ $labels.kind }} takes {{ $value }}% of it"
+          action: This kind stops growing when live data fills the quota. Find the controller that creates these objects, and delete them.
       - alert: etcdExcessiveDatabaseGrowth
         expr: |
           (predict_linear(quorate_default_store_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)

@@ -271,6 +271,10 @@ fn shortages(out: &mut Text, node: &Node) {
     out.family("quorate_early_compactions_total", "counter");
     out.sample(&[("cause", "disk")], shortages.disk_compactions.get());
     out.sample(&[("cause", "memory")], shortages.memory_compactions.get());
+    out.sample(&[("cause", "quota")], shortages.quota_compactions.get());
+    let (kind, bytes) = shortages.kinds().largest().unwrap_or_default();
+    out.family("quorate_largest_kind_bytes", "gauge");
+    out.sample(&[("kind", &kind)], bytes);
     let memory = shortages.memory_use();
     out.gauge("quorate_memory_limit_bytes", shortages.budget.bytes);
     out.gauge("quorate_keys_memory_bytes", memory.keys_bytes);

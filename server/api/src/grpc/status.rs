@@ -69,6 +69,10 @@ pub fn refused(refusal: Refusal) -> Status {
             let status = of_etcd(Code::ResourceExhausted, "mvcc: database space exceeded");
             return Reason::NoSpace.attach(status);
         }
+        // Kubernetes shows this text to its user, and does not retry.
+        R::KindFull(_) | R::ReserveFull => {
+            return Reason::NoSpace.attach(Status::resource_exhausted(refusal.to_string()));
+        }
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),
         R::NoClusterSize => return Status::failed_precondition(refusal.to_string()),
         R::Auth(refusal) => return auth(refusal),

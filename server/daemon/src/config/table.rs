@@ -186,7 +186,11 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
     ("Limits and history", &[
         flag("quota-backend-bytes", Int, "0",
             "Reject writes once the data exceeds this many bytes. 0 means 2 GiB; a negative value \
-             disables the quota."),
+             disables the quota. Recent history and most writes of Kubernetes may use up to a \
+             quarter more."),
+        flag("quota-compaction", Bool, "true",
+            "When the quota is full, compact history that is older than a minute instead of \
+             rejecting writes."),
         flag("max-request-bytes", Uint, "1572864",
             "Maximum request size in bytes, up to 33554432."),
         flag("max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),

@@ -46,7 +46,8 @@ impl EventLoop {
             }
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
-            Event::Resources { memory, compactions } => {
+            Event::Resources { memory, kinds, compactions } => {
+                self.base.space.shortages.publish_kinds(kinds);
                 self.base.space.shortages.publish(memory);
                 for compaction in &compactions {
                     self.base.space.shortages.report(compaction);

@@ -250,6 +250,7 @@ impl ReplayedMember {
     fn limits(&self) -> StateLimits {
         StateLimits {
             quota_bytes: self.config.quota_bytes,
+            compacts_for_quota: self.config.compacts_for_quota,
             history_bytes: self.config.history_memory_bytes,
             compaction: self.config.auto_compaction,
         }

@@ -75,6 +75,11 @@ impl Site {
                     self.count("refuses for a full queue");
                     self.finish(&write, Response::Unavailable);
                 }
+                Progress::Refused(Rejection::Store(
+                    Refusal::KindFull(_) | Refusal::ReserveFull,
+                )) => {
+                    self.finish(&write, Response::NoSpace);
+                }
                 Progress::Refused(rejection) => panic!("ADMISSION-2: {rejection:?}"),
                 Progress::Unavailable => self.finish(&write, Response::Unavailable),
                 Progress::Reading(_) | Progress::Waiting => {

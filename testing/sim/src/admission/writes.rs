@@ -6,6 +6,7 @@ use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::{AlarmKind, KeyRange};
 
 use super::clients::put;
+use super::flood::flood;
 use super::host::{Host, NEVER, Response};
 use super::site::{AdmissionStats, Site};
 use crate::plan::Plan;
@@ -23,6 +24,9 @@ const RECOVERY_MS: u64 = 20_000;
 /// # Panics
 /// If an invariant of `member::admission` is broken; the message names it.
 pub fn write_admission(seed: u64, trace: Trace) -> AdmissionStats {
+    if seed % 16 == 14 {
+        return flood(seed, trace);
+    }
     let mut rng = Rng::new(!seed);
     let segment_bytes: u32 = *rng.pick(&[16 << 10, 32 << 10]);
     let quota_bytes = seed.is_multiple_of(2).then(|| (8 << 10) + rng.below(8 << 10));

@@ -269,10 +269,8 @@ impl Host for SimHost<'_> {
             | Event::Stuck(_)
             | Event::Sent { .. }
             | Event::Disconnected { .. } => MemberEvent::Logs(event),
-            Event::Quarantine(None)
-            | Event::DialFailed { .. }
-            | Event::Resources { .. }
-            | Event::Throttled => return,
+            Event::Resources { kinds, .. } => return self.member.kinds = kinds,
+            Event::Quarantine(None) | Event::DialFailed { .. } | Event::Throttled => return,
         };
         self.out.push(event);
     }

@@ -149,6 +149,7 @@ impl SimMember {
         // The history is compacted only by requests of clients.
         let limits = StateLimits {
             quota_bytes: plan.quota_bytes,
+            compacts_for_quota: plan.compacts_for_quota,
             history_bytes: u64::MAX,
             compaction: AutoCompaction::Off,
         };
@@ -167,6 +168,7 @@ impl SimMember {
             now,
             limits,
             resources: Default::default(),
+            kinds: Default::default(),
             refusals: Space::default(),
             tenant_refusals: BTreeMap::new(),
             kept_disks: Vec::new(),

@@ -82,6 +82,7 @@ fn space_scenario_reaches_every_step_of_admission() {
         "admits after catching up",
         "admits after a purge",
         "admits from the line",
+        "outlasts a flood",
         "refuses for space",
         "refuses for the disk",
         "refuses for a full queue",

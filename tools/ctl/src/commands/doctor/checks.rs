@@ -45,6 +45,11 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 pub(super) const MIN_FREE_QUOTA: f64 = 0.2;
 
 impl Cluster {
+    fn largest_kind(&self) -> Option<&str> {
+        let statuses = self.inspected.members.iter().flat_map(|member| &member.status);
+        statuses.map(|status| &status.largest_kind[..]).find(|kind| !kind.is_empty())
+    }
+
     /// Runs all checks.
     pub(crate) fn check(&self) -> Vec<Finding> {
         let each = self.members.iter().flat_map(|member| {
@@ -53,7 +58,7 @@ impl Cluster {
                 self.does_not_respond(member),
                 member.url_error.as_ref().and_then(|error| unreachable_url(member, error)),
                 slow_disk(member),
-                full_quota(member),
+                full_quota(member, self.largest_kind()),
                 full_memory(member),
             ];
             let urls = bad_urls(member, self.is_local_only(member));
@@ -400,7 +405,7 @@ fn slow_disk(member: &Member) -> Option<Finding> {
 }
 
 /// etcd's status has the quota since 3.6, its metrics in all versions. Ours include the tenants.
-fn full_quota(member: &Member) -> Option<Finding> {
+fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
     let status = member.status.as_ref().ok()?;
     let quota = member.metrics.total("etcd_server_quota_backend_bytes");
     let reported = (status.db_size_quota > 0).then_some(status.db_size_quota as f64);
@@ -408,7 +413,13 @@ fn full_quota(member: &Member) -> Option<Finding> {
     let used = status.db_size as f64;
     (used > (1.0 - MIN_FREE_QUOTA) * quota).then(|| {
         let (name, percent) = (member.name(), 100.0 * used / quota);
-        let problem = format!("{name} is using {percent:.0}% of its {} quota", size(quota as u64));
+        let mut problem =
+            format!("{name} is using {percent:.0}% of its {} quota", size(quota as u64));
+        problem.extend(largest_kind.map(|kind| {
+            format!(
+                ". The largest kind is {kind}, which stops growing when live data fills the quota"
+            )
+        }));
         let action = "delete keys and compact (on etcd, also defragment), or restart the members \
                       with a larger --quota-backend-bytes. `quoratectl du` shows what is using the \
                       space";

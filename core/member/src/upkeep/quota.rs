@@ -1,0 +1,273 @@
+//! Keeps a full quota from becoming an outage.
+//!
+//! In etcd, a full quota refuses all puts. Kubernetes then cannot renew a Lease, delete a pod or
+//! compact, because each of these begins with a put. Here, the default store may use a *reserve* of
+//! a quarter beyond its quota:
+//!
+//! - History gives way once the quota is full. That of the last minute stays, in the reserve.
+//! - If live data fills the quota, the largest *kind* of Kubernetes objects stops growing. So does
+//!   a kind that has taken a quarter of the reserve since.
+//! - Other writes may use three quarters of the reserve, small updates seven eighths, and Leases
+//!   and Nodes all of it. Beyond that, the NOSPACE alarm is raised.
+//!
+//! There is no reserve if the live keys that are not Kubernetes' fill the quota, as in etcd.
+//!
+//! Each member decides for its own clients, and `apply` knows nothing of this. Nor does a write
+//! keep the sizes of the kinds up to date: from 80 % of the quota on, a [`Scan`] adds them up again
+//! and again, a few keys at each tick. The reserve absorbs what a kind gains during one scan.
+//!
+//! QUOTA-1: no write is refused that fits into the quota.
+//! QUOTA-2: history is compacted for the quota only if that makes room, and never that of the last
+//!     minute.
+//! QUOTA-3: one kind that keeps growing stops no other write, and raises no alarm.
+//!
+//! Source: docs/decisions/006-full-disk.md.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_planted::planted;
+use quorate_store::command::Put;
+use quorate_store::{KeyEnd, KeyRange, Operation, Refusal, Revision, Store, StoreId};
+
+use super::shortage::{EarlyCompaction, Shortage, revision_for};
+use crate::clocks::Monotonic;
+
+/// The default of kube-apiserver's `--etcd-prefix`.
+const PREFIX: &[u8] = b"/registry/";
+/// The keys that are refused last: Leases, those of the API servers, Nodes, and the compactor's.
+const VITAL: [&[u8]; 4] =
+    [b"/registry/leases/", b"/registry/masterleases/", b"/registry/minions/", b"compact_rev_key"];
+/// The most that a small update adds to a value, in bytes. Marking an object as deleted adds up to
+/// 319 in Kubernetes 1.34.
+const SMALL_GROWTH_BYTES: usize = 512;
+/// The most kinds whose sizes are known. Further ones count as other keys.
+const MAX_KINDS: usize = 4_096;
+/// Keys that a scan visits at once, and the least time between two such steps, in milliseconds.
+const SCAN_KEYS: usize = 10_000;
+const SCAN_INTERVAL_MS: u64 = 50;
+/// The history that never gives way, in milliseconds.
+const RECENT_MS: u64 = 60_000;
+/// Time between two samples of the revision, and between two compactions, in milliseconds.
+const SAMPLE_INTERVAL_MS: u64 = 1_000;
+/// Samples with a full quota after which a follower compacts. The leader does so at the first.
+const FOLLOWER_SAMPLES: u32 = 3;
+
+/// The settings of the default store's quota.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quota {
+    pub(crate) bytes: u64,
+    /// Whether history gives way.
+    pub(crate) compacts: bool,
+}
+
+/// The live data of the default store by kind, as of the last complete scan. It is empty below 80 %
+/// of the quota, and without keys of Kubernetes.
+#[derive(Clone, Debug, Default)]
+pub struct Kinds {
+    /// By prefix, such as `/registry/pods/`.
+    sizes: BTreeMap<Vec<u8>, KindSize>,
+    largest: Vec<u8>,
+    other_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct KindSize {
+    bytes: u64,
+    /// Its least size since live data has filled the quota.
+    start_bytes: u64,
+}
+
+impl Kinds {
+    /// The prefix of the largest kind, and the bytes of its objects in the quota.
+    pub fn largest(&self) -> Option<(String, u64)> {
+        let size = self.sizes.get(&self.largest)?;
+        Some((self.largest.escape_ascii().to_string(), size.bytes))
+    }
+
+    /// How far a store may exceed its quota with a write of `growth_bytes`, in bytes.
+    pub(crate) fn reserve_bytes(&self, quota: Quota, store: &Store, growth_bytes: u64) -> u64 {
+        // A copy of another cluster cannot compact, and must fit as it is.
+        let has_reserve = if store.tenant().is_some() || !store.is_time_running() {
+            false
+        } else if has_kubernetes_keys(store) {
+            self.other_bytes <= quota.bytes
+        } else {
+            quota.compacts && current_bytes(store).saturating_add(growth_bytes) <= quota.bytes
+        };
+        if has_reserve { quota.bytes / 4 } else { 0 }
+    }
+
+    /// Why a write may not use the reserve of a store that has one.
+    pub(crate) fn refusal(
+        &self,
+        quota: Quota,
+        store: &Store,
+        write: &Operation,
+    ) -> Option<Refusal> {
+        let (growth_bytes, reserve_bytes) = (write.growth_bytes()?, quota.bytes / 4);
+        // QUOTA-1
+        let used_bytes =
+            (store.live_bytes_after_purge() + growth_bytes).checked_sub(quota.bytes)?;
+        if used_bytes == 0 || !has_kubernetes_keys(store) {
+            return None;
+        }
+        let is_full = current_bytes(store) + growth_bytes > quota.bytes;
+        // Events need a lease.
+        let mut eighths = if matches!(write, Operation::Tree(_)) { 6 } else { 8 };
+        for put in write.puts() {
+            let is_small = is_small_update(store, put);
+            let kind = kind_of(&put.key).filter(|_| is_full && !is_small);
+            if let Some(kind) = kind.filter(|kind| self.is_stopped(kind, reserve_bytes)) {
+                return Some(Refusal::KindFull(kind.escape_ascii().to_string()));
+            } else if !VITAL.iter().any(|prefix| put.key.starts_with(prefix)) {
+                eighths = eighths.min(if is_small { 7 } else { 6 });
+            }
+        }
+        (eighths < 8 && used_bytes > reserve_bytes / 8 * eighths).then_some(Refusal::ReserveFull)
+    }
+
+    /// Until the first scan ends, any kind may be the largest.
+    fn is_stopped(&self, kind: &[u8], reserve_bytes: u64) -> bool {
+        let has_share = |size: &KindSize| size.bytes - size.start_bytes >= reserve_bytes / 4;
+        let is_largest = self.sizes.is_empty() || self.largest == kind;
+        (is_largest || self.sizes.get(kind).is_some_and(has_share)) && !planted!(FloodTakesReserve)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct QuotaUpkeep {
+    pub(super) kinds: Arc<Kinds>,
+    scan: Option<Scan>,
+    next_scan_ms: u64,
+    /// The revision at earlier times. Only the first may be older than [`RECENT_MS`].
+    samples: VecDeque<(Monotonic, Revision)>,
+    /// Consecutive samples with history that should give way.
+    full_samples: u32,
+}
+
+/// One pass over all keys.
+#[derive(Debug)]
+struct Scan {
+    rest: KeyRange,
+    kinds: Kinds,
+}
+
+impl QuotaUpkeep {
+    /// Continues to add up the kinds, if the quota is nearly full.
+    pub(super) fn scan(&mut self, now: Monotonic, quota: Quota, store: &Store) {
+        if store.live_bytes() < quota.bytes / 5 * 4 || !has_kubernetes_keys(store) {
+            self.scan = None;
+            if !self.kinds.sizes.is_empty() || self.kinds.other_bytes > 0 {
+                self.kinds = Arc::default();
+            }
+        } else if now.0 >= self.next_scan_ms {
+            self.next_scan_ms = now.0 + SCAN_INTERVAL_MS;
+            let mut scan = self.scan.take().unwrap_or_else(Scan::new);
+            if scan.advance(store) {
+                let is_full = current_bytes(store) > quota.bytes;
+                self.kinds = Arc::new(scan.finish(is_full.then_some(&self.kinds)));
+            } else {
+                self.scan = Some(scan);
+            }
+        }
+    }
+
+    /// QUOTA-2. `has_reserve` says whether a compaction can make room at all.
+    pub(super) fn compact(
+        &mut self,
+        now: Monotonic,
+        quota: Quota,
+        store: &Store,
+        (has_reserve, leads): (bool, bool),
+    ) -> Option<EarlyCompaction> {
+        let age_ms = |(taken, _): &(Monotonic, Revision)| now.0 - taken.0;
+        if self.samples.back().is_some_and(|last| age_ms(last) < SAMPLE_INTERVAL_MS) {
+            return None;
+        }
+        self.samples.push_back((now, store.revision()));
+        let recent_ms = if planted!(CompactsLastMinute) { 0 } else { RECENT_MS };
+        while self.samples.get(1).is_some_and(|second| age_ms(second) >= recent_ms) {
+            self.samples.pop_front();
+        }
+        let is_full = has_reserve && quota.compacts && store.live_bytes_after_purge() > quota.bytes;
+        let old = self.samples.front().filter(|first| is_full && age_ms(first) >= recent_ms);
+        // With a margin, so that this is not repeated every second.
+        let revision = old
+            .map(|(_, last)| revision_for(store, store.revision().min(*last), quota.bytes / 8 * 7));
+        let revision = revision.filter(|revision| *revision > store.oldest());
+        self.full_samples = revision.map_or(0, |_| self.full_samples + 1);
+        // Members may have different quotas. A follower first gives the leader time to compact.
+        let revision = revision.filter(|_| leads || self.full_samples >= FOLLOWER_SAMPLES)?;
+        self.full_samples = 0;
+        Some(EarlyCompaction { store: StoreId::DEFAULT, revision, shortage: Shortage::Quota })
+    }
+}
+
+impl Scan {
+    fn new() -> Self {
+        Self { rest: KeyRange { start: Bytes::new(), end: KeyEnd::Open }, kinds: Kinds::default() }
+    }
+
+    /// Returns whether it has seen all keys.
+    fn advance(&mut self, store: &Store) -> bool {
+        let Kinds { sizes, other_bytes, .. } = &mut self.kinds;
+        let (mut last, mut count) = (None, 0);
+        for (key, version) in store.visit(&self.rest, store.revision()).take(SCAN_KEYS) {
+            (last, count) = (Some(key), count + 1);
+            let Some(bytes) = version.map(|version| version.quota_bytes(key)) else { continue };
+            let Some(kind) = kind_of(key) else {
+                *other_bytes += bytes;
+                continue;
+            };
+            // The keys of a kind are consecutive.
+            if let Some(mut newest) = sizes.last_entry().filter(|newest| newest.key() == kind) {
+                newest.get_mut().bytes += bytes;
+            } else if sizes.len() < MAX_KINDS {
+                sizes.insert(kind.to_vec(), KindSize { bytes, start_bytes: 0 });
+            } else {
+                *other_bytes += bytes;
+            }
+        }
+        self.rest = last.map_or_else(|| self.rest.clone(), |last| self.rest.after(last));
+        count < SCAN_KEYS
+    }
+
+    /// `previous` is the result of the last scan, if live data fills the quota now.
+    fn finish(self, previous: Option<&Kinds>) -> Kinds {
+        let (mut kinds, previous) = (self.kinds, previous.filter(|kinds| !kinds.sizes.is_empty()));
+        for (kind, size) in &mut kinds.sizes {
+            let start = |before: &Kinds| before.sizes.get(kind).map_or(0, |size| size.start_bytes);
+            size.start_bytes = previous.map_or(size.bytes, start).min(size.bytes);
+        }
+        let largest = kinds.sizes.iter().max_by_key(|(_, size)| size.bytes);
+        kinds.largest = largest.map(|(kind, _)| kind.clone()).unwrap_or_default();
+        kinds
+    }
+}
+
+/// The bytes in the quota that no compaction frees.
+fn current_bytes(store: &Store) -> u64 {
+    store.live_bytes_after_compaction(store.revision())
+}
+
+/// Deleted keys count until they are purged.
+fn has_kubernetes_keys(store: &Store) -> bool {
+    let range = KeyRange { start: Bytes::from_static(PREFIX), end: KeyEnd::Open };
+    store.visit(&range, store.revision()).next().is_some_and(|(key, _)| key.starts_with(PREFIX))
+}
+
+/// `/registry/PLURAL/`, or `/registry/GROUP/PLURAL/` for a group, whose name has a dot.
+fn kind_of(key: &[u8]) -> Option<&[u8]> {
+    let mut parts = key.strip_prefix(PREFIX)?.split_inclusive(|byte| *byte == b'/');
+    let first = parts.next()?;
+    let second = if first.contains(&b'.') { parts.next()? } else { b"" };
+    // The rest is the object's name.
+    parts.next().map(|_| &key[..PREFIX.len() + first.len() + second.len()])
+}
+
+fn is_small_update(store: &Store, put: &Put) -> bool {
+    let old = store.live_version(&put.key);
+    old.is_some_and(|old| put.value.bytes.len() <= old.value.len() + SMALL_GROWTH_BYTES)
+}
