@@ -15,14 +15,21 @@
 //! clients put arbitrary names into `:authority`.
 
 use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use axum_core::body::Body;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Request, StatusCode, Version};
 
 use crate::{AllowList, Config};
-use quorate_net::CONNECTION;
 use quorate_net::tls::Secured;
+use quorate_net::{CONNECTION, RecentErrors};
+
+/// The paths that accept any `Host`.
+const PROBES: [&str; 3] = ["/health", "/livez", "/readyz"];
+/// The least time between two log lines about a refused `Host`.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks a request; `only_reads` returns whether it cannot change anything. Returns the value of
 /// `Access-Control-Allow-Origin` if `--cors` allows the page to read the response.
@@ -38,7 +45,10 @@ pub(crate) fn check(
     // With TLS, DNS rebinding fails: this server has no valid certificate for the attacker's host
     // name.
     let is_secured = request.extensions().get::<Secured>().is_some();
-    if !is_secured && !is_host_allowed(config, host) {
+    // Load balancers probe by any name, and a page learns nothing from a probe.
+    let is_probe = || PROBES.contains(&request.uri().path()) && only_reads();
+    if !is_secured && !is_host_allowed(config, host) && !is_probe() {
+        log_refused_host(host);
         let text = "the request's host name is not allowed: add it to --host-whitelist\n";
         return Err((StatusCode::MISDIRECTED_REQUEST, text));
     }
@@ -65,6 +75,16 @@ pub(crate) fn check(
         return Err((StatusCode::FORBIDDEN, text));
     }
     Ok(None)
+}
+
+fn log_refused_host(host: &str) {
+    static RECENT: Mutex<RecentErrors<()>> = Mutex::new(RecentErrors::new());
+    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    // A client chooses the name, so it must not choose how much is logged.
+    if recent.is_new((), LOG_INTERVAL, Instant::now()) {
+        let host: String = host.chars().take(255).collect();
+        tracing::warn!(host, "rejected a request for its Host header: see --host-whitelist");
+    }
 }
 
 /// Headers that only browsers send. A request that could change something has at least one.

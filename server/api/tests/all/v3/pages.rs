@@ -34,7 +34,7 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
             (client, "POST /etcdserverpb.KV/Put"),
             (client, "GET /metrics"),
             (metrics, "GET /metrics"),
-            (metrics, "GET /health"),
+            (metrics, "GET /readyz/data_corruption"),
             (peer, "GET /version"),
             (peer, "GET /members"),
             (peer, "POST /quorate/late"),
@@ -47,6 +47,11 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
             for origin in ["http://page.example", "http://localhost:1", "null", "", "\u{e9}"] {
                 let origin = format!("Host: localhost\r\nOrigin: {origin}");
                 assert_eq!(status(port, line, &origin).await, 403, "{line} {origin}");
+            }
+        }
+        for port in [client, metrics] {
+            for line in ["GET /health", "GET /livez", "GET /readyz"] {
+                assert_eq!(status(port, line, "Host: upstream").await, 200, "{line}");
             }
         }
         // Links and images send no origin.
