@@ -22,6 +22,7 @@ pub(crate) struct Obsolete {
     last_mark_start: u64,
     total_bytes: u64,
     purged_bytes: u64,
+    pub(crate) purged_versions: u64,
 }
 
 impl Obsolete {
@@ -46,6 +47,7 @@ impl Obsolete {
     /// Counts an obsolete version that was purged.
     pub(crate) fn remove(&mut self, bytes: u64) {
         self.purged_bytes += bytes;
+        self.purged_versions += 1;
         let purged_bytes = self.purged_bytes;
         while self.marks.pop_front_if(|(_, bytes)| *bytes <= purged_bytes).is_some() {}
     }

@@ -59,6 +59,11 @@ impl Store {
         self.versions as usize
     }
 
+    /// The number of versions that were purged since the store was loaded.
+    pub fn purged_versions(&self) -> u64 {
+        self.obsolete.purged_versions
+    }
+
     pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += version.quota_bytes(key);
         self.memory += version.memory_bytes(key);

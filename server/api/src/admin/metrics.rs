@@ -308,6 +308,8 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
     out.gauge("quorate_default_store_bytes", live);
     out.gauge("quorate_default_store_quota_bytes", config.quota_bytes.unwrap_or(0));
     let applied = &metrics.applied;
+    out.counter("etcd_debugging_mvcc_db_compaction_keys_total", store.purged_versions());
+    out.gauge("etcd_debugging_mvcc_db_compaction_last", applied.compacted_at_s.get());
     out.counter("etcd_mvcc_put_total", applied.puts.get());
     out.counter("etcd_mvcc_delete_total", applied.deletes.get());
     // Reads bypass the log unless they are part of a transaction that writes, so the two are
@@ -325,6 +327,8 @@ fn watches_and_leases(out: &mut Text, node: &Node) {
     out.gauge("etcd_debugging_mvcc_watcher_total", watchers);
     let slow: usize = hubs.iter().map(|hubs| hubs.keys.slow_watchers()).sum();
     out.gauge("etcd_debugging_mvcc_slow_watcher_total", slow);
+    // A watcher is a position in the history, and has no queue.
+    out.gauge("etcd_debugging_mvcc_pending_events_total", 0);
     let (applied, events) = (&metrics.applied, metrics.events_sent.get());
     let (renewed, expired) = (metrics.leases_renewed.get(), applied.expired.get());
     out.counter("etcd_debugging_mvcc_events_total", events);

@@ -33,10 +33,11 @@ use quorate_embedded::{Member, block_on};
 const LEFT_OUT: &[&str] = &[
     "etcd_debugging_disk_backend_",
     "etcd_debugging_lease_ttl_total",
-    "etcd_debugging_mvcc_db_",
+    "etcd_debugging_mvcc_db_compaction_pause_",
+    "etcd_debugging_mvcc_db_compaction_total_",
+    "etcd_debugging_mvcc_db_total_",
     "etcd_debugging_mvcc_delete_total",
     "etcd_debugging_mvcc_index_",
-    "etcd_debugging_mvcc_pending_events_total",
     "etcd_debugging_mvcc_put_total",
     "etcd_debugging_mvcc_range_total",
     "etcd_debugging_mvcc_total_put_size_in_bytes",
@@ -47,13 +48,13 @@ const LEFT_OUT: &[&str] = &[
     "etcd_http_successful_duration_seconds",
     "etcd_mvcc_db_open_read_transactions",
     "etcd_mvcc_hash_",
-    "etcd_server_client_requests_total",
     "etcd_server_go_version",
     "etcd_snap_",
 ];
 
 /// Metrics that etcd 3.4 does not have, or only after their first use.
 const NEWER: &[(&str, &str)] = &[
+    ("etcd_debugging_mvcc_db_compaction_last", "gauge"),
     ("etcd_debugging_store_reads_failed_total", "counter"),
     ("etcd_debugging_store_writes_failed_total", "counter"),
     ("etcd_disk_wal_write_duration_seconds", "histogram"),

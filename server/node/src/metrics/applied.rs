@@ -1,6 +1,6 @@
 //! Applied commands: how many, and how long that took.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_metrics::{Bounds, Counter, Text};
 use quorate_store::command::{Command, RequestId};
@@ -42,6 +42,8 @@ pub struct Applied {
     pub granted: Counter,
     pub revoked: Counter,
     pub expired: Counter,
+    /// When the last compaction was applied, in seconds since 1970.
+    pub compacted_at_s: Counter,
     /// Batches of entries that took long to apply.
     pub slow: Counter,
     pub long: LastLong,
@@ -59,6 +61,10 @@ impl Applied {
         }
         match &outcome.result {
             Ok(Reply::LeaseGranted { .. }) => self.granted.increment(),
+            Ok(Reply::Compacted) => {
+                let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                self.compacted_at_s.set(since_epoch.as_secs());
+            }
             Ok(Reply::LeaseRevoked) => {
                 self.revoked.increment();
                 // Counter 0: no client asked for it, the lease expired.

@@ -105,6 +105,13 @@ impl Calls {
             ServerStream | BidiStream => counts.sent.get(),
         };
         self.family(out, "grpc_server_msg_sent_total", sent);
+        out.family("etcd_server_client_requests_total", "counter");
+        for (kind, is_unary) in [("stream", false), ("unary", true)] {
+            let calls = Method::ALL.into_iter().zip(&self.0);
+            let calls = calls.filter(|(method, _)| (method.kind() == Unary) == is_unary);
+            let count: u64 = calls.map(|(_, counts)| counts.started.get()).sum();
+            out.sample(&[("client_api_version", "unknown"), ("type", kind)], count);
+        }
         self.render_times(out);
     }
 
