@@ -25,6 +25,9 @@ use crate::target::Target;
 use crate::verify::Verifier;
 use crate::{alarm, back, copy, follow, moving, release, users, v2};
 
+/// The revisions that a server never compacts by default.
+const DEFAULT_REVISIONS: i64 = 1_000;
+
 /// Executes the command. `--verify`, `--back` and `--cut-over` stop when `shutdown` resolves.
 /// Dropping the future is like killing the process. Its error is one that does not pass by itself.
 pub fn migrate<'a>(
@@ -188,6 +191,13 @@ async fn advance(
             return Err(Stop::fail(
                 "no key in etcd starts with --prefix: check its value. Nothing was changed",
             ));
+        }
+        if compacted <= 0 && latest.revision > DEFAULT_REVISIONS {
+            source.env.note(
+                "warning: etcd was never compacted, so its clients may not handle a compacted \
+                 revision. By default, Quorate compacts history that is older than an hour once it \
+                 exceeds a 32nd of the quota: --auto-compaction-retention=0 turns that off",
+            );
         }
         copy::run(pair, &latest, status.is_mirror).await?;
     }

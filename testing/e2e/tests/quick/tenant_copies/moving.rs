@@ -187,10 +187,12 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     old.put_leased("/a/leased", 1, 600);
     old.put_leased("/b/leased", 2, 600);
     ctl(&old, "role add of-b").success();
+    (0..1_000).for_each(|_| _ = old.put("/b/k", "v"));
     let mistyped = run(&mut migrate([&old, &new], "--prefix=/A/ --to-tenant=a"));
     assert_fails(mistyped, "no key in etcd starts with --prefix");
     ctl(&new, "tenant set a --max-keys=1").success();
     let limited = run(&mut migrate([&old, &new], flags));
+    assert!(limited.text.contains("warning: etcd was never compacted"), "{}", limited.text);
     assert_fails(limited, "set a --max-keys` with a value above 1");
     assert_fails(ctl(&new, "doctor"), "a is an unfinished migration target");
     ctl(&new, "tenant set a --max-keys=100").success();
