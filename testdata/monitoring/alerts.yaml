@@ -26,6 +26,8 @@ tests:
       - {series: 'etcd_disk_backend_commit_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: '0+9x300'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="a"}', values: '700+1x300'}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '1000x300'}
+      - {series: 'quorate_largest_kind_bytes{job="quorate", instance="d", kind="/registry/pods/"}', values: '700x300'}
+      - {series: 'quorate_default_store_quota_bytes{job="quorate", instance="d"}', values: '1000x300'}
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_disk_stalls_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_work_stuck_seconds{job="quorate", instance="a", work="purge"}', values: '0+60x300'}
@@ -58,6 +60,7 @@ tests:
           - {labels: '{alertname="etcdHighCommitDurations"}', value: 1}
           - {labels: '{alertname="etcdDatabaseQuotaLowSpace"}', value: 1}
           - {labels: '{alertname="etcdExcessiveDatabaseGrowth"}', value: 1}
+          - {labels: '{alertname="QuorateKindFillsQuota"}', value: 1}
           - {labels: '{alertname="QuorateDiskFull"}', value: 1}
           - {labels: '{alertname="QuorateDiskStalls"}', value: 1}
           - {labels: '{alertname="QuorateBackgroundWorkStuck"}', value: 1}
