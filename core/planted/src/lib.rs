@@ -387,6 +387,8 @@ bugs! {
     ComparesOnlyIndexes,
     /// A rescue takes two histories of one cluster id for one.
     MergesForks,
+    /// A rescue adds a directory without an identity to any history that it does not contradict.
+    GuessesCluster,
     /// A rescue ignores the files that a server has moved aside.
     IgnoresMovedFiles,
     /// A rescue takes a member whose handshake fails for lost.

@@ -2,7 +2,8 @@
 //!
 //! Two sources belong to different histories if their cluster ids differ, or if they cannot both be
 //! right about what was committed. That happens after disks were rolled back, or after a cluster
-//! was created twice with one id. A source from before the fork belongs to both sides.
+//! was created twice with one id. A source that has lost its cluster's id belongs to no other one
+//! without a proof. A source from before the fork belongs to both sides.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -99,14 +100,19 @@ impl History {
     /// Whether the rebuilt state has everything that its sources show.
     pub(crate) fn is_complete(&self, sources: &[Source]) -> bool {
         let rebuilt = self.rebuilt.as_ref();
-        let tip = sources[self.newest].tip();
+        let tip = self.sources.iter().map(|at| sources[*at].tip()).max().unwrap_or_default();
         rebuilt.is_some_and(|rebuilt| rebuilt.mark() >= tip && rebuilt.lost_values.is_empty())
     }
 }
 
 /// Whether `other` cannot belong to the history in which the entries of `one` were committed.
 fn contradicts(one: &Source, other: &Source) -> bool {
-    if one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other) {
+    let is_same_cluster = match (one.cluster, other.cluster) {
+        (Some(one), Some(other)) => one == other,
+        // Logs of different clusters need not contradict each other.
+        _ => one.is_related(other) || planted!(GuessesCluster),
+    };
+    if !is_same_cluster {
         return true;
     }
     // A cluster never changes its record of a member's directory.

@@ -1,6 +1,6 @@
 //! One place that has data of a cluster: a data directory, or a generation of a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_index};
 use quorate_log::{
@@ -226,6 +226,23 @@ impl Source {
     pub(crate) fn has(&self, entry: &FoundEntry) -> bool {
         let mut found = self.runs.iter().filter_map(|run| run.get(entry.index));
         found.any(|other| (other.term, other.crc) == (entry.term, entry.crc))
+    }
+
+    /// Whether both certainly belong to one cluster: they know the same directory, whose id is
+    /// random, or have the same command at one index.
+    pub(crate) fn is_related(&self, other: &Self) -> bool {
+        let directories = |source: &Self| {
+            let recorded = source.summary.members.iter().map(|member| member.storage.directory);
+            let local = source.backup.is_none().then(|| source.storage());
+            recorded.chain(local).filter(|id| *id != 0).collect::<BTreeSet<_>>()
+        };
+        !directories(self).is_disjoint(&directories(other))
+            || self.commands().any(|entry| other.has(entry))
+    }
+
+    /// Its entries, oldest first, without the empty ones with which terms begin.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &FoundEntry> {
+        self.runs.iter().flat_map(|run| &run.entries).filter(|entry| entry.len > 0)
     }
 
     /// The id of its directory, as a cluster records it.

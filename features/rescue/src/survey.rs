@@ -365,18 +365,13 @@ impl Survey {
 
     /// Fills in the ids that damaged directories have lost, and decides which sources are optional.
     fn relate_sources(&mut self) {
-        let mut ids = BTreeMap::new();
-        for source in &self.sources {
-            for member in &source.summary.members {
-                let known = ids.entry(member.storage.directory).or_insert((member.id, None));
-                known.1 = known.1.or(source.cluster);
-            }
+        let members = self.members().map(|member| (member.storage.directory, member.id));
+        let members: BTreeMap<_, _> = members.collect();
+        for source in self.sources.iter_mut().filter(|source| source.backup.is_none()) {
+            source.member = source.member.or(members.get(&source.storage()).copied());
         }
-        for source in self.sources.iter_mut().filter(|source| source.member.is_none()) {
-            if let Some((member, cluster)) = ids.get(&source.storage()) {
-                source.member = Some(*member).filter(|_| source.backup.is_none());
-                source.cluster = source.cluster.or(cluster.filter(|_| source.backup.is_none()));
-            }
+        while let Some((position, cluster)) = self.find_lost_cluster() {
+            self.sources[position].cluster = Some(cluster);
         }
         // A rescue that has succeeded has read all that it has fenced.
         for (at, fence) in &self.fences {
@@ -391,6 +386,15 @@ impl Survey {
             // Entries after the committed state may be a first write.
             source.is_optional |= source.summary.is_unused && !source.may_have_later_writes();
         }
+    }
+
+    /// The position of a source without a cluster id, and the id of a related one.
+    fn find_lost_cluster(&self) -> Option<(usize, u64)> {
+        let mut unknown = self.sources.iter().enumerate().filter(|(_, one)| one.cluster.is_none());
+        unknown.find_map(|(position, source)| {
+            let mut known = self.sources.iter().filter(|other| other.cluster.is_some());
+            Some((position, known.find(|other| source.is_related(other))?.cluster?))
+        })
     }
 
     /// Sorts the sources into histories. Downloads a backup if a history is incomplete without it.
