@@ -389,6 +389,8 @@ bugs! {
     MergesForks,
     /// A rescue adds a directory without an identity to any history that it does not contradict.
     GuessesCluster,
+    /// A plan does not list the writes after a hole in the history that it gives up.
+    ForgetsOtherLog,
     /// A rescue ignores the files that a server has moved aside.
     IgnoresMovedFiles,
     /// A rescue takes a member whose handshake fails for lost.

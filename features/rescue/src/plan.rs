@@ -1,12 +1,16 @@
 //! Decides from a survey what a rescue would do, or why it must not, and says so in words.
+//!
+//! The new cluster starts from one history, but replaces all. So only its contents depend on that
+//! choice. The silent voters and the losses are those of every history that is not optional.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_backup::{Point, revision_above};
+use quorate_log::FoundEntry;
 use quorate_member::{Advice, Fence};
 use quorate_planted::planted;
-use quorate_store::{Command, Key, MemberInfo, Role, StoreId};
+use quorate_store::{Command, Key, MemberInfo, ReplicatedState, Role, StoreId};
 
 use crate::WriteError;
 use crate::history::History;
@@ -118,7 +122,7 @@ impl Planner<'_> {
         let works = self.works(history, rebuilt);
         plan.splits = works.is_some();
         if works.is_some() && !self.options.accepts_split_brain {
-            let items = self.compare(histories, history, rebuilt);
+            let items = self.compare(histories, history, rebuilt)?;
             return Ok((Plan { refusal: works, items, ..plan }, None));
         }
         self.list_losses(&mut plan, histories, history, rebuilt)?;
@@ -131,9 +135,9 @@ impl Planner<'_> {
             self.survey.servers[0].server.name,
             plan.revision
         ));
-        let silent = self.silent_voters(history, rebuilt);
+        let silent = self.all_silent_voters(histories);
         plan.lines.extend(self.describe_silent(&silent));
-        plan.silent = silent.iter().map(member_name).collect();
+        plan.silent = silent.iter().map(member_name).collect::<BTreeSet<_>>().into_iter().collect();
         plan.refusal = self.check(&mut plan.silent, &silent, rebuilt).err();
         Ok((plan, Some(chosen)))
     }
@@ -194,6 +198,27 @@ impl Planner<'_> {
         };
         let has_files = self.survey.servers[0].has_files;
         Some(Refusal::Works { reason, advice: (has_files && !has_local).then_some(Advice::Rejoin) })
+    }
+
+    /// The silent voters of all histories. If none has members, as a snapshot has none, any server
+    /// that the flags name may be one.
+    fn all_silent_voters(&self, histories: &[History]) -> Vec<MemberInfo> {
+        let rebuilt = || histories.iter().filter_map(|one| Some((one, one.rebuilt.as_ref()?)));
+        let silent = rebuilt().flat_map(|(history, rebuilt)| self.silent_voters(history, rebuilt));
+        let mut silent: Vec<_> = silent.collect();
+        if rebuilt().all(|(_, rebuilt)| voters(rebuilt).is_empty()) {
+            let urls = self.settings.other_urls.iter();
+            let urls = urls
+                .filter(|url| !matches!(self.survey.contacts.get(*url), Some(Contact::Surveyed)));
+            silent.extend(urls.map(|url| MemberInfo {
+                name: url.clone(),
+                peer_urls: vec![url.clone()],
+                ..MemberInfo::default()
+            }));
+        }
+        let mut seen = BTreeSet::new();
+        silent.retain(|voter| seen.insert((member_name(voter), voter.peer_urls.clone())));
+        silent
     }
 
     /// The voters whose own data directory no server has shown.
@@ -272,30 +297,14 @@ impl Planner<'_> {
         let mut lost = Items::lost("no source has an intact copy of its value");
         rebuilt.lost_values.iter().for_each(|(store, key)| lost.add_key(state, *store, key));
         let mut cut_off = Items::lost(format!("the log is damaged after entry {}", reached.1));
+        self.add_cut_off(&mut cut_off, history, state, |_| true)?;
         let mut unanswered = Items::new("Kept, although their clients may have got an error");
-        let mut values = Segments::new(sources, rebuilt.values.base);
-        let has_peers = voters(rebuilt).len() > 1;
-        for (source, entry) in Replay::new(sources, &history.sources).chain.entries() {
-            let items = match (entry.term, entry.index) {
-                mark if mark > reached => &mut cut_off,
-                (_, index) if index > committed && index <= reached.1 && has_peers => {
-                    &mut unanswered
-                }
-                _ => continue,
-            };
-            let command = values.entry(source, entry)?.map(|entry| Command::decode(&entry.data));
-            command.into_iter().flatten().for_each(|command| items.add_command(state, &command));
-        }
-        let mut of_history = history.sources.iter().map(|at| &sources[*at]);
-        let is_cut_off = |source: &Source| {
-            let hides_entries = source.damage.iter().any(|damage| source.may_hide_entries(damage));
-            source.tip() > reached || source.tip() == reached && hides_entries
-        };
-        if of_history.any(is_cut_off) {
-            cut_off.lines.insert("any writes in the damaged part itself".to_owned());
+        if voters(rebuilt).len() > 1 {
+            let is_open = |entry: &FoundEntry| (committed + 1..=reached.1).contains(&entry.index);
+            self.add_commands(&mut unanswered, history, state, is_open)?;
         }
         plan.items = vec![lost, cut_off];
-        plan.items.extend(self.compare(histories, history, rebuilt));
+        plan.items.extend(self.compare(histories, history, rebuilt)?);
         let mut leased = Items::new(if self.options.omits_leased_keys {
             "Left out, because of --without-leased-keys"
         } else {
@@ -311,19 +320,77 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// What keeping one history means for those who have used the others.
-    fn compare(&self, histories: &[History], history: &History, rebuilt: &Rebuilt) -> Vec<Items> {
-        let (state, mut items) = (rebuilt.state_machine.state(), Vec::new());
-        let others = histories.iter().filter(|other| other.newest != history.newest);
-        for (name, other) in others.filter_map(|one| Some((self.name(one), one.rebuilt.as_ref()?)))
-        {
-            let mut lost = Items::lost(format!("only the history of {name} has it"));
-            lost.add_surplus((other.state_machine.state(), state), true);
-            let mut back = Items::new(format!("Comes back, but the history of {name} lacks it"));
-            back.add_surplus((state, other.state_machine.state()), false);
-            items.extend([lost, back]);
+    /// Adds the writes of a history that its replay does not reach, if they pass `filter`. `state`
+    /// has the names of the tenants.
+    fn add_cut_off(
+        &self,
+        items: &mut Items,
+        history: &History,
+        state: &ReplicatedState,
+        filter: impl Fn(&FoundEntry) -> bool,
+    ) -> Result<(), WriteError> {
+        let reached = history.rebuilt.as_ref().map_or((0, 0), Rebuilt::mark);
+        let is_later = |entry: &FoundEntry| (entry.term, entry.index) > reached && filter(entry);
+        self.add_commands(items, history, state, is_later)?;
+        let is_cut_off = |source: &Source| {
+            let hides_entries = source.damage.iter().any(|damage| source.may_hide_entries(damage));
+            source.tip() > reached || source.tip() == reached && hides_entries
+        };
+        if history.sources.iter().any(|at| is_cut_off(&self.survey.sources[*at])) {
+            items.lines.insert("any writes in the damaged part itself".to_owned());
         }
-        items
+        Ok(())
+    }
+
+    fn add_commands(
+        &self,
+        items: &mut Items,
+        history: &History,
+        state: &ReplicatedState,
+        filter: impl Fn(&FoundEntry) -> bool,
+    ) -> Result<(), WriteError> {
+        let sources = &self.survey.sources;
+        let (replay, mut values) =
+            (Replay::new(sources, &history.sources), Segments::new(sources, 0));
+        for (source, entry) in replay.chain.entries().filter(|(_, entry)| filter(entry)) {
+            let command = values.entry(source, entry)?.map(|entry| Command::decode(&entry.data));
+            command.into_iter().flatten().for_each(|command| items.add_command(state, &command));
+        }
+        Ok(())
+    }
+
+    /// What keeping one history means for those who have used the others.
+    fn compare(
+        &self,
+        histories: &[History],
+        history: &History,
+        rebuilt: &Rebuilt,
+    ) -> Result<Vec<Items>, WriteError> {
+        let (state, mut items) = (rebuilt.state_machine.state(), Vec::new());
+        let is_kept = |entry: &FoundEntry| {
+            let mut sources = history.sources.iter().map(|at| &self.survey.sources[*at]);
+            sources.any(|source| source.has(entry))
+        };
+        for other in histories.iter().filter(|other| other.newest != history.newest) {
+            let (name, theirs) = (self.name(other), other.rebuilt.as_ref());
+            let theirs = theirs.map(|theirs| theirs.state_machine.state());
+            let mut lost = Items::lost(format!("only the history of {name} has it"));
+            let mut back = Items::new(format!("Comes back, but the history of {name} lacks it"));
+            let mut cut_off =
+                Items::lost(format!("it follows the damage in the history of {name}"));
+            if let Some(theirs) = theirs {
+                lost.add_surplus((theirs, state), true);
+                back.add_surplus((state, theirs), false);
+            }
+            if (theirs.is_some() || !other.is_optional) && !planted!(ForgetsOtherLog) {
+                self.add_cut_off(&mut cut_off, other, theirs.unwrap_or(state), |one| {
+                    !is_kept(one)
+                })?;
+            }
+            items.extend([lost, cut_off, back]);
+        }
+        items.sort_by_key(|items| !items.are_lost);
+        Ok(items)
     }
 
     /// RESCUE-5. All stores are raised by the same amount.

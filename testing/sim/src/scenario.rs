@@ -155,6 +155,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ComparesOnlyIndexes => (Rescue, 820_002_207),
         Bug::MergesForks => (Rescue, 820_000_268),
         Bug::GuessesCluster => (Rescue, 1_008_577),
+        Bug::ForgetsOtherLog => (Rescue, 20),
         Bug::IgnoresMovedFiles => (Rescue, 38),
         Bug::TakesFailedHandshakeForLoss => (Rescue, 10),
         Bug::RescueKeepsRevisions => (Rescue, 247),

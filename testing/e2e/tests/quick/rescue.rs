@@ -284,3 +284,41 @@ fn a_single_member_that_runs_with_a_corrupt_value_gets_it_from_its_backup() {
     assert!(!plan.contains("LOST"), "{plan}");
     assert_eq!(count_keys(&member), KEYS);
 }
+
+/// RESCUE-3
+#[test]
+fn a_snapshot_is_no_way_past_a_cluster_that_works() {
+    let mut members = cluster::<3>(&[FAST]);
+    members[0].put("key", "value");
+    let snapshot = members[0].path("snapshot.db").display().to_string();
+    members[0].ctl(&["snapshot", "save", &snapshot]).success();
+    wipe(&mut members[0]);
+    fs::create_dir(members[0].data_dir()).unwrap();
+    let urls = members.iter().map(|member| format!("{}={}", member.name, member.peer.url()));
+    let mut command = program("quorate");
+    command.env("ETCD_NAME", &members[0].name);
+    command.env("ETCD_INITIAL_ADVERTISE_PEER_URLS", members[0].peer.url());
+    command.env("ETCD_INITIAL_CLUSTER", urls.collect::<Vec<_>>().join(","));
+    command
+        .args(["rescue", "--apply", "--from", &snapshot, "--data-dir"])
+        .arg(members[0].data_dir());
+    let refusal = run(&mut command).failure();
+    assert!(refusal.contains("something accepts connections"), "{refusal}");
+    members[1..].iter_mut().for_each(Member::kill);
+    let refusal = run(&mut command).failure();
+    assert!(refusal.contains("confirm that they are lost"), "{refusal}");
+}
+
+/// RESCUE-1
+#[test]
+fn the_plan_lists_the_writes_after_a_hole_in_the_history_that_it_gives_up() {
+    let [mut member] = cluster(&[]);
+    let snapshot = member.path("snapshot.db").display().to_string();
+    member.ctl(&["snapshot", "save", &snapshot]).success();
+    write_keys(std::slice::from_ref(&member));
+    member.stop();
+    flip_value(&member, 2);
+    let plan = rescue(&member, &["--from", &snapshot, "--history", &snapshot]).success();
+    let losses = plan.split("History of").next().unwrap();
+    assert!(plan.starts_with("LOST") && losses.contains("key \"k19\""), "{plan}");
+}

@@ -1,13 +1,15 @@
 //! Checks P11 after each rescue, and at the end of a disaster.
 //!
-//! Directories are read as a starting member does, and never with the reader of a rescue.
+//! Directories are read as a starting member does. Only the single entries of a damaged one come
+//! from the reader of a rescue.
 
 use std::collections::BTreeSet;
 
 use quorate_backup::REVISION_BUMP;
-use quorate_log::Identity;
+use quorate_log::{Identity, scan};
 use quorate_member::{Committed, DiskValues, Fence, Opened, has_no_state};
 use quorate_rescue::Outcome;
+use quorate_store::{Command, Operation, ValueAt, Values as _};
 
 use super::promise::{Keys, Promise, keys_of};
 use super::site::Site;
@@ -58,6 +60,7 @@ impl Site {
         let promise = self.promise.as_ref().expect("it was checked");
         let state = self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean));
         let accounted = &keys_of(&state) | &promise.listed;
+        promise.check_order(&state);
         let identity = |disk: &SimDisk| Identity::load(disk).ok().flatten();
         // The directories that were in use until now. The rescue has just moved its own aside.
         let was_fenced = |disk: &&SimDisk| {
@@ -80,7 +83,7 @@ impl Site {
             .iter()
             .copied()
             .chain(moved)
-            .flat_map(|disk| self.keys_on(disk, false))
+            .flat_map(|disk| &self.keys_on(disk, false) | &logged_keys(disk))
             .collect();
         if clusters.contains(&promise.backed_up.1) {
             keys.extend(promise.backed_up.0.iter().cloned());
@@ -156,4 +159,21 @@ impl Site {
         let missing = &(&promise.kept - &existing) - &served.unwrap_or_default();
         assert!(missing.is_empty(), "P11, ADVICE-1: the last copy of {missing:?} was destroyed");
     }
+}
+
+/// The keys of the intact puts that a directory knows to be committed.
+fn logged_keys(disk: &SimDisk) -> Keys {
+    let (values, mut keys) = (DiskValues(disk.survivors(Crash::Clean)), Keys::new());
+    for run in scan(&values.0).expect("it has power").into_iter().flat_map(|remains| remains.runs) {
+        for entry in run.entries.iter().filter(|entry| entry.index <= run.commit) {
+            let (segment, offset) = (entry.at.segment, entry.at.offset);
+            let data = values.read(&ValueAt { segment, offset, len: entry.len, crc: entry.crc });
+            let command =
+                data.ok().and_then(|data| Command::decode(&data.into_owned().into()).ok());
+            if let Some(Command { operation: Operation::Put(put), .. }) = command {
+                keys.insert(put.key.escape_ascii().to_string());
+            }
+        }
+    }
+    keys
 }

@@ -50,7 +50,7 @@ const DISASTERS: [&[Damage]; 8] = {
         &[None, Lost, Value, Value, Identity],
         &[None, Lost, Certificate, Partition, Identity],
         &[None, Emptied, Emptied, MovedAside],
-        &[None, RolledBack, RolledBack],
+        &[None, RolledBack, RolledBack, Value, RolledBack, RolledBack],
         &[None, Random, Random, Lost],
         &[Value, Identity, MovedAside, Lost],
         &[

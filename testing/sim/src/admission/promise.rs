@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_backup::Repository;
 use quorate_log::Identity;
 use quorate_member::StateMachine;
-use quorate_store::{Command, KeyEnd, KeyRange, Operation};
+use quorate_store::{Command, KeyEnd, KeyRange, Operation, Revision};
 
 use crate::member::{MemberEvent, SimMember};
 
@@ -21,6 +21,8 @@ pub(super) struct Promise {
     pub(super) backed_up: (Keys, u64),
     /// The keys whose puts were committed, in any history.
     pub(super) committed: Keys,
+    /// For each of these, the key of the put before it.
+    predecessors: BTreeMap<String, String>,
     /// The highest revision that any member has had, by cluster id.
     pub(super) revisions: BTreeMap<u64, u64>,
     /// The digest of the state after an entry, by its index and data.
@@ -56,7 +58,14 @@ impl Promise {
                 }
             }
         }
-        let state = member.state_machine.state();
+        let (state, store) = (member.state_machine.state(), member.state_machine.default_store());
+        if last.is_some() && !member.is_quarantined() {
+            let from = Revision::new(store.revision().get().saturating_sub(8));
+            let keys = store.changes(from).map(|change| change.key.escape_ascii().to_string());
+            // Only these keys are written once.
+            let keys: Vec<_> = keys.filter(|key| key.starts_with('w')).collect();
+            self.predecessors.extend(keys.iter().skip(1).cloned().zip(keys.iter().cloned()));
+        }
         if let Some(entry) = last.filter(|entry| entry.index == member.state_machine.applied().0) {
             let digest =
                 self.digests.entry((entry.index, entry.data.clone())).or_insert(state.digest());
@@ -73,6 +82,15 @@ impl Promise {
                 .map_or(0, |identity| identity.cluster);
             let highest = self.revisions.entry(cluster).or_default();
             *highest = state.default_store().revision().get().max(*highest);
+        }
+    }
+
+    /// RESCUE-2: a rescued state has each write only together with the one before it.
+    pub(super) fn check_order(&self, state_machine: &StateMachine) {
+        let keys = keys_of(state_machine);
+        for (key, before) in keys.iter().filter_map(|key| self.predecessors.get_key_value(key)) {
+            let is_accounted = keys.contains(before) || self.listed.contains(before);
+            assert!(is_accounted, "RESCUE-2: the new cluster has {key}, but not {before}");
         }
     }
 
