@@ -3,12 +3,13 @@
 //! Two sources belong to different histories if their cluster ids differ, or if they cannot both be
 //! right about what was committed. That happens after disks were rolled back, or after a cluster
 //! was created twice with one id. A source that has lost its cluster's id belongs to no other one
-//! without a proof. A source from before the fork belongs to both sides.
+//! without a proof. A source from before the fork belongs to both sides, and so does the part of
+//! any other one that precedes the fork.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_log::Run;
+use quorate_log::{FoundEntry, Run};
 use quorate_planted::planted;
 
 use crate::WriteError;
@@ -95,6 +96,14 @@ impl History {
     /// Its newest entry that is known to be committed.
     pub(crate) fn committed(&self, sources: &[Source]) -> Mark {
         self.sources.iter().map(|at| sources[*at].committed()).max().unwrap_or_default()
+    }
+
+    /// The part of a directory of another history that precedes the fork. It ends with the last
+    /// command that both have: commands have a request id and a time, so none arises twice.
+    pub(crate) fn common_past(&self, sources: &[Source], other: &Source) -> Option<Source> {
+        let is_shared = |entry: &&FoundEntry| self.sources.iter().any(|at| sources[*at].has(entry));
+        let last = other.commands().filter(is_shared).last().filter(|_| other.backup.is_none())?;
+        Some(other.up_to(last.index))
     }
 
     /// Whether the rebuilt state has everything that its sources show.

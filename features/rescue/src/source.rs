@@ -240,6 +240,23 @@ impl Source {
             || self.commands().any(|entry| other.has(entry))
     }
 
+    /// The part of a directory up to the entry at `index`.
+    pub(crate) fn up_to(&self, index: u64) -> Self {
+        let runs = self.runs.iter().map(|run| {
+            let count = run.entries.partition_point(|entry| entry.index <= index);
+            Run { entries: run.entries[..count].to_vec(), commit: run.commit.min(index) }
+        });
+        let name = format!("{} up to entry {index}", self.name);
+        Self {
+            cluster: self.cluster,
+            checkpoints: self.checkpoints.iter().copied().filter(|base| base.1 <= index).collect(),
+            runs: runs.filter(|run| !run.entries.is_empty()).collect(),
+            copies: self.copies.clone(),
+            is_optional: true,
+            ..Self::new(name, self.files.clone(), self.directory)
+        }
+    }
+
     /// Its entries, oldest first, without the empty ones with which terms begin.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &FoundEntry> {
         self.runs.iter().flat_map(|run| &run.entries).filter(|entry| entry.len > 0)

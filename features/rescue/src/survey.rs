@@ -260,18 +260,21 @@ impl Survey {
         while self.sources.iter().any(|source| source.name == name) {
             name.push('+');
         }
-        let (position, fence) = (self.sources.len(), Fence::load(&files)?);
+        let fence = Fence::load(&files)?;
         let source = Source::of_directory(name, files)?;
-        self.fences.extend(fence.map(|fence| (source.is_some().then_some(position), fence)));
-        let Some(source) = source else {
-            return Ok(None);
-        };
-        let committed = source.committed().1;
+        let position = source.map(|source| self.add_source(source)).transpose()?;
+        self.fences.extend(fence.map(|fence| (position, fence)));
+        Ok(position)
+    }
+
+    /// Replays what it has by itself, and returns its position.
+    fn add_source(&mut self, source: Source) -> Result<usize, WriteError> {
+        let (position, committed) = (self.sources.len(), source.committed().1);
         self.sources.push(source);
         if let Some(rebuilt) = Replay::new(&self.sources, &[position]).up_to(committed)? {
             self.sources[position].summary = Summary::of(&rebuilt.state_machine);
         }
-        Ok(Some(position))
+        Ok(position)
     }
 
     /// Calls all servers that the flags or the sources know, and then those that these know.
@@ -397,21 +400,36 @@ impl Survey {
         })
     }
 
-    /// Sorts the sources into histories. Downloads a backup if a history is incomplete without it.
+    /// Sorts the sources into histories. If one is incomplete, downloads its backup, or else adds
+    /// what it has in common with the others.
     fn sort(
         &mut self,
         site: &mut impl Site,
         chosen: Option<&str>,
     ) -> Result<Vec<History>, WriteError> {
+        let mut lenders: Vec<_> = (0..self.sources.len()).collect();
         loop {
             let histories = histories(&self.sources, chosen)?;
-            let incomplete = histories.iter().filter(|one| !one.is_complete(&self.sources));
-            let mut sources = incomplete.flat_map(|history| history.sources.iter().copied());
-            let Some(backup) = sources.find(|at| self.sources[*at].needs_download()) else {
+            let incomplete = || histories.iter().filter(|one| !one.is_complete(&self.sources));
+            let mut sources = incomplete().flat_map(|history| history.sources.iter().copied());
+            if let Some(backup) = sources.find(|at| self.sources[*at].needs_download()) {
+                drop(histories);
+                self.sources[backup].download(site.scratch()?).map_err(unreadable_backup)?;
+                continue;
+            }
+            let mut parts = Vec::new();
+            for history in incomplete().filter(|one| one.rebuilt.is_some() || !one.is_optional) {
+                let others = lenders.iter().filter(|at| !history.sources.contains(at));
+                parts.extend(
+                    others.filter_map(|at| history.common_past(&self.sources, &self.sources[*at])),
+                );
+            }
+            if parts.is_empty() {
                 return Ok(histories);
-            };
+            }
             drop(histories);
-            self.sources[backup].download(site.scratch()?).map_err(unreadable_backup)?;
+            lenders.clear();
+            parts.into_iter().try_for_each(|part| self.add_source(part).map(drop))?;
         }
     }
 }

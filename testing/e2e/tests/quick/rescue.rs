@@ -1,6 +1,7 @@
 //! P11 with real processes: disasters, and an operator who runs the commands that Quorate prints.
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use quorate_testkit::damage::{copy_data, flip};
@@ -47,7 +48,11 @@ fn value(number: usize) -> String {
 
 /// Writes all keys, each as a batch of its own on all `members`.
 fn write_keys(members: &[Member]) {
-    for number in 0..KEYS {
+    write_range(members, 0..KEYS);
+}
+
+fn write_range(members: &[Member], numbers: Range<usize>) {
+    for number in numbers {
         wait_until("a write", || {
             members[0].ctl(&["put", &format!("k{number}"), &value(number)]).code == Some(0)
         });
@@ -321,4 +326,51 @@ fn the_plan_lists_the_writes_after_a_hole_in_the_history_that_it_gives_up() {
     let plan = rescue(&member, &["--from", &snapshot, "--history", &snapshot]).success();
     let losses = plan.split("History of").next().unwrap();
     assert!(plan.starts_with("LOST") && losses.contains("key \"k19\""), "{plan}");
+}
+
+/// Rolls the first two servers back to a time when they had the first half of the keys, and lets
+/// them write. The third, which has all keys, stays down.
+fn fork() -> [Member; 3] {
+    let mut servers = form::<3>(&[FAST]);
+    write_range(&servers, 0..KEYS / 2);
+    servers.iter_mut().for_each(Member::kill);
+    for server in &servers[..2] {
+        copy_data(&server.data_dir(), &server.path("copy")).expect("the files of a test");
+    }
+    servers.iter_mut().for_each(Member::restart);
+    write_range(&servers, KEYS / 2..KEYS);
+    servers.iter_mut().for_each(Member::kill);
+    for server in &mut servers[..2] {
+        fs::remove_dir_all(server.data_dir()).expect("the files of a test");
+        fs::rename(server.path("copy"), server.data_dir()).expect("the files of a test");
+        server.restart();
+    }
+    for _ in 0..2 * KEYS {
+        wait_until("a write", || servers[0].ctl(&["put", "forked", "value"]).code == Some(0));
+    }
+    servers
+}
+
+/// RESCUE-1
+#[test]
+fn a_hole_before_a_fork_is_filled_from_the_other_side() {
+    let [mut first, mut second, mut good] = fork();
+    flip_value(&good, 2);
+    let from = first.data_dir().display().to_string();
+    [&mut first, &mut second].into_iter().for_each(Member::kill);
+    let plan = follow_plan(&good, &["--from", &from, "--history=local"]);
+    assert!(!plan.contains("damaged after") && plan.contains("key \"forked\""), "{plan}");
+    good.restart();
+    good.wait_ready();
+    assert_eq!(count_keys(&good), KEYS);
+}
+
+#[test]
+fn a_replaced_directory_without_an_identity_still_counts_as_a_side_of_a_fork() {
+    let mut servers = fork();
+    flip_at(&servers[2], "identity", 30);
+    servers[2].restart();
+    wait_complete(&mut servers);
+    let refusal = rescue(&servers[0], &[]).failure();
+    assert!(refusal.contains("--history=q-2/removed-0-1"), "{refusal}");
 }
