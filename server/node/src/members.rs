@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use quorate_member::Obstacle;
-use quorate_member::join::{self, Application, ServerStatus, Verdict};
+use quorate_member::join::{self, Application, ServerStatus, Standing, Verdict};
 use quorate_os::random;
+use quorate_proto::inspect::LastWrite;
 use quorate_store::{MemberChange, Operation, Refusal, Requester, Role};
 
 use crate::base::Base;
 use crate::error::Unavailable;
 use crate::inbox::PeerInput;
+use crate::inspect::Inspector;
 use crate::peer::Admission;
 use crate::proposer::Proposer;
 use quorate_net::Url;
@@ -20,6 +23,7 @@ pub struct Members {
     pub(crate) base: Arc<Base>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) inspector: Arc<Inspector>,
 }
 
 impl Members {
@@ -61,6 +65,12 @@ impl Members {
 
     /// Takes the status of a server that has called, or has responded at `url`.
     pub async fn note_status(&self, theirs: &ServerStatus, url: Option<&str>) {
+        if let Standing::Member { cluster: cluster_id, member: member_id, .. } = theirs.standing
+            && cluster_id != self.base.process.cluster_id()
+        {
+            let last_write = LastWrite { cluster_id, member_id, ..LastWrite::default() };
+            self.inspector.contacts.lock().note_other(Instant::now(), last_write);
+        }
         let admission = &self.admission;
         let is_removed =
             admission.decide(|handshake, view| join::note_status(handshake, view, theirs, url));

@@ -56,7 +56,12 @@ impl Node {
             inspector: inspector.clone(),
             activity: activity.clone(),
         });
-        let members = Members { base: base.clone(), proposer: proposer.clone(), admission };
+        let members = Members {
+            base: base.clone(),
+            proposer: proposer.clone(),
+            admission,
+            inspector: inspector.clone(),
+        };
         let default_store = StoreHandle::new(proposer, inspector.clone(), SlowRequests::new(&base));
         Self(Arc::new(Parts { default_store, base, members, peers, backups, inspector, activity }))
     }

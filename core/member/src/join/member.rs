@@ -30,11 +30,16 @@ pub fn member_status(
     }
 }
 
-/// Whether a member should ask the addresses of `--join` where its peers are.
+/// Whether a member should ask the addresses of `--join` where its peers are. A cluster that lacks
+/// voters asks, too: they may have formed another one, which would never dial it.
 pub fn is_searching(view: MemberView<'_>) -> bool {
     let consensus = view.consensus;
     let mut members = consensus.members().iter();
-    consensus.status().leader.is_none() || members.any(|member| consensus.is_down(member.id))
+    let size = view.state_machine.membership().cluster_size();
+    let lacks_voters = size.is_some_and(|size| consensus.voters().count() < size.voters as usize);
+    lacks_voters
+        || consensus.status().leader.is_none()
+        || members.any(|member| consensus.is_down(member.id))
 }
 
 /// Learns the address of a server that has called, or has responded at `url`. Then call

@@ -374,3 +374,14 @@ fn a_replaced_directory_without_an_identity_still_counts_as_a_side_of_a_fork() {
     let refusal = rescue(&servers[0], &[]).failure();
     assert!(refusal.contains("--history=q-2/removed-0-1"), "{refusal}");
 }
+
+#[test]
+fn two_clusters_that_were_rescued_apart_report_a_split_brain() {
+    let mut servers = form::<3>(&[FAST]);
+    servers.iter_mut().for_each(Member::kill);
+    servers[..2].iter().for_each(|server| drop(follow_plan(server, &[])));
+    servers[..2].iter_mut().for_each(Member::restart);
+    for server in &servers[..2] {
+        wait_until("a split brain", || server.ctl(&["status"]).text.contains("Split brain"));
+    }
+}
