@@ -409,6 +409,7 @@ impl Planner<'_> {
         let earlier = self.earlier_fences().map(|fence| fence.revision);
         let highest = earlier.fold(revision.saturating_add(leads.max().unwrap_or(0)), u64::max);
         let mut first = revision_above(highest);
+        first = first.max(revision.saturating_add(self.options.bump_revision));
         // This rescue's own fences have replaced the earlier ones.
         first = self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max);
         for (location, _) in &self.survey.locations {
@@ -463,7 +464,10 @@ impl Planner<'_> {
             lines.push(remark.to_owned());
         }
         if self.survey.locations.is_empty() {
-            lines.push("No backup was surveyed. If there is one, pass it with --from.".to_owned());
+            let remark = "No backup was surveyed. If there is one, pass it with --from. If another \
+                rescue or restore of this data has run and is lost, too, pass a --bump-revision \
+                above the revision that it reached.";
+            lines.push(remark.to_owned());
         }
         lines
     }

@@ -123,12 +123,15 @@ pub struct Options {
     pub omits_leased_keys: bool,
     /// Continue although the old cluster works, or may.
     pub accepts_split_brain: bool,
+    /// The least number of revisions that the new cluster skips.
+    pub bump_revision: u64,
 }
 
 wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
 wire! {
     struct Options {
-        mode, applies, lost, history, from, ignores_backup, omits_leased_keys, accepts_split_brain
+        mode, applies, lost, history, from, ignores_backup, omits_leased_keys, accepts_split_brain,
+        bump_revision
     }
 }
 

@@ -43,6 +43,10 @@ pub struct Rescue {
     /// Neither read the server's backup nor continue it.
     #[arg(long)]
     ignore_backup: bool,
+    /// Raise the revision by at least this much, instead of 10,000,000,000.
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = clap::value_parser!(u64).range(..1 << 53))]
+    bump_revision: u64,
     /// Skip keys that have a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
@@ -71,6 +75,7 @@ pub fn rescue(command: &Rescue) -> Done {
         from: command.from.iter().map(absolute).collect(),
         ignores_backup: command.ignore_backup,
         omits_leased_keys: command.without_leased_keys,
+        bump_revision: command.bump_revision,
         accepts_split_brain: command.accept_split_brain,
     };
     perform(&command.data_dir, &Task::Rescue(options))

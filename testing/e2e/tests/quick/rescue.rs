@@ -379,9 +379,11 @@ fn a_replaced_directory_without_an_identity_still_counts_as_a_side_of_a_fork() {
 fn two_clusters_that_were_rescued_apart_report_a_split_brain() {
     let mut servers = form::<3>(&[FAST]);
     servers.iter_mut().for_each(Member::kill);
-    servers[..2].iter().for_each(|server| drop(follow_plan(server, &[])));
+    follow_plan(&servers[0], &[]);
+    follow_plan(&servers[1], &["--bump-revision=30000000000"]);
     servers[..2].iter_mut().for_each(Member::restart);
     for server in &servers[..2] {
         wait_until("a split brain", || server.ctl(&["status"]).text.contains("Split brain"));
     }
+    assert!(servers[1].revision() > servers[0].revision() + 1_000_000_000);
 }
