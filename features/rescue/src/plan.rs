@@ -35,6 +35,9 @@ pub enum Refusal {
          them loses, repeat the command with --history={}", .0.join(" or --history=")
     )]
     Fork(Vec<String>),
+    /// No history with a state has a source of this name.
+    #[error("no history with a state has a source named {0}: check --history")]
+    NoSuchHistory(String),
     /// The cluster can recover by itself. The advice is for this server, if it is not part of that.
     #[error(
         "this history needs no rescue: {reason}. Restart its members if they are stopped. If they \
@@ -159,7 +162,10 @@ impl Planner<'_> {
                 let named = usable().find(|at| has_name(&histories[*at].newest));
                 let named =
                     named.or(usable().find(|at| histories[*at].sources.iter().any(has_name)));
-                named.ok_or_else(|| Refusal::Fork(names()))
+                let name = self.options.history.clone();
+                named.ok_or_else(|| {
+                    name.map_or_else(|| Refusal::Fork(names()), Refusal::NoSuchHistory)
+                })
             }
         }
     }
@@ -273,7 +279,8 @@ impl Planner<'_> {
         if let Some(name) = options.lost.iter().find(|name| !names.contains(name)) {
             return Err(Refusal::NotLost(name.clone()));
         }
-        let missing_bytes = rebuilt.value_bytes().saturating_sub(self.settings.free_bytes);
+        let missing_bytes = (rebuilt.value_bytes() + self.settings.empty_bytes)
+            .saturating_sub(self.settings.free_bytes);
         if missing_bytes > 0 {
             return Err(Refusal::NoRoom(missing_bytes.div_ceil(1 << 20)));
         }
@@ -447,7 +454,9 @@ impl Planner<'_> {
         );
         for (url, contact) in &self.survey.contacts {
             if let Contact::Alive(reason) = contact {
-                lines.push(format!("The server at {url} could not be read: {reason}."));
+                lines.push(format!(
+                    "The server at {url} could not be read: {reason}. Run the command there, too."
+                ));
             }
         }
         let exists = |id| self.survey.sources.iter().any(|source| source.cluster == Some(id));
@@ -484,8 +493,9 @@ impl Planner<'_> {
                 errors.collect::<Vec<_>>().join("; ")
             )
         };
-        let warning = "Writes that reached only silent voters are lost. They cannot be fenced: if a \
-            majority of them is behind a partition, or returns, two clusters accept writes.";
+        let warning = "Writes that reached only silent voters are lost, unless you pass a copy of their \
+            directories with --from. They cannot be fenced: if a majority of them is behind a \
+            partition, or returns, two clusters accept writes.";
         let warning = (!silent.is_empty()).then(|| warning.to_owned());
         silent.iter().map(describe).chain(warning).collect()
     }

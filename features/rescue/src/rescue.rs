@@ -146,13 +146,19 @@ fn write<S: Site>(
         let cluster = ClusterId::Given(id.unwrap_or(fence.successor));
         let mut cluster =
             NewMember { cluster, ..new_member }.write(|journal| rebuilt.write(first, journal))?;
+        let failed = |error| {
+            format!(
+                "cannot write to the backup location: {error}. Fix that, or add --ignore-backup, \
+                 after which the new cluster needs another --backup-to"
+            )
+        };
         // Before the cluster serves, so that the next restore starts above its revisions.
         for (location, owner) in &survey.locations {
             match owner {
                 Some(owner) if owner.zip(old_id).is_none_or(|(owner, id)| owner == id) => {
-                    let planned = location.plan_founding(cluster.id, revision)?;
-                    location
-                        .register(Founding { revision: plan.revision, ..planned }, cluster.id)?;
+                    let planned = location.plan_founding(cluster.id, revision).map_err(failed)?;
+                    let founding = Founding { revision: plan.revision, ..planned };
+                    location.register(founding, cluster.id).map_err(failed)?;
                     cluster.notes.push(format!("the backup continues in {}", planned.generation));
                 }
                 Some(_) => cluster.notes.push(

@@ -86,8 +86,10 @@ pub struct Settings {
     pub other_urls: Vec<String>,
     /// Its `--cluster-size`, if it has `--join`.
     pub cluster_size: Option<u32>,
-    /// The free space of its disk beyond what an empty member needs, in bytes.
+    /// The free space of its disk, in bytes.
     pub free_bytes: u64,
+    /// The space that a member without values needs, in bytes.
+    pub empty_bytes: u64,
     /// A random number that is not 0, for the ids of the new cluster.
     pub random: u64,
 }

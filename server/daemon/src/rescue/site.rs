@@ -69,7 +69,8 @@ impl ServerSite {
             peer_urls,
             other_urls,
             cluster_size: config.join.as_ref().map(|join| join.size),
-            free_bytes: free_bytes.saturating_sub(EMPTY_SEGMENTS * segment_bytes),
+            free_bytes,
+            empty_bytes: EMPTY_SEGMENTS * segment_bytes,
             random: u64::from_le_bytes(random()).max(1),
         })
     }

@@ -96,6 +96,7 @@ impl Site {
             other_urls: others.map(url).collect(),
             cluster_size: has_join.then_some(self.deployment.founders as u32),
             free_bytes: u64::MAX,
+            empty_bytes: 0,
             random: self.rng.next().max(1),
         }
     }
