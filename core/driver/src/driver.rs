@@ -667,13 +667,14 @@ impl Driver {
 /// FORK-1 for a member that is so far behind that the leader cannot compare their logs: a later
 /// state must have this one's last writes.
 fn check_history(host: &mut impl Host, received: &StateMachine) -> Result<(), Halt> {
-    // A state that is known to differ, or that an entry has changed in part, proves nothing.
-    if host.member(|member, _| member.consensus().quarantine().is_some()) {
-        return Ok(());
-    }
-    let (applied, writes) = host.read(|local| (local.applied().0, LastWrites::of(local.state())));
+    let (applied, writes) = host.read(|local| (local.applied(), LastWrites::of(local.state())));
     let (index, term) = received.applied();
-    if index >= applied && writes.are_missing_from(received.state()) {
+    // Within one history, terms never decrease.
+    let is_rolled_back = index <= applied.0 && term > applied.1;
+    // A state that is known to differ, or that an entry has changed in part, proves nothing else.
+    let is_trusted = host.member(|member, _| member.consensus().quarantine().is_none());
+    let lacks_writes = index >= applied.0 && writes.are_missing_from(received.state());
+    if is_rolled_back || is_trusted && lacks_writes {
         return Err(Halt::Contradiction { index, term });
     }
     Ok(())

@@ -69,6 +69,12 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
     assert_reached(disaster, 200, &decisions);
 }
 
+/// FORK-1: in this run, a leader that was rolled back sends its state to a quarantined member.
+#[test]
+fn a_quarantined_member_refuses_an_earlier_state_of_a_later_term() {
+    disaster(183, Trace::Silent);
+}
+
 /// REPAIR-5: in this run, the leader does not have the last entry of a corrupt log.
 #[test]
 fn a_member_keeps_its_files_unless_the_leader_has_its_last_entry() {
