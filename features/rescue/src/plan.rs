@@ -191,13 +191,22 @@ impl Planner<'_> {
         // Disks that were all rolled back are a quorum, too.
         let committed = history.committed(&self.survey.sources);
         let has_all = intact.iter().any(|(_, source)| source.tip() >= committed);
+        // An election needs the voters that are known to be committed, even if the tail changes
+        // them.
+        let summaries = intact.iter().map(|(_, source)| &source.summary);
+        let can_elect = summaries.max_by_key(|summary| summary.applied).is_none_or(|summary| {
+            let electors = summary.members.iter().filter(|member| member.role == Role::Voter);
+            let (present, absent): (Vec<&MemberInfo>, _) =
+                electors.partition(|one| ids.contains(&Some(one.id)));
+            absent.is_empty() || present.len() > absent.len()
+        });
         let leaves_learners = self.options.mode == Mode::Flag
             && (has_local && voters.len() == 1 && ids.len() == 1)
             && !self.survey.is_alone();
         let reason = match follower {
             _ if leaves_learners || planted!(ForcesDespiteLeader) => return None,
             Some(name) => format!("{name} has a leader"),
-            None if ids.len() > voters.len() / 2 && has_all => {
+            None if ids.len() > voters.len() / 2 && has_all && can_elect => {
                 format!("{} of its {} voters have intact data", ids.len(), voters.len())
             }
             None => return None,

@@ -75,6 +75,12 @@ fn a_quarantined_member_refuses_an_earlier_state_of_a_later_term() {
     disaster(183, Trace::Silent);
 }
 
+/// RESCUE-3: in this run, one of two voters is lost while the promotion of a third is in flight.
+#[test]
+fn a_voter_whose_promotion_is_not_committed_completes_no_quorum() {
+    assert_eq!(disaster(5_002_876, Trace::Silent).decisions.get("rescues"), Some(&2));
+}
+
 /// REPAIR-5: in this run, the leader does not have the last entry of a corrupt log.
 #[test]
 fn a_member_keeps_its_files_unless_the_leader_has_its_last_entry() {
