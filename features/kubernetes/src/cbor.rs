@@ -16,12 +16,34 @@ const BASE64_TAG: u64 = 22;
 
 /// Decodes the item that follows the magic bytes.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Value, Error> {
-    match Cbor::decode(&mut SliceReader::new(bytes)) {
-        Ok(item) => Depth::top(|depth| convert(item, depth)),
-        Err(DecodeError::DepthOverflow { .. }) => Err(Error::TooDeep),
-        Err(DecodeError::Eof { .. }) => Err(Error::damaged("CBOR", "unexpected end of data")),
-        Err(_) => Err(Error::damaged("CBOR", "invalid item")),
+    Depth::top(|depth| {
+        depth.count(count_items(bytes))?;
+        match Cbor::decode(&mut SliceReader::new(bytes)) {
+            Ok(item) => convert(item, depth),
+            Err(DecodeError::DepthOverflow { .. }) => Err(Error::TooDeep),
+            Err(DecodeError::Eof { .. }) => Err(Error::damaged("CBOR", "unexpected end of data")),
+            Err(_) => Err(Error::damaged("CBOR", "invalid item")),
+        }
+    })
+}
+
+/// Counts the items before the library allocates them. Source: RFC 8949, 3.
+fn count_items(mut rest: &[u8]) -> usize {
+    let mut items = 0;
+    while let Some(&head) = rest.split_off_first() {
+        let (is_string, info) = (matches!(head >> 5, 2 | 3), head & 31);
+        let argument = match info {
+            ..24 => u64::from(info),
+            24..28 => (rest.split_off(..1 << (info - 24)).unwrap_or_default().iter())
+                .fold(0, |number, byte| number << 8 | u64::from(*byte)),
+            28.. => 0,
+        };
+        if is_string {
+            rest = rest.get(argument as usize..).unwrap_or_default();
+        }
+        items += 1;
     }
+    items
 }
 
 fn convert(item: Cbor, depth: Depth<'_>) -> Result<Value, Error> {

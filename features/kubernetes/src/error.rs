@@ -2,8 +2,10 @@
 
 use std::cell::Cell;
 
-/// Maximum number of objects and lists in a value. Each can take 600 bytes, from 4 stored ones.
-const MAX_CONTAINERS: usize = 1 << 17;
+/// Maximum number of items in a value. Each takes about 200 bytes, from as little as one stored.
+pub(crate) const MAX_ITEMS: usize = 1 << 18;
+/// An object or a list counts as this many further items.
+const CONTAINER_ITEMS: usize = 2;
 /// Maximum size of a value, in bytes. Kubernetes writes at most 1.5 MiB by default.
 pub(crate) const MAX_VALUE_BYTES: usize = 4 << 20;
 /// Maximum number of nested objects and lists. JSON's parser has the same limit.
@@ -33,7 +35,7 @@ pub enum Error {
     /// It has more than 127 levels.
     #[error("nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    /// It has over 4 MiB or 131,072 objects and lists, or its text would have over 32 MiB.
+    /// It has over 4 MiB or about 260,000 items, or its text would have over 32 MiB.
     #[error("too large to decode")]
     TooLarge,
 }
@@ -45,7 +47,7 @@ impl Error {
     }
 }
 
-/// The level within a value, and how many more objects and lists the whole value may have.
+/// The level within a value, and how many more items the whole value may have.
 #[derive(Clone, Copy)]
 pub(crate) struct Depth<'a> {
     pub(crate) level: usize,
@@ -55,34 +57,35 @@ pub(crate) struct Depth<'a> {
 impl Depth<'_> {
     /// Runs `decode` for one value.
     pub(crate) fn top<T>(decode: impl FnOnce(Depth<'_>) -> T) -> T {
-        let left = &Cell::new(MAX_CONTAINERS);
+        let left = &Cell::new(MAX_ITEMS);
         decode(Depth { level: 0, left })
     }
 
     /// Counts an object or list, and returns the depth of its children.
     pub(crate) fn descend(self) -> Result<Self, Error> {
-        self.count(1)?;
+        self.count(CONTAINER_ITEMS)?;
         let level = self.level + 1;
         (level <= MAX_DEPTH).then_some(Self { level, ..self }).ok_or(Error::TooDeep)
     }
 
-    /// Counts the objects and lists of a JSON text, before it is parsed.
+    /// Counts the items of a JSON text, before it is parsed.
     pub(crate) fn count_json(self, text: &[u8]) -> Result<(), Error> {
-        let (mut is_string, mut is_escaped, mut containers) = (false, false, 0);
+        let (mut is_string, mut is_escaped, mut items) = (false, false, 0);
         for byte in text {
             match byte {
                 _ if is_escaped => is_escaped = false,
                 b'\\' => is_escaped = true,
                 b'"' => is_string = !is_string,
-                b'{' | b'[' if !is_string => containers += 1,
+                b'{' | b'[' if !is_string => items += 1 + CONTAINER_ITEMS,
+                b',' if !is_string => items += 1,
                 _ => {}
             }
         }
-        self.count(containers)
+        self.count(items)
     }
 
-    fn count(self, containers: usize) -> Result<(), Error> {
-        let left = self.left.get().checked_sub(containers);
+    pub(crate) fn count(self, items: usize) -> Result<(), Error> {
+        let left = self.left.get().checked_sub(items);
         self.left.set(left.ok_or(Error::TooLarge)?);
         Ok(())
     }

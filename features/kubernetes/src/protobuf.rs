@@ -40,6 +40,7 @@ fn message(name: &str, bytes: &[u8], depth: Depth<'_>) -> Result<Map<String, Val
     let (known, depth) = (schema::fields(name), depth.descend()?);
     let mut object = Map::new();
     for (number, content) in wire::fields(bytes)? {
+        depth.count(1)?;
         let field = known.iter().find(|field| field.number == number);
         let is_added = field.map(|field| add(&mut object, field, content, depth));
         // A field of another type than in the schema counts as unknown (DECODE-2).

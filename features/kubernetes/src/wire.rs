@@ -2,7 +2,7 @@
 //!
 //! Source: protobuf's encoding guide. Kubernetes has no groups, so they count as damage.
 
-use crate::error::Error;
+use crate::error::{Error, MAX_ITEMS};
 
 /// The content of one field.
 #[derive(Clone, Copy)]
@@ -17,6 +17,9 @@ pub(crate) enum Content<'a> {
 pub(crate) fn fields(mut rest: &[u8]) -> Result<Vec<(u64, Content<'_>)>, Error> {
     let mut fields = Vec::new();
     while !rest.is_empty() {
+        if fields.len() == MAX_ITEMS {
+            return Err(Error::TooLarge);
+        }
         let tag = varint(&mut rest)?;
         let content = match tag & 7 {
             _ if tag >> 3 == 0 => return Err(damaged("invalid field number 0")),

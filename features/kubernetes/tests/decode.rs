@@ -162,11 +162,20 @@ fn values_and_texts_far_beyond_the_limits_are_refused() {
     };
     let error = |value: &[u8]| decode(value).unwrap().err();
     assert_eq!(error(with_items("{},").as_bytes()), Some(Error::TooLarge));
-    assert_eq!(error(with_items(r#""\"{","#).as_bytes()), None);
+    assert_eq!(error(with_items("0,").as_bytes()), Some(Error::TooLarge));
+    assert_eq!(error(with_items("").replace('W', &r#"\"{,"#.repeat(300_000)).as_bytes()), None);
+    // A list of 3,145,728 zeros, and a string of as many.
+    for (head, expected) in [(0x9a, Some(Error::TooLarge)), (0x7a, None)] {
+        let object = b"\xd9\xd9\xf7\xa3\x6aapiVersion\x62v1\x64kind\x61W\x61a";
+        assert_eq!(
+            error(&[object, &[head, 0, 0x30, 0, 0][..], &vec![0; 3 << 20]].concat()),
+            expected
+        );
+    }
     let subsets = protobuf("v1", "Endpoints", &field(2, []).repeat(1_000_000));
     assert_eq!(error(&subsets), Some(Error::TooLarge));
 
-    let indented = (0..120).fold(json!(vec![0; 1_000_000]), |inner, _| json!({"a": inner}));
+    let indented = (0..120).fold(json!(vec![0; 200_000]), |inner, _| json!({"a": inner}));
     let text = object("W", indented).yaml(1, View::default());
     assert_eq!(text, Err(Error::TooLarge));
     let long_paths = object("W", json!({"k".repeat(1 << 20): vec![0; 100_000]}));

@@ -77,7 +77,7 @@ fn the_data_of_a_secret_is_only_in_the_response_on_request() {
 fn a_value_that_cannot_be_shown_has_a_reason() {
     block_on(async {
         let member = Member::start_with(|_| {}).await;
-        let deep = format!(r#"{{"apiVersion":"v1","a":{}"#, "[".repeat(100_000));
+        let deep = format!(r#"{{"apiVersion":"v1","a":{}"#, "[".repeat(50_000));
         for (value, reason) in [
             ("k8s:enc:kms:v2:vault:x", r#""kms" with key "vault""#),
             ("k8s\0\n\x7f", "malformed protobuf"),
