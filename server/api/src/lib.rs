@@ -35,3 +35,8 @@ pub use router::{Router, accept, join, learner};
 /// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them
 /// under the state machine's lock.
 const MAX_LIST_ITEMS: usize = 1_000;
+
+/// Limits the name of a new user, because each login token keeps a copy of it on every member.
+fn check_user_name(name: &str) -> Result<(), &'static str> {
+    if name.len() > 512 { Err("a user name may have at most 512 bytes") } else { Ok(()) }
+}

@@ -109,6 +109,7 @@ impl AuthApi<'_> {
     }
 
     async fn add_user(&self, request: AuthUserAddRequest) -> Result<Change, Status> {
+        crate::check_user_name(&request.name).map_err(Status::invalid_argument)?;
         // Hash before proposing: the log must not contain the password, and all members must store
         // the same salt.
         let password = if request.options.is_some_and(|options| options.no_password) {

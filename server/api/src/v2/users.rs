@@ -167,6 +167,7 @@ async fn put_user(
         let text = "User JSON name does not match the name in the URL";
         return Err(V2Error::bad_request(text));
     }
+    crate::check_user_name(name).map_err(V2Error::bad_request)?;
     let are_roles_given = fields.roles.is_some();
     let roles = fields.roles.unwrap_or_default();
     let grant = fields.grant.unwrap_or_default();

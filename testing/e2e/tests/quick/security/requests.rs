@@ -193,6 +193,21 @@ fn long_lists_are_refused() {
     }
 }
 
+#[test]
+fn long_user_names_are_refused_in_both_apis() {
+    let [member] = cluster(&["--bcrypt-cost=4"]);
+    let (longest, name) = ("u".repeat(512), "u".repeat(16_000));
+    member.call("auth/user/add", json!({"name": longest, "password": "p"}));
+    let user = json!({"name": name, "user": name, "password": "p"});
+    let headers = [("Content-Type", "application/json")];
+    for (method, path) in
+        [("POST", "/v3/auth/user/add"), ("PUT", &format!("/v2/auth/users/{name}"))]
+    {
+        let text = member.http(method, path, &headers, &user.to_string()).text();
+        assert!(text.contains("at most 512 bytes"), "{text}");
+    }
+}
+
 /// Repeats an operation `WIDTH * WIDTH` times, in nested txns.
 fn repeated(op: &Value) -> Vec<Value> {
     const WIDTH: usize = 60;
