@@ -13,8 +13,8 @@ use crate::usage::{Counts, History, Usage};
 
 /// The approximate memory of an idle connection, in bytes.
 pub const CONNECTION_BYTES: u64 = 12 << 10;
-/// A tenant rests only if another account has taken a step within this time.
-const ACTIVE_TIME: Duration = Duration::from_secs(2);
+/// A tenant rests only if another account has waited for a long step within this time.
+const CONTENDED_TIME: Duration = Duration::from_secs(2);
 /// A write is refused if it would have to wait longer than this for the log's rate.
 const MAX_LOG_DELAY: Duration = Duration::from_secs(1);
 /// What a tenant may log while a disk is full: some hundred deletions per second. Checkpoints then
@@ -64,8 +64,10 @@ pub struct Accounts {
     owners: BTreeMap<u64, AccountId>,
     pub(crate) pool_bytes: u64,
     used_bytes: u64,
-    /// The two accounts that took a step last, with its time; the latest first.
-    last_steps: [Option<(AccountId, Duration)>; 2],
+    /// The account of the last long step, and when that ended.
+    last_long_step: Option<(AccountId, Duration)>,
+    /// The two accounts that last waited for another's long step, and when; the latest first.
+    last_waits: [Option<(AccountId, Duration)>; 2],
     /// The accounts that keep taking long steps, and when their rests are over.
     rest_ends: BTreeMap<AccountId, Duration>,
     evicted: Vec<u64>,
@@ -240,7 +242,9 @@ impl Accounts {
             } else if is_over_limit || planted!(EvictsRequester) {
                 (&grown, account)
             } else {
-                let largest = self.accounts.iter().max_by_key(|(_, account)| account.buffer_bytes);
+                let largest = self.accounts.iter().max_by_key(|(_, account)| {
+                    (account.limits.is_anonymous && account.buffer_bytes > 0, account.buffer_bytes)
+                });
                 largest.expect("there is an account")
             };
             self.evict(*id, account.largest_connection());
@@ -274,12 +278,17 @@ impl Accounts {
         if step != StepKind::Apply {
             account.time.add_slice(now, duration);
         }
-        let other = self.last_steps.into_iter().flatten().find(|(other, _)| *other != id);
-        self.last_steps = [Some((id, now)), other];
-        if may_rest
-            && duration > LONG_STEP
-            && other.is_some_and(|(_, time)| now < time + ACTIVE_TIME)
-        {
+        let other = self.last_waits.into_iter().flatten().find(|(other, _)| *other != id);
+        // A step that begins right after a long one has probably waited for it.
+        let follows = |(other, end)| other != id && now < end + LONG_STEP + duration;
+        if self.last_long_step.is_some_and(follows) {
+            self.last_waits = [Some((id, now)), other];
+        }
+        if duration <= LONG_STEP {
+            return;
+        }
+        self.last_long_step = Some((id, now));
+        if may_rest && other.is_some_and(|(_, time)| now < time + CONTENDED_TIME) {
             self.rest_ends.retain(|_, end| *end > now + FREE_REST / 2);
             // An occasional long step costs no more because of what other tenants do.
             let tenants = if self.rest_ends.contains_key(&id) { self.rest_ends.len() } else { 1 };
@@ -404,12 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_rests_only_while_another_one_is_active() {
+    fn a_tenant_rests_only_after_another_one_has_waited_for_it() {
         let mut accounts = Accounts::new(0);
         let [id, other] = [accounts.open(), accounts.open()];
-        for is_alone in [true, false] {
+        // The other tenant takes a step this long after each round.
+        for (round, pause_ms, may_write) in [(1, 10, true), (2, 0, true), (3, 10, false)] {
+            accounts.advance(Duration::from_secs(round));
             (0..100).for_each(|_| accounts.charge_step(id, StepKind::Apply, 100 * LONG_STEP, true));
-            assert_eq!(accounts.may_write(id), Ok(is_alone));
+            assert_eq!(accounts.may_write(id), Ok(may_write));
+            accounts.advance(Duration::from_millis(1_000 * round + pause_ms));
             accounts.charge_step(other, StepKind::Connection, LONG_STEP, true);
         }
         assert_eq!(accounts.may_write(other), Ok(true));

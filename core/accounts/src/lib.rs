@@ -20,8 +20,9 @@
 //! ACCOUNTS-1: an account has at most its limit of connections, and twice its limit of buffers.
 //!     All accounts together fit into the pool.
 //! ACCOUNTS-2: a connection is closed only if its account exceeds a limit or holds the most.
+//!     Accounts without a login pay first.
 //! ACCOUNTS-3: a tenant logs at most its rate, its burst, and the writes that were in flight.
-//! ACCOUNTS-4: while others are active, a tenant's long steps take a small part of the time.
+//! ACCOUNTS-4: while others wait for it, a tenant's long steps take a small part of the time.
 //! ACCOUNTS-5: a closed connection leaves nothing in its account.
 //!
 //! Source: docs/decisions/024-accounts.md.

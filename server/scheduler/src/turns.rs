@@ -367,6 +367,7 @@ mod tests {
         let (ledger, hour) = (Ledger::new(1 << 30), Duration::from_secs(3_600));
         let [quiet, resting] = [(); 2].map(|()| ledger.open());
         ledger.with(|accounts| {
+            accounts.charge_step(resting.id, StepKind::Connection, hour, true);
             accounts.charge_step(quiet.id, StepKind::Connection, Duration::ZERO, true);
             accounts.charge_step(resting.id, StepKind::Connection, hour, true);
         });

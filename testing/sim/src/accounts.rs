@@ -139,9 +139,10 @@ impl World {
         self.now_ms += 1 + self.rng.below(4);
         for member in &mut self.members {
             let (accounts, quiet) = (&mut member.accounts, member.ids[QUIET]);
+            // It has waited for the steps since its last one.
+            accounts.charge_step(quiet, StepKind::Connection, SHORT_STEP, true);
             accounts.advance(Duration::from_millis(self.now_ms));
             assert_eq!(accounts.pace(quiet, StepKind::Connection), Pace::Free, "ACCOUNTS-4");
-            accounts.charge_step(quiet, StepKind::Connection, SHORT_STEP, true);
             while let Some((lane, weight, write, result)) = member.lanes.next(accounts, false) {
                 match result {
                     Ok(()) => self.log.push_back(write),
@@ -262,9 +263,9 @@ impl World {
             );
             assert!(connections <= self.limits.connections && bytes <= max_bytes, "ACCOUNTS-1");
             assert!(logged_bytes <= max_logged_bytes, "ACCOUNTS-3: {logged_bytes} bytes");
-            // The rests of one second are skipped.
+            // The rests of one second are skipped, and so are those before anybody has waited.
             let (steps, max_steps) =
-                (member.long_steps[tenant], 1 + (1_000 + self.now_ms) / REST_MS);
+                (member.long_steps[tenant], 9 + (1_000 + self.now_ms) / REST_MS);
             assert!(
                 steps.iter().all(|steps| *steps <= max_steps),
                 "ACCOUNTS-4: {steps:?} long steps in {} ms",
