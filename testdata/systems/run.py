@@ -9,6 +9,7 @@ import sys
 
 import kubernetes
 import kubernetes_failover
+import kubernetes_flood
 import kubernetes_recovery
 import kubernetes_redeployment
 import kubernetes_scale
@@ -25,6 +26,7 @@ scenario = {
     "kubernetes-rescue": kubernetes.rescue,
     "kubernetes": kubernetes.whole,
     "kubernetes-failover": kubernetes_failover.measure,
+    "kubernetes-flood": kubernetes_flood.measure,
     "kubernetes-recovery": kubernetes_recovery.check,
     "kubernetes-redeployment": kubernetes_redeployment.check,
     "kubernetes-scale": kubernetes_scale.measure,

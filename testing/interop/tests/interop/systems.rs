@@ -75,6 +75,12 @@ fn kubernetes_failover() {
     run_kubernetes("kubernetes-failover");
 }
 
+/// QUOTA-3
+#[test]
+fn kubernetes_flood() {
+    run_kubernetes("kubernetes-flood");
+}
+
 #[test]
 fn kubernetes_recovery() {
     run_kubernetes("kubernetes-recovery");
