@@ -4,9 +4,11 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
+use quorate_net::Counters;
 use quorate_os::{anonymous_bytes, set_huge_pages};
 
 /// How often unused memory is returned to the system.
@@ -22,6 +24,8 @@ const PILE_DIVISOR: u64 = 128;
 
 /// A thread collects its freed buffers after it has allocated this many bytes in new ones.
 static PILE_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+/// The limit of the process. A member inside another program, such as a test, has none.
+static LIMIT_BYTES: OnceLock<u64> = OnceLock::new();
 
 thread_local! {
     /// The bytes of the buffers that this thread has allocated since it last collected.
@@ -86,8 +90,16 @@ fn note_allocation(bytes: usize) {
 pub fn configure(limit_bytes: u64) {
     let pile_bytes = usize::try_from(limit_bytes / PILE_DIVISOR).unwrap_or(usize::MAX);
     PILE_BYTES.store(pile_bytes.max(1 << 20), Relaxed);
+    LIMIT_BYTES.get_or_init(|| limit_bytes);
     return_buffers_of_c();
     delay_huge_pages(limit_bytes);
+}
+
+/// Closes connections of `counters` whenever the process nears the limit of [`configure`].
+pub(crate) fn guard(counters: &Arc<Counters>) {
+    if let Some(limit_bytes) = LIMIT_BYTES.get() {
+        quorate_net::guard_memory(counters, *limit_bytes);
+    }
 }
 
 /// Makes the C library return large buffers to the system when they are freed.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_scheduler::{Waiter, in_slices, serves_tenants, turn_of};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use crate::eviction::{self, Candidate};
 use crate::limits::Role;
@@ -122,21 +122,19 @@ impl<H: Handler> Port<H> {
     }
 
     fn evict(&self, open: &OpenConnection) {
-        if self.role == Role::Client {
-            self.counters.connections_evicted.increment();
-            let warnings = self.full_warnings.lock();
-            let mut warnings = warnings.unwrap_or_else(PoisonError::into_inner);
-            if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
-                tracing::warn!(
-                    limit = self.counters.connections_bound.get(),
-                    remote_addr = open.address_text(),
-                    "too many client connections; closing some to make room. Find the source with \
-                     `quoratectl clients`, or raise the open file and memory limits"
-                );
-            }
+        if self.role != Role::Client {
+            return open.abort();
         }
-        // Aborting drops the task's `Registered`, which releases its permit.
-        open.task.get().into_iter().for_each(AbortHandle::abort);
+        self.counters.evict(open);
+        let mut warnings = self.full_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
+            tracing::warn!(
+                limit = self.counters.connections_bound.get(),
+                remote_addr = open.address_text(),
+                "too many client connections; closing some to make room. Find the source with \
+                 `quoratectl clients`, or raise the open file limit"
+            );
+        }
     }
 
     /// Performs the TLS handshake if the scheme requires one, and serves the connection.
@@ -166,7 +164,8 @@ impl<H: Handler> Port<H> {
                 Some(Accepted { stream: Stream::Left(stream), client: None })
             }
             Scheme::Https | Scheme::Unixs => tokio::select! {
-                accepted = self.handshake(stream, registered, is_secret_only) => accepted,
+                // Boxed, so that the task does not keep room for it.
+                accepted = Box::pin(self.handshake(stream, registered, is_secret_only)) => accepted,
                 () = shutdown(&mut stopping) => None,
             },
         };

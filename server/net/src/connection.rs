@@ -43,8 +43,7 @@ const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\
     Connection: close\r\nContent-Length: 59\r\n\r\n\
     timed out after 20 seconds waiting for the request headers\n";
 
-/// The limit on hyper's read buffer, and so on the head of a request. A member allows one
-/// connection for twice as much memory.
+/// The limit on hyper's read buffer, and so on the head of a request.
 const MAX_READ_BUFFER_BYTES: usize = 128 << 10;
 
 /// Charges a tenant for hyper's read buffer, which grows with the requests and stays while the
@@ -134,12 +133,15 @@ pub(crate) async fn serve<H: Handler>(
     let connection =
         Connection { stream, first, client, port, handler, stage, head_timeout, stopping };
     // Over HTTP/1.1, closing the connection is the only way to fail a response that has begun.
+    // Each future is boxed, or every connection would have room for the largest.
     match (protocol, role) {
         (Protocol::Http2, _) if !connection.handler.accepts_http2() => {}
-        (Protocol::Http2, _) => connection.serve_http2().await,
-        (_, Role::Peer) => _ = panics::catch_future(&counters, pin!(connection.serve_peer())).await,
+        (Protocol::Http2, _) => Box::pin(connection.serve_http2()).await,
+        (_, Role::Peer) => {
+            panics::catch_future(&counters, Box::pin(connection.serve_peer()).as_mut()).await;
+        }
         (_, Role::Client | Role::Metrics) => {
-            panics::catch_future(&counters, pin!(connection.serve_http1())).await;
+            panics::catch_future(&counters, Box::pin(connection.serve_http1()).as_mut()).await;
         }
     }
 }
@@ -189,7 +191,7 @@ impl<H: Handler> Connection<H> {
 
     async fn serve_http1(mut self) {
         let mut unread = Unread::new(&self.port.counters);
-        if self.port.role == Role::Client && !self.serve_fast(&mut unread).await {
+        if self.port.role == Role::Client && !Box::pin(self.serve_fast(&mut unread)).await {
             return;
         }
         let service = self.service();
@@ -307,7 +309,7 @@ impl<H: Handler> Connection<H> {
             }
         };
         let (handler, client) = (self.handler, self.client);
-        let mut serving = Serving::new(self.stream, &self.first, port, handler, client, shutdown);
+        let mut serving = Serving::new(self.stream, self.first, port, handler, client, shutdown);
         let served = poll_fn(|context| {
             let served = serving.poll(context);
             // Clients may stay idle. On the other ports, only a new request resets the timer, so

@@ -1,8 +1,9 @@
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_metrics::Counter;
 
-use crate::OpenConnections;
+use crate::{OpenConnection, OpenConnections};
 
 /// Maximum total size of all incomplete bodies, in bytes.
 pub(crate) const MAX_ARRIVING_BYTES: u64 = 256 << 20;
@@ -15,10 +16,13 @@ pub(crate) const MAX_UNREAD_BYTES: u64 = 256 << 20;
 pub struct Counters {
     /// Open connections of clients.
     pub connections: Arc<OpenConnections>,
+    /// Those of the peer ports before their hello, and those of the metrics ports.
+    pub(crate) other_connections: [Arc<OpenConnections>; 2],
     /// Maximum number of open client connections.
     pub connections_bound: Counter,
-    /// Client connections that were closed to make room for new ones.
+    /// Client connections that were closed to make room for new ones, or to free memory.
     pub connections_evicted: Counter,
+    last_eviction: Mutex<Option<Instant>>,
     /// TLS handshakes in progress.
     pub handshakes: Arc<Counter>,
     /// Results of TLS handshakes.
@@ -37,30 +41,47 @@ pub struct Counters {
     pub panics: Counter,
     /// Lower limits on arriving and on unread bytes.
     limits: OnceLock<(u64, u64)>,
-    /// A limit on the connections of clients, beside that on open files.
-    pub(crate) max_connections: OnceLock<usize>,
+    /// What each of those, and the line of writes, may borrow from the memory that was last
+    /// measured as free.
+    pub spare_bytes: Counter,
 }
 
 impl Counters {
     /// Lowers the limits on the bytes of incomplete requests and of unread responses, once.
     pub fn limit_buffers(&self, arriving_bytes: u64, unread_bytes: u64) {
-        let limits = (arriving_bytes.min(MAX_ARRIVING_BYTES), unread_bytes.min(MAX_UNREAD_BYTES));
-        self.limits.get_or_init(|| limits);
+        self.limits.get_or_init(|| (arriving_bytes, unread_bytes));
     }
 
-    /// Limits the connections of client ports that are created later, once.
-    pub fn limit_connections(&self, count: usize) {
-        self.max_connections.get_or_init(|| count);
+    /// The open connections of all ports, oldest first on each.
+    pub(crate) fn all_connections(&self) -> Vec<Arc<OpenConnection>> {
+        let ports = self.other_connections.iter().chain([&self.connections]);
+        ports.flat_map(|port| port.all()).collect()
+    }
+
+    /// Closes a connection, and counts that.
+    pub(crate) fn evict(&self, open: &OpenConnection) {
+        self.connections_evicted.increment();
+        *self.last_eviction.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        open.abort();
+    }
+
+    /// The time since `connections_evicted` last grew.
+    pub fn eviction_age(&self) -> Option<Duration> {
+        self.last_eviction.lock().unwrap_or_else(PoisonError::into_inner).map(|time| time.elapsed())
     }
 
     /// The limit on `arriving_bytes`.
     pub fn max_arriving_bytes(&self) -> u64 {
-        self.limits.get().map_or(MAX_ARRIVING_BYTES, |limits| limits.0)
+        self.limit(|limits| limits.0).min(MAX_ARRIVING_BYTES)
     }
 
     /// The limit on `buffered_response_bytes`.
     pub fn max_unread_bytes(&self) -> u64 {
-        self.limits.get().map_or(MAX_UNREAD_BYTES, |limits| limits.1)
+        self.limit(|limits| limits.1).min(MAX_UNREAD_BYTES)
+    }
+
+    fn limit(&self, select: impl Fn(&(u64, u64)) -> u64) -> u64 {
+        self.limits.get().map_or(u64::MAX, select).saturating_add(self.spare_bytes.get())
     }
 }
 

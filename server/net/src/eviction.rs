@@ -1,4 +1,5 @@
-//! Chooses the connections to close when a port is full and another client connects.
+//! Chooses the connections to close when a port is full and another client connects, or when the
+//! memory is.
 //!
 //! A full port must not make the new client wait: it may be the operator, who comes to remove the
 //! cause, and nothing tells them apart before the first request. So the open connections pay, in
@@ -16,7 +17,10 @@
 //! EVICTION-3: whatever a flood sends, and from whichever addresses, the minimum age of connections
 //!     delays a new one by at most [`MAX_BACKLOG_DELAY`]. This needs a TCP port on Linux, which
 //!     reports its backlog, with room for twice [`PROTECTED`] connections.
+//! EVICTION-4: small connections are closed for memory only if all connections together hold a
+//!     significant part of it, and only after the larger ones of their owner.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use quorate_accounts::AccountId;
 
-use crate::OpenConnection;
+use crate::open::{BASE_BYTES, OpenConnection};
 
 /// Number of the newest connections that are never closed; at most half of all.
 const PROTECTED: usize = 64;
@@ -35,6 +39,8 @@ const CLOSED_ONE_IN: usize = 64;
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// How long the grace periods of other clients may keep a connection in the kernel's backlog.
 const MAX_BACKLOG_DELAY: Duration = Duration::from_secs(1);
+/// A connection is small if it probably holds less memory than this, in bytes.
+const LARGE_BYTES: u64 = 8 * BASE_BYTES;
 
 /// Who pays for a connection.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -56,6 +62,9 @@ pub(crate) struct Candidate {
     accepted: Instant,
     /// `None` while it has an open request.
     idle_since: Option<Instant>,
+    bytes: u64,
+    /// It was closed, but has not freed its memory yet.
+    is_closed: bool,
 }
 
 impl Candidate {
@@ -71,6 +80,8 @@ impl Candidate {
             is_unused: open.requests() == 0,
             accepted: open.stage.accepted,
             idle_since: open.stage.idle_since(),
+            bytes: open.estimated_bytes(),
+            is_closed: open.account.is_closed(),
         }
     }
 }
@@ -117,6 +128,49 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
     chosen
 }
 
+/// Returns the indexes of the connections to close so that about `bytes` become free, in a process
+/// that may use `limit_bytes`. They are given oldest first.
+///
+/// While clients without a login or a certificate hold a 64th of the limit, only they pay, unless
+/// the memory is about to run out. The owner with the most memory loses its largest connections,
+/// and among similar ones the newest.
+pub(crate) fn choose_for_memory(
+    connections: &[Candidate],
+    bytes: u64,
+    limit_bytes: u64,
+) -> Vec<usize> {
+    let mut owner_bytes = HashMap::<_, u64>::new();
+    connections.iter().for_each(|open| *owner_bytes.entry(&open.owner).or_default() += open.bytes);
+    // Otherwise the store has taken the memory, and closing quiet clients would not help.
+    let is_significant = owner_bytes.values().sum::<u64>() >= limit_bytes / 16;
+    let mut chosen: Vec<usize> = (0..connections.len()).collect();
+    chosen.retain(|&index| {
+        let is_new = index + PROTECTED >= connections.len();
+        connections[index].bytes >= LARGE_BYTES || is_significant && !is_new
+    });
+    let is_stranger = |index: &usize| matches!(connections[*index].owner, Owner::Network(_));
+    let strangers = chosen.iter().filter(|index| is_stranger(index));
+    let pay_first =
+        strangers.map(|index| connections[*index].bytes).sum::<u64>() >= limit_bytes / 64;
+    let spares_users = pay_first && bytes < limit_bytes / 10;
+    chosen.retain(|index| !connections[*index].is_closed && (is_stranger(index) || !spares_users));
+    chosen.sort_by_cached_key(|index| {
+        let open = &connections[*index];
+        Reverse((
+            pay_first && is_stranger(index),
+            owner_bytes[&open.owner],
+            open.bytes.ilog2(),
+            *index,
+        ))
+    });
+    let mut freed_bytes = 0;
+    chosen.retain(|&index| {
+        freed_bytes += connections[index].bytes;
+        freed_bytes - connections[index].bytes < bytes
+    });
+    chosen
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,6 +194,8 @@ mod tests {
                         "active" => Some(now + 1_000 * SECOND),
                         _ => Some(now),
                     },
+                    bytes: BASE_BYTES,
+                    is_closed: false,
                 });
             }
         }
@@ -169,6 +225,8 @@ mod tests {
             is_unused: false,
             accepted: now,
             idle_since: (tenant == 0).then_some(now),
+            bytes: BASE_BYTES,
+            is_closed: false,
         };
         let floods: [fn(u8) -> (u8, u8); 3] =
             [|number| (number, 1), |number| (1, number), |_| (0, 1)];
@@ -196,6 +254,8 @@ mod tests {
                 is_unused,
                 accepted,
                 idle_since: is_unused.then_some(accepted),
+                bytes: BASE_BYTES,
+                is_closed: false,
             };
             let established = candidate(1, false, Instant::now());
             let (start, backlog_len) = (established.accepted + SECOND, 1_024);
@@ -215,6 +275,33 @@ mod tests {
             }
             assert!(now <= start + MAX_BACKLOG_DELAY, "{addresses} addresses");
         }
+    }
+
+    #[test]
+    fn eviction_4_strangers_and_large_connections_pay_first_for_memory() {
+        let (user, stranger) = (&Owner::Name("a".into()), &Owner::Network([10, 0, 0, 1].into()));
+        const CLOSED_KIB: u64 = 20_000;
+        // Groups of connections: their number, owner and KiB. 48 KiB of 256 MiB are to be freed.
+        let chosen = |groups: &[(usize, &Owner, u64)]| {
+            let group = |&(count, owner, kib): &(usize, &Owner, u64)| {
+                let (owner, accepted, bytes) = (owner.clone(), Instant::now(), kib << 10);
+                let (account, is_unused, idle_since) = (None, false, None);
+                let is_closed = kib == CLOSED_KIB;
+                vec![
+                    Candidate { owner, account, is_unused, accepted, idle_since, bytes, is_closed };
+                    count
+                ]
+            };
+            let all: Vec<_> = groups.iter().flat_map(group).collect();
+            choose_for_memory(&all, 48 << 10, 256 << 20)
+        };
+        assert_eq!(chosen(&[(300, stranger, 16), (100, user, 1_000)]), [299, 298, 297]);
+        assert_eq!(chosen(&[(1, stranger, CLOSED_KIB), (100, user, 1_000)]), []);
+        assert_eq!(chosen(&[(1, stranger, 16), (100, user, 1_000)]), [100]);
+        assert_eq!(chosen(&[(1, user, 200), (1_000, user, 16)]), [0]);
+        assert_eq!(chosen(&[(1_000 + PROTECTED, user, 16)]), [999, 998, 997]);
+        assert_eq!(chosen(&[(400, stranger, 16), (1, user, 200)]), [400]);
+        assert_eq!(chosen(&[(400, stranger, 16)]), []);
     }
 
     #[test]

@@ -29,11 +29,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use axum_core::body::Body;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
-use quorate_scheduler::{is_slice_over, without_long_reads};
+use quorate_scheduler::{MemoryCharge, is_slice_over, without_long_reads};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
@@ -54,6 +54,8 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// Maximum size of a request's headers, in bytes as defined by HTTP/2. Requests with larger headers
 /// get status 431.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
+/// The memory of a header beside its name and value, in bytes.
+const FIELD_BYTES: usize = 100;
 /// Maximum number of calls that wait until the client reads responses. Further calls are refused,
 /// and are safe to retry.
 const MAX_DELAYED: usize = 4_096;
@@ -120,7 +122,7 @@ impl<H: Handler> Serving<H> {
     /// answered.
     pub(crate) fn new(
         stream: Counted<Stream>,
-        first: &[u8],
+        first: BytesMut,
         port: Arc<Port<H>>,
         handler: Arc<H>,
         client: Option<ClientCertificate>,
@@ -326,6 +328,11 @@ impl<H: Handler> Serving<H> {
         let length = input.len();
         // `turn` ends the connection after a protocol error, once the client has been informed.
         while let Ok(Some(event)) = self.http2.read(&mut input) {
+            // One read can open streams that take far more memory than is left.
+            if self.stream.open.account.is_closed() {
+                input = &[];
+                break;
+            }
             self.progress += 1;
             match event {
                 Event::Request { stream, request, ended } => self.request(stream, request, ended),
@@ -421,7 +428,12 @@ impl<H: Handler> Serving<H> {
         if let Some(request) = &mut request {
             self.stream.open.add_extensions(request.extensions_mut());
         }
+        // A few compressed bytes can stand for a long head, and the call may not be polled yet.
+        let mut charge = MemoryCharge::current();
+        let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
+        charge.set((head.path().len() + fields.sum::<usize>()) as u64);
         let answering = async move {
+            let _charge = charge;
             let Some(request) = request else {
                 let mut bad = Response::new(Body::empty());
                 *bad.status_mut() = StatusCode::BAD_REQUEST;
@@ -457,6 +469,7 @@ impl<H: Handler> Serving<H> {
         }
         let call = Call::new(answering, is_grpc, self.wakers.get(stream), body);
         self.calls.insert(stream, call);
+        self.stream.open.streams.set(self.calls.len() as u64);
         // Poll immediately: many reads complete without ever waiting.
         self.poll_call(stream);
     }
@@ -526,6 +539,7 @@ impl<H: Handler> Serving<H> {
     /// Removes a call.
     fn end(&mut self, stream: u32) {
         if let Some(call) = self.calls.remove(&stream) {
+            self.stream.open.streams.set(self.calls.len() as u64);
             self.wakers.put_back(call.waker);
             self.delayed.remove(&stream);
             self.paused.remove(&stream);

@@ -14,6 +14,7 @@ pub mod fast_path;
 mod http2;
 pub mod limits;
 mod listener;
+mod memory;
 mod open;
 mod output;
 mod pacer;
@@ -34,6 +35,7 @@ pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use http2::{Continuous, WakesItself};
 pub use listener::{ListenError, Listener};
+pub use memory::guard_memory;
 pub use open::{
     CONNECTION, OpenConnection, OpenConnections, connection_id, note_user, spawn_for_client,
 };

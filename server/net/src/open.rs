@@ -25,6 +25,11 @@ use crate::tls::{ProvedSecret, Secured, Stream, split};
 
 /// Time for the open requests of a connection that is drained.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The approximate memory of a connection with one watch, and of each further stream, in bytes.
+pub(crate) const BASE_BYTES: u64 = 16 << 10;
+const STREAM_BYTES: u64 = 6 << 10;
+/// How much of its recent input a connection is assumed to hold, at most, in bytes.
+const MAX_INPUT_BYTES: u64 = 1 << 20;
 
 tokio::task_local! {
     /// The connection that this task serves.
@@ -57,6 +62,10 @@ pub struct OpenConnection {
     pub received_bytes: Counter,
     /// As [`Self::received_bytes`].
     pub sent_bytes: Counter,
+    /// The part of [`Self::received_bytes`] that is no longer recent.
+    old_input_bytes: Counter,
+    /// Open HTTP/2 streams.
+    pub(crate) streams: Counter,
     /// The user of the last request that had one.
     user: Mutex<Option<Arc<str>>>,
     /// The common name of the client's certificate.
@@ -87,6 +96,8 @@ impl OpenConnection {
             since: SystemTime::now(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
+            old_input_bytes: Counter::default(),
+            streams: Counter::default(),
             user: Mutex::default(),
             common_name: OnceLock::new(),
             tenant: OnceLock::new(),
@@ -166,8 +177,30 @@ impl OpenConnection {
         let open = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(DRAIN_TIMEOUT).await;
-            open.task.get().into_iter().for_each(AbortHandle::abort);
+            open.abort();
         });
+    }
+
+    /// Closes it at once. Dropping its task releases its permit.
+    pub(crate) fn abort(&self) {
+        self.account.close();
+        self.task.get().into_iter().for_each(AbortHandle::abort);
+    }
+
+    /// The memory that it probably holds, in bytes. Recent input stands for what nobody charges.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        let streams_bytes = STREAM_BYTES * self.streams.get().saturating_sub(1);
+        BASE_BYTES + streams_bytes + self.account.charged_bytes() + self.recent_input_bytes()
+    }
+
+    fn recent_input_bytes(&self) -> u64 {
+        self.received_bytes.get().saturating_sub(self.old_input_bytes.get()).min(MAX_INPUT_BYTES)
+    }
+
+    /// Halves the recent input.
+    pub(crate) fn age_input(&self) {
+        let recent_bytes = self.recent_input_bytes() / 2;
+        self.old_input_bytes.set(self.received_bytes.get() - recent_bytes);
     }
 
     /// Adds the extensions that describe this connection's TLS to those of a request.

@@ -207,8 +207,8 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
         }
         if len >= LARGE_BYTES && self.buffer.capacity() < MAX_BYTES {
             self.buffer.reserve(MAX_BYTES - self.buffer.len());
-        } else if self.buffer.capacity() == 0 {
-            self.buffer.reserve(KEEP_BYTES.max(len));
+        } else {
+            self.buffer.reserve(len);
         }
         slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
         Poll::Ready(Ok(len))

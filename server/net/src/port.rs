@@ -135,14 +135,14 @@ impl<H: Handler> Port<H> {
         max_streams: u32,
     ) -> Arc<Self> {
         let limit = limits::max_connections(role, limits::max_open_files());
-        let limit = limit.min(*counters.max_connections.get().unwrap_or(&usize::MAX));
         // Only client connections are listed for operators.
         let connections = match role {
             Role::Client => {
                 counters.connections_bound.set(limit as u64);
                 counters.connections.clone()
             }
-            Role::Peer | Role::Metrics => Arc::default(),
+            Role::Peer => counters.other_connections[0].clone(),
+            Role::Metrics => counters.other_connections[1].clone(),
         };
         Arc::new(Self {
             handler: Arc::new(handler),

@@ -3,7 +3,8 @@
 //! A member that receives another member's state has two states for a while, and a deletion of all
 //! keys nearly doubles one. So the state gets half of what the process and the queues leave. The
 //! queues are rarely full at once: their limits add up to more than their quarter, and they can
-//! borrow from the unused half.
+//! borrow from the unused half. Connections and their watches have no share: they use what is free,
+//! and `quorate_net::guard_memory` closes some when nothing is.
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
@@ -13,9 +14,6 @@ use crate::config::Config;
 
 /// The memory of an empty member, in bytes.
 const PROCESS_BYTES: u64 = 16 << 20;
-/// The memory for which a member may have one more client, in bytes. An idle connection takes far
-/// less, but one with the unfinished head of a long request takes over 100 KiB.
-const CONNECTION_BYTES: u64 = 256 << 10;
 /// The memory of an entry in the backlog of the backup, with unused capacity, in bytes.
 const BACKLOG_ENTRY_BYTES: u64 = 48;
 
@@ -68,10 +66,6 @@ impl MemoryBudget {
 
     pub(crate) fn waiting_requests(self) -> usize {
         count(self.queue_bytes() as u64 / REQUEST_BYTES)
-    }
-
-    pub(crate) fn connections(self) -> usize {
-        count(self.bytes / CONNECTION_BYTES).max(64)
     }
 
     pub(crate) fn backlog_entries(self) -> usize {

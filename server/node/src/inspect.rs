@@ -255,6 +255,7 @@ impl Inspector {
             other_histories: self.other_histories(),
             slow_sync_ms: since.map_or(0, |since| ms(long_sync.share_since(since))),
             moved_directories: self.disk_usage.moved.lock().clone(),
+            evicted_connections: self.evicted_connections(),
             refusals: self.refusals(),
             memory,
             disk,
@@ -272,6 +273,12 @@ impl Inspector {
         refusals.sort_by_key(|refusals| Reverse(refusals.count));
         refusals.truncate(MAX_REFUSALS);
         refusals
+    }
+
+    fn evicted_connections(&self) -> u64 {
+        let network = &self.base.process.metrics().network;
+        let recent = network.eviction_age().filter(|age| *age < Duration::from_hours(1));
+        recent.map_or(0, |_| network.connections_evicted.get())
     }
 
     /// Memory, disk and connections, with the sums of the tenants' limits on them.

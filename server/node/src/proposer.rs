@@ -104,8 +104,10 @@ impl admission::Host for Applicant<'_> {
 
 /// The writes in flight, for one whose turn it is.
 fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
+    let mut limits = base.space.queue;
+    limits.max_line_bytes += base.process.metrics().network.spare_bytes.get();
     admission::Queue {
-        limits: base.space.queue,
+        limits,
         peers: inbox.others,
         requests: inbox.waiters.len(),
         bytes: inbox.waiters.bytes(),

@@ -1,18 +1,19 @@
-//! Charges memory and CPU time to the tenant whose connection this task serves.
+//! Charges memory and CPU time to the connection that this task serves, and to its tenant.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_accounts::Refusal;
+use quorate_accounts::{Accounts, Refusal};
 use quorate_os::thread_cpu_time;
 
-use crate::connection::{CONNECTION, current_account};
+use crate::connection::{CONNECTION, ConnectionAccount, current_account};
 use crate::ledger::Account;
 
-/// Memory that counts for a connection of a tenant until this is dropped. For any other
-/// connection, it does nothing.
+/// Memory that counts for a connection until this is dropped, and for its tenant if it has one.
 #[derive(Debug, Default)]
 pub struct MemoryCharge {
-    connection: Option<(Arc<Account>, u64)>,
+    connection: Option<Arc<ConnectionAccount>>,
+    account: Option<Arc<Account>>,
     bytes: u64,
 }
 
@@ -20,15 +21,16 @@ impl MemoryCharge {
     /// An empty charge for the connection that this task serves.
     #[inline]
     pub fn current() -> Self {
-        let connection = CONNECTION.try_with(|connection| Some((connection.get()?, connection.id)));
-        Self { connection: connection.ok().flatten(), bytes: 0 }
+        let connection = CONNECTION.try_with(Arc::clone).ok();
+        let account = connection.as_ref().and_then(|connection| connection.get());
+        Self { connection, account, bytes: 0 }
     }
 
     /// For a buffer that is older than its connection's account: finds that account once it
     /// exists. Returns [`Self::has_account`].
     #[inline]
     pub fn attach(&mut self) -> bool {
-        if !self.has_account() {
+        if !self.has_account() && current_account().is_some() {
             *self = Self::current();
         }
         self.has_account()
@@ -37,30 +39,27 @@ impl MemoryCharge {
     /// Whether it counts for an account.
     #[inline]
     pub fn has_account(&self) -> bool {
-        self.connection.is_some()
+        self.account.is_some()
     }
 
-    /// Its size; 0 without an account.
+    /// Its size, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// The limit of its account, in bytes.
     pub fn max_bytes(&self) -> u64 {
-        self.connection.as_ref().map_or(u64::MAX, |(account, _)| {
-            account.with(|accounts, id| accounts.max_buffer_bytes(id))
-        })
+        self.account
+            .as_ref()
+            .map_or(u64::MAX, |account| account.with(|accounts, id| accounts.max_buffer_bytes(id)))
     }
 
     /// Sets its size, for memory that cannot be refused. If there is too little, the largest
     /// connections are closed.
     #[inline]
     pub fn set(&mut self, bytes: u64) {
-        if let Some((account, connection)) = &self.connection
-            && bytes != self.bytes
-        {
-            account.with(|accounts, _| accounts.resize(*connection, self.bytes, bytes));
-            self.bytes = bytes;
+        if bytes != self.bytes {
+            self.resize(bytes, true);
         }
     }
 
@@ -69,25 +68,32 @@ impl MemoryCharge {
     /// # Errors
     /// [`Refusal::Buffers`], only if it grows. It is then unchanged.
     pub fn try_set(&mut self, bytes: u64) -> Result<(), Refusal> {
-        let Some((account, connection)) = &self.connection else {
-            return Ok(());
-        };
-        // Check and resize under one lock, so that two threads cannot claim the same room.
-        account.with(|accounts, _| {
-            if bytes > self.bytes && !accounts.has_room(*connection, bytes - self.bytes) {
-                return Err(Refusal::Buffers);
-            }
-            accounts.resize(*connection, self.bytes, bytes);
-            self.bytes = bytes;
-            Ok(())
-        })
+        self.resize(bytes, bytes <= self.bytes).then_some(()).ok_or(Refusal::Buffers)
     }
 
-    /// See [`quorate_accounts::Accounts::is_tight`]; `None` without an account.
+    /// Returns `false` if there is no room, unless `is_forced`.
+    fn resize(&mut self, bytes: u64, is_forced: bool) -> bool {
+        let Some(connection) = &self.connection else {
+            return true;
+        };
+        // Check and resize under one lock, so that two threads cannot claim the same room.
+        let resize = |accounts: &mut Accounts, _| {
+            let fits = is_forced || accounts.has_room(connection.id, bytes - self.bytes);
+            fits.then(|| accounts.resize(connection.id, self.bytes, bytes)).is_some()
+        };
+        let fits = self.account.as_ref().is_none_or(|account| account.with(resize));
+        if fits {
+            connection.charged_bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+            self.bytes = bytes;
+        }
+        fits
+    }
+
+    /// See [`Accounts::is_tight`]; `None` without an account.
     #[inline]
     pub fn is_tight(&self) -> Option<bool> {
-        let (account, connection) = self.connection.as_ref()?;
-        Some(account.with(|accounts, _| accounts.is_tight(*connection)))
+        let (account, connection) = self.account.as_ref().zip(self.connection.as_ref())?;
+        Some(account.with(|accounts, _| accounts.is_tight(connection.id)))
     }
 }
 

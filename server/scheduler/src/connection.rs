@@ -1,7 +1,7 @@
 //! Links a connection, and the tasks that serve it, to the account of its tenant.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_accounts::Refusal;
@@ -24,6 +24,8 @@ pub struct ConnectionAccount {
     has_account: AtomicBool,
     /// Tasks that the connection has spawned may outlive it.
     is_closed: AtomicBool,
+    /// The sum of its [`crate::MemoryCharge`]s, also without a tenant.
+    pub(crate) charged_bytes: AtomicU64,
     /// Whether it has opened a keep-alive stream in a tenant.
     pub(crate) has_keep_alives: AtomicBool,
 }
@@ -36,6 +38,7 @@ impl ConnectionAccount {
             account: Mutex::default(),
             has_account: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
+            charged_bytes: AtomicU64::new(0),
             has_keep_alives: AtomicBool::new(false),
         })
     }
@@ -79,6 +82,17 @@ impl ConnectionAccount {
     /// Notes a keep-alive stream, for which the connection may skip the rests of its tenant.
     pub fn note_keep_alive(&self) {
         self.has_keep_alives.store(true, Relaxed);
+    }
+
+    /// The memory that was charged to the connection, in bytes.
+    pub fn charged_bytes(&self) -> u64 {
+        self.charged_bytes.load(Relaxed)
+    }
+
+    /// Whether [`Self::close`] was called.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
     }
 
     /// Removes the connection from its account for good.

@@ -56,6 +56,7 @@ impl<'a> Ports<'a> {
         client_threads: Arc<ClientThreads>,
         survivor: Arc<dyn Survivor>,
     ) -> Self {
+        crate::memory::guard(&counters);
         Self {
             config,
             tls: tls.clone(),

@@ -201,7 +201,6 @@ impl ReplayedMember {
         let process = Process::new(config, self.identity, self.times, audit_log);
         let network = &process.metrics().network;
         network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
-        network.limit_connections(budget.connections());
         // The queue is created ahead of its thread, because `State` needs the sending end.
         let (queue, requests) = LogQueue::new();
         let ledger = Ledger::new(budget.tenant_buffer_bytes());

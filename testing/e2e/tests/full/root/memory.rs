@@ -1,6 +1,7 @@
 //! A member under a memory limit that the kernel enforces.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::thread;
 
 use anyhow::Result;
@@ -160,5 +161,74 @@ fn unfinished_requests_stay_within_the_limit() -> Result<()> {
         connections.push(connection);
     }
     member.put("key", "value");
+    Ok(())
+}
+
+/// Whether `text` arrives before the connection ends.
+fn receives(connection: &mut TcpStream, text: &str) -> bool {
+    let (mut received, mut buffer) = (String::new(), [0; 1_024]);
+    while !received.contains(text) {
+        let Ok(len @ 1..) = connection.read(&mut buffer) else { return false };
+        received += &String::from_utf8_lossy(&buffer[..len]);
+    }
+    true
+}
+
+/// Opens a watch of the JSON gateway on a new connection.
+fn watch(member: &Member) -> Result<TcpStream> {
+    let body = json!({"create_request": {"key": base64("key")}}).to_string();
+    let head =
+        format!("POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
+    let mut connection = http::connect(member.client.number)?;
+    connection.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+    assert!(receives(&mut connection, "created"), "a new client is served");
+    Ok(connection)
+}
+
+/// PRESSURE-1, EVICTION-4: the watchers would take three times the limit.
+#[test]
+fn watchers_use_the_free_memory_and_established_ones_survive_the_excess() -> Result<()> {
+    raise_open_files_limit()?;
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    let member = start(&limit);
+    let established: Result<Vec<_>> = (0..1_200).map(|_| watch(&member)).collect();
+    assert_eq!(member.metric("quorate_client_connections_evicted_total"), Some(0.0));
+    let _excess = (0..10_000).map(|_| watch(&member)).collect::<Result<Vec<_>>>()?;
+    member.put("key", "changed");
+    assert!(established?.iter_mut().all(|watcher| receives(watcher, &base64("changed"))));
+    let report = member.ctl(&["doctor"]).text;
+    assert!(report.contains("connections for lack of memory"), "{report}");
+    Ok(())
+}
+
+/// Nothing limits the streams of a connection, or the watches of a stream.
+#[test]
+fn floods_of_streams_and_watches_lose_only_their_own_connections() -> Result<()> {
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    let member = start(&limit);
+    let mut bystander = watch(&member)?;
+    let create = json!({"create_request": {"key": base64("other")}}).to_string();
+    let watches = format!(
+        "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 999999999\r\n\r\n{}",
+        create.repeat(2_000_000)
+    );
+    // POST, http, and literal values of `:path` and `content-type`.
+    let head = b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc";
+    let mut streams =
+        [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &grpc::frame(4, 0, 0, &[])].concat();
+    streams.extend((0..200_000).flat_map(|number| grpc::frame(1, 4, 2 * number + 1, head)));
+    for flood in [&streams, watches.as_bytes(), &streams, watches.as_bytes()] {
+        let mut connection = http::connect(member.client.number)?;
+        let mut reader = connection.try_clone()?;
+        thread::scope(|scope| {
+            scope.spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
+            // The member closes the connection before the end.
+            let _ = connection.write_all(flood);
+        });
+        assert!(http::is_healthy(member.client.number));
+    }
+    member.put("key", "changed");
+    assert!(receives(&mut bystander, &base64("changed")));
+    assert_eq!(member.metric("quorate_client_connections_evicted_total"), Some(4.0));
     Ok(())
 }

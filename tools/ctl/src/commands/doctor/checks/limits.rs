@@ -1,4 +1,4 @@
-//! Checks the limits of tenants: which ones refuse clients, and whether a member can afford them.
+//! Checks which limits refuse clients, and whether a member can afford those of its tenants.
 //!
 //! Limits that add up to more than a member has are normal, since few tenants reach theirs. That is
 //! only a note, until the member is half full.
@@ -41,7 +41,7 @@ const RESOURCES: [Resource; 3] = [
         flag: "--max-connections",
         name: "connections",
         format: |count| count.to_string(),
-        remedy: "raise the member's open file and memory limits",
+        remedy: "raise the member's open file limit",
     },
 ];
 
@@ -55,7 +55,18 @@ pub(super) fn check(cluster: &Cluster) -> impl Iterator<Item = Finding> {
         );
         finding("capacity", text, action)
     });
-    refusals(cluster).into_iter().chain(crowded)
+    let evictions = statuses(cluster).filter(|(_, status)| status.evicted_connections > 0);
+    let evictions = evictions.map(|(member, status)| {
+        let count = status.evicted_connections;
+        let problem = format!(
+            "{member} has closed {count} connections for lack of memory or open files, some within \
+             the last hour"
+        );
+        let action = "find the client with `quoratectl clients`, or raise the limit that the \
+                      member's log names";
+        finding("connections", problem, action)
+    });
+    refusals(cluster).into_iter().chain(crowded).chain(evictions)
 }
 
 /// Describes the overcommitted resources that are no problem yet.
