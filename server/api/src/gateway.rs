@@ -16,6 +16,7 @@ mod long;
 mod requests;
 mod scalar;
 mod scan;
+mod upgrade;
 
 use std::collections::HashMap;
 use std::convert::Infallible;

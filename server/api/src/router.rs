@@ -33,6 +33,7 @@ use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN};
 use http::{Request, Response, StatusCode, Version};
 use quorate_net::limits::Role;
 use quorate_net::tls::ClientCertificate;
+use quorate_net::websocket;
 use quorate_net::{CallResponse, ClientInfo, ClientThreads, Handler, Listener, Parsed, Port};
 use quorate_node::peer;
 use quorate_proto::method::{Method, UnaryMethod};
@@ -159,6 +160,9 @@ impl Router {
             Route::Asterisk => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
             Route::Redirect => web::redirect(&path::clean(path), request),
             Route::V2 => v2::respond(&api.node, cluster, &api.selection, path, request).await,
+            Route::Gateway if websocket::is_upgrade(request) => {
+                target.gateway().upgrade(path, request, &config.cors).await
+            }
             Route::Gateway => {
                 let gateway = target.gateway();
                 gateway.respond(path, request, Source::Gateway).await
@@ -345,6 +349,9 @@ fn is_grpc(request: &Request<Body>) -> bool {
 
 /// Whether a request cannot change anything. `GET /new` can, and checks for itself who sent it.
 fn only_reads(request: &Request<Body>) -> bool {
+    if websocket::is_upgrade(request) {
+        return false;
+    }
     let path = request.uri().path();
     matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS")
         || gateway::only_reads(path.strip_prefix("/ui").unwrap_or(path))

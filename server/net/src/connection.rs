@@ -7,8 +7,8 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use axum_core::body::Body;
@@ -35,6 +35,7 @@ use crate::tls::{
     Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret, server_name,
 };
 use crate::unread::Unread;
+use crate::websocket::{self, Session};
 use crate::{fast_path, panics};
 
 /// The response to a request whose head did not arrive in time.
@@ -202,11 +203,14 @@ impl<H: Handler> Connection<H> {
         let mut read = Rewind::new(self.first, read, self.stage.clone());
         let (gathered, output) = output::buffer_output(write);
         let gathered = tokio::io::join(&mut read, gathered);
-        let pace = output.clone();
-        let service = service_fn(move |request| {
-            let (answering, pace) = (service.call(request), pace.clone());
+        let (pace, upgrade) = (output.clone(), OnceLock::new());
+        let service = service_fn(|request| {
+            let (answering, pace, upgrade) = (service.call(request), pace.clone(), &upgrade);
             async move {
-                let response = answering.await?;
+                let mut response = answering.await?;
+                if let Some(call) = response.extensions_mut().remove::<Box<websocket::Call>>() {
+                    let _ = upgrade.set(call);
+                }
                 Ok::<_, Infallible>(response.map(|body| match body.size_hint().exact() {
                     Some(_) => body,
                     None => Body::new(Paced::new(body, pace)),
@@ -243,6 +247,17 @@ impl<H: Handler> Connection<H> {
             });
             served.await
         };
+        drop(pace);
+        if let (Ok(()), Some(call)) = (&served, upgrade.into_inner()) {
+            let (mut write, head) = Arc::into_inner(output).expect("hyper has ended").into_parts();
+            if write.write_all(&head).await.and(write.flush().await).is_ok() {
+                self.stage.request_received();
+                let stream = tokio::io::join(read, write);
+                let session = Session { open, unread, stopping: self.stopping };
+                Box::pin(session.serve(stream, *call, &*self.handler)).await;
+            }
+            return;
+        }
         match served {
             Ok(()) => tokio::select! {
                 () = close_with(tokio::io::join(read, Buffered(output)), &[]) => {}

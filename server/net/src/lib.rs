@@ -29,6 +29,7 @@ pub mod tls;
 mod unix;
 mod unread;
 mod url;
+pub mod websocket;
 
 pub use accept::accept;
 pub use connection::http1_builder;

@@ -89,6 +89,12 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         waiting.buffer.len() + waiting.refused
     }
 
+    /// The connection's writing half, and the bytes that were not sent yet.
+    pub(crate) fn into_parts(self) -> (W, BytesMut) {
+        let state = self.waiting.into_inner().expect("nothing panics while it holds the output");
+        (state.write, state.buffer)
+    }
+
     /// Adds `bytes` unless other output is buffered.
     pub(crate) fn write_if_empty(&self, bytes: &[u8]) {
         let mut waiting = self.waiting();

@@ -22,7 +22,7 @@ use crate::grpc::{Api, framed};
 
 /// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds
 /// a third.
-const JSON_FACTOR: usize = 4;
+pub(super) const JSON_FACTOR: usize = 4;
 
 /// The messages in the body of a request.
 pub(super) struct Requests {

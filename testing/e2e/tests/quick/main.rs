@@ -24,3 +24,4 @@ mod security;
 mod shutdown;
 mod tenant_copies;
 mod tenants;
+mod websocket;

@@ -1,0 +1,202 @@
+//! Carries one HTTP request over a WebSocket, as etcd's gateway does.
+//!
+//! The client's messages become the lines of the request's body, and each line of the response
+//! becomes a text message. So the handler applies the same checks and limits as to any request.
+//!
+//! Source: RFC 6455; docs/spec/v3-api.md §1.4.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use axum_core::body::Body;
+use axum_core::response::IntoResponse as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _, stream};
+use http::{Method, Request, Response, StatusCode, Version, header};
+use http_body_util::BodyExt as _;
+use quorate_scheduler::MemoryCharge;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_websockets::{CloseCode, Config, Error, Limits, Message, ServerBuilder};
+
+use crate::body::{ArrivingBytes, OverBudget};
+use crate::port::{Handler, shutdown};
+use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, close_with};
+use crate::{OpenConnection, Unread};
+
+/// Hashed together with the client's key.
+const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// The most bytes of pongs that may wait for the client.
+const MAX_PONG_BYTES: u64 = 4 << 10;
+
+/// The request that a WebSocket carries.
+#[derive(Clone)]
+pub struct Call {
+    /// The request without its body.
+    pub head: Request<()>,
+    /// Whether the body continues after the client's first message.
+    pub has_many_messages: bool,
+    /// A longer message ends the connection.
+    pub max_message_bytes: usize,
+}
+
+/// Whether a request asks for a WebSocket.
+pub fn is_upgrade<B>(request: &Request<B>) -> bool {
+    let protocol = request.headers().get(header::UPGRADE);
+    protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        && (request.method(), request.version()) == (&Method::GET, Version::HTTP_11)
+}
+
+/// Answers the handshake in the head of `call`. After status 101, the connection serves the call as
+/// a POST request.
+pub fn accept(mut call: Call) -> Response<Body> {
+    let headers = call.head.headers();
+    let is_supported =
+        headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
+    let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_supported) else {
+        let text = "a WebSocket needs Sec-WebSocket-Key and Sec-WebSocket-Version: 13\n";
+        let version = [(header::SEC_WEBSOCKET_VERSION, "13")];
+        return (StatusCode::BAD_REQUEST, version, text).into_response();
+    };
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key.as_bytes(), KEY_SUFFIX].concat());
+    let headers = [
+        (header::UPGRADE, "websocket"),
+        (header::CONNECTION, "Upgrade"),
+        (header::SEC_WEBSOCKET_ACCEPT, &STANDARD.encode(hash)),
+    ];
+    let mut response = (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
+    *call.head.method_mut() = Method::POST;
+    response.extensions_mut().insert(Box::new(call));
+    response
+}
+
+/// A connection after its handshake.
+pub(crate) struct Session {
+    pub(crate) open: Arc<OpenConnection>,
+    pub(crate) unread: Unread,
+    pub(crate) stopping: watch::Receiver<bool>,
+}
+
+impl Session {
+    /// Serves the call until its response or the connection ends.
+    pub(crate) async fn serve(
+        mut self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        call: Call,
+        handler: &impl Handler,
+    ) {
+        let builder = ServerBuilder::new().config(Config::default().frame_size(usize::MAX));
+        let limits = Limits::default().max_payload_len(Some(call.max_message_bytes));
+        let (mut sink, mut source) = builder.limits(limits).serve(stream).split();
+        let (sender, mut lines) = mpsc::channel(1);
+        let body = stream::poll_fn(move |context| lines.poll_recv(context));
+        let request = call.head.map(|()| Body::from_stream(body.map(Ok::<Bytes, Infallible>)));
+        let arriving = ArrivingBytes::new(self.unread.counters());
+        let close = tokio::select! {
+            close = receive(&mut source, sender, call.has_many_messages, &self.open, arriving) => close,
+            close = async {
+                send(handler.respond(request).await.into_body(), &mut sink, &mut self.unread).await
+            } => close,
+            // A watch has this long to send its last error.
+            () = async { shutdown(&mut self.stopping).await; sleep(CLOSE_TIMEOUT).await } => {
+                Message::close(Some(CloseCode::GOING_AWAY), "the server is stopping")
+            }
+        };
+        // If the library has queued a close frame of its own, `send` fails and `flush` sends that.
+        let _ =
+            timeout(CLOSE_TIMEOUT, async { (sink.send(close).await, sink.flush().await) }).await;
+        if let Ok(socket) = source.reunite(sink) {
+            close_with(socket.into_inner(), &[]).await;
+        }
+    }
+}
+
+/// Passes the client's messages to `sender`. Returns the close frame that ends the connection.
+async fn receive(
+    messages: &mut (impl Stream<Item = Result<Message, Error>> + Unpin),
+    sender: mpsc::Sender<Bytes>,
+    has_many_messages: bool,
+    open: &OpenConnection,
+    mut arriving: ArrivingBytes,
+) -> Message {
+    let (mut sender, mut pause) = (Some(sender), HeadTimeout::default());
+    // `pongs_end` is what `sent_bytes` reaches at least once the last pong is sent.
+    let (mut buffer, mut pongs_end) = (MemoryCharge::current(), 0);
+    loop {
+        // The library buffers a message until it is complete, so its bytes are counted here.
+        let start_bytes = open.received_bytes.get();
+        let next = poll_fn(|context| {
+            let (next, end_bytes) = (messages.poll_next_unpin(context), open.received_bytes.get());
+            if arriving.set((end_bytes - start_bytes) as usize).is_err() {
+                return Poll::Ready(Err(OverBudget.to_string()));
+            }
+            let is_waiting = next.is_pending() && end_bytes > start_bytes;
+            match pause.poll_while(is_waiting, end_bytes, context) {
+                Poll::Ready(()) => Poll::Ready(Err("timed out within a message".to_owned())),
+                Poll::Pending => {
+                    next.map(|next| next.transpose().map_err(|error| error.to_string()))
+                }
+            }
+        });
+        let message = match next.await {
+            Ok(Some(message)) => message,
+            Ok(None) => return Message::close(None, ""),
+            Err(reason) => return close(CloseCode::POLICY_VIOLATION, &reason),
+        };
+        let (len, sent_bytes) = (message.as_payload().len() as u64, open.sent_bytes.get());
+        // The library keeps the buffer of the longest message, and queues a pong for every ping.
+        buffer.set(len.max(buffer.bytes()));
+        pongs_end = sent_bytes.max(pongs_end) + u64::from(message.is_ping()) * (2 + len);
+        if pongs_end - sent_bytes > MAX_PONG_BYTES {
+            return close(CloseCode::POLICY_VIOLATION, "too many pongs are unread");
+        }
+        if let Some(lines) = sender.as_ref().filter(|_| message.is_text() || message.is_binary()) {
+            // If the handler has dropped the body, its response ends the connection.
+            let _ = lines.send([&message.as_payload()[..], b"\n"].concat().into()).await;
+            sender = sender.filter(|_| has_many_messages);
+        }
+        arriving.shrink(0);
+    }
+}
+
+/// Sends each line of `body` as a message. Returns the close frame that ends the connection.
+async fn send(
+    mut body: Body,
+    sink: &mut (impl Sink<Message> + Unpin),
+    unread: &mut Unread,
+) -> Message {
+    let (mut line, mut has_ended) = (Vec::new(), false);
+    while !has_ended {
+        match body.frame().await {
+            Some(Ok(frame)) => line.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            Some(Err(error)) => return close(CloseCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+            None => has_ended = true,
+        }
+        unread.set(line.len());
+        if line.pop_if(|last| *last == b'\n').is_some() || has_ended && !line.is_empty() {
+            let message = Message::text(Bytes::from(std::mem::take(&mut line)));
+            tokio::select! {
+                biased;
+                sent = sink.send(message) => has_ended |= sent.is_err(),
+                error = poll_fn(|context| unread.poll_stalled(context)) => {
+                    return close(CloseCode::POLICY_VIOLATION, &error.to_string());
+                }
+            }
+            unread.set(0);
+        } else if !line.is_empty() && unread.is_limited() {
+            return close(CloseCode::MESSAGE_TOO_BIG, "the response does not fit: use HTTP POST");
+        }
+    }
+    close(CloseCode::NORMAL_CLOSURE, "")
+}
+
+fn close(code: CloseCode, reason: &str) -> Message {
+    // A control frame has at most 125 bytes.
+    Message::close(Some(code), &reason[..reason.floor_char_boundary(123)])
+}
