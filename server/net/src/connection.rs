@@ -205,7 +205,9 @@ impl<H: Handler> Connection<H> {
         let gathered = tokio::io::join(&mut read, gathered);
         let (pace, upgrade) = (output.clone(), OnceLock::new());
         let service = service_fn(|request| {
-            let (answering, pace, upgrade) = (service.call(request), pace.clone(), &upgrade);
+            // Boxed, because hyper keeps the room for this future while a watch is open.
+            let answering = Box::pin(service.call(request));
+            let (pace, upgrade) = (pace.clone(), &upgrade);
             async move {
                 let mut response = answering.await?;
                 if let Some(call) = response.extensions_mut().remove::<Box<websocket::Call>>() {
