@@ -20,7 +20,6 @@ use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_scheduler::MemoryCharge;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
@@ -46,29 +45,6 @@ const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\
 
 /// The limit on hyper's read buffer, and so on the head of a request.
 const MAX_READ_BUFFER_BYTES: usize = 128 << 10;
-
-/// Charges a tenant for hyper's read buffer, which grows with the requests and stays while the
-/// connection is idle.
-#[derive(Default)]
-struct ReadBuffer {
-    charge: MemoryCharge,
-    /// The connection's numbers of requests and of received bytes when the last request began.
-    start: (u64, u64),
-}
-
-impl ReadBuffer {
-    fn update(&mut self, open: &OpenConnection) {
-        let received_bytes = open.received_bytes.get();
-        // The buffer doubles, and its previous allocation may still be in use.
-        let bytes = 2 * (received_bytes - self.start.1).min(MAX_READ_BUFFER_BYTES as u64);
-        if open.requests() != self.start.0 {
-            self.start = (open.requests(), received_bytes);
-        }
-        if self.charge.attach() {
-            self.charge.set(bytes.max(self.charge.bytes()));
-        }
-    }
-}
 
 /// A connection whose protocol is known.
 struct Connection<H> {
@@ -197,7 +173,7 @@ impl<H: Handler> Connection<H> {
         }
         let service = self.service();
         let from = self.stream.open.address;
-        let (open, mut read_buffer) = (self.stream.open.clone(), ReadBuffer::default());
+        let open = self.stream.open.clone();
         let (read, write) = self.stream.split();
         // hyper must also see the bytes that protocol detection and the fast path left unconsumed.
         let mut read = Rewind::new(self.first, read, self.stage.clone());
@@ -240,7 +216,6 @@ impl<H: Handler> Connection<H> {
                 }
                 // PACING-2: so far, hyper has only filled the buffer.
                 output.write_out(context);
-                read_buffer.update(&open);
                 unread.set(output.len());
                 match (served, unread.poll_stalled(context)) {
                     (Poll::Ready(served), _) => Poll::Ready(served.map_err(io::Error::other)),

@@ -9,8 +9,6 @@ use quorate_store::tenant::{Change, Limit};
 use quorate_store::{KeyRange, Operation, Requester, tree};
 use quorate_testkit::base64;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::{Client, HANG_TIMEOUT, assert_refused, change, create, start};
@@ -379,25 +377,6 @@ fn open_requests_and_watches_count_as_memory_until_they_end() {
         drop((streams, a));
         let is_empty = async { while balance(&operator, "buffer_memory_bytes").await > 0 {} };
         timeout(HANG_TIMEOUT, is_empty).await.unwrap();
-        member.stop().await;
-    });
-}
-
-#[test]
-fn an_unfinished_head_counts_as_memory() {
-    block_on(async {
-        let member = start().await;
-        let [_, _, operator] = connect(&member).await;
-        let mut socket = TcpStream::connect(member.client.address).await.unwrap();
-        let head = "GET /version HTTP/1.1\r\nHost: a.etcd.test\r\n";
-        socket.write_all(format!("{head}\r\n").as_bytes()).await.unwrap();
-        socket.read_u8().await.unwrap();
-        let unfinished = format!("{head}X: {}", "x".repeat(100_000));
-        socket.write_all(unfinished.as_bytes()).await.unwrap();
-        let is_charged =
-            async { while balance(&operator, "buffer_memory_bytes").await < 100_000 {} };
-        timeout(HANG_TIMEOUT, is_charged).await.unwrap();
-        drop(socket);
         member.stop().await;
     });
 }
