@@ -130,6 +130,7 @@ mod checkpoint;
 mod directory_id;
 mod disk;
 mod error;
+mod files;
 mod identity;
 mod journal;
 mod memory;
@@ -151,6 +152,7 @@ pub use disk::{
     Disk, DiskError, DiskErrorKind, create_marker, file_exists, read_file, replace_file,
 };
 pub use error::{Corrupt, FORMAT_VERSION, LogError};
+pub use files::{Files, ReadFiles};
 pub use identity::Identity;
 pub use journal::{Config, Journal};
 pub use memory::MemoryDisk;

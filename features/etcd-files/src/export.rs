@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
-use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, DiskError};
+use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, Files};
 use quorate_member::{Committed, OpenError, Opened, StateMachine};
 use quorate_store::{StoreId, Values};
 
@@ -100,71 +100,21 @@ pub fn export(
 }
 
 /// Returns the state after the whole log, and the damage at which the log ends, if any.
-pub(crate) fn read<D: Disk>(
+pub(crate) fn read<D: Disk + 'static>(
     disk: D,
     directory: DirectoryId,
     values: &DiskValues<D>,
-) -> Result<(Opened<ReadOnly<D>>, Option<Corrupt>), OpenError> {
+) -> Result<(Opened<Files>, Option<Corrupt>), OpenError> {
     let config = JournalConfig::default();
-    let mut opened = Opened::read(ReadOnly(disk), directory, config, 0, values, &mut |_| {})?;
+    let mut opened = Opened::read(Files::of(disk), directory, config, 0, values, &mut |_| {})?;
     apply_rest(&mut opened, values)?;
     let damage = opened.quarantine.and(opened.rejected.pop());
     Ok((opened, damage))
 }
 
-/// Ignores writes: a journal repairs its end when it is opened, and the data directory may be on a
-/// read-only file system.
-#[derive(Clone)]
-pub(crate) struct ReadOnly<D>(D);
-
-impl<D: Disk> Disk for ReadOnly<D> {
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.0.list()
-    }
-
-    fn len(&self, name: &str) -> Result<u64, DiskError> {
-        self.0.len(name)
-    }
-
-    fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
-        self.0.read_at(name, offset, into)
-    }
-
-    fn create(&self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn write_at(&self, _: &str, _: u64, _: &[u8]) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn allocate(&self, _: &str, _: u64) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn sync(&self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn rename(&self, _: &str, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn remove(&self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn sync_dir(&self) -> Result<(), DiskError> {
-        Ok(())
-    }
-}
-
 /// Applies the rest of the log, some of which may have been acknowledged. A member of a cluster of
 /// one commits it when it is elected.
-fn apply_rest<D: Disk>(
-    opened: &mut Opened<ReadOnly<D>>,
-    values: &dyn Values,
-) -> Result<(), OpenError> {
+fn apply_rest(opened: &mut Opened<Files>, values: &dyn Values) -> Result<(), OpenError> {
     let applied = opened.state_machine.applied().0;
     let entries = std::mem::take(&mut opened.recovered.entries);
     let entries = entries.into_iter().map(Committed::from);

@@ -10,14 +10,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use prost::Message;
-use quorate_log::{Disk, Identity};
+use quorate_log::{Disk, Files, Identity};
 use quorate_member::{DiskValues, Opened};
 use quorate_store::{MemberInfo, StoreId};
 use serde_json::{Value as Json, json};
 
 use super::buckets;
 use super::data_dir::{Snapshot, SnapshotFile, SnapshotMetadata};
-use super::export::{self, ExportError, ReadOnly};
+use super::export::{self, ExportError};
 use super::source::SnapshotHeader;
 use super::v2_store::MemberChange;
 use super::wal::{self, ConfState, Entry, Ids};
@@ -31,13 +31,13 @@ const TERM: u64 = 2;
 
 /// A member whose whole state fits into an etcd.
 pub struct StoppedMember<D: Disk> {
-    opened: Opened<ReadOnly<D>>,
+    opened: Opened<Files>,
     values: DiskValues<D>,
     header: SnapshotHeader,
     ids: Ids,
 }
 
-impl<D: Disk> StoppedMember<D> {
+impl<D: Disk + 'static> StoppedMember<D> {
     /// Reads a data directory, without changing it.
     ///
     /// # Errors

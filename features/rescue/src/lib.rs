@@ -30,7 +30,6 @@
 
 mod chain;
 mod directory;
-mod files;
 mod history;
 mod losses;
 mod plan;
@@ -42,7 +41,6 @@ mod source;
 mod survey;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
-pub use files::Files;
 pub use losses::Items;
 pub use plan::{Plan, Refusal};
 pub use rebuild::{Rebuilt, Segments};

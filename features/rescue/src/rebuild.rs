@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_backup::Restored;
 use quorate_log::{
-    CheckpointReader, Corrupt, Disk, DiskError, DiskErrorKind, EntryAt, FoundEntry, Journal,
+    CheckpointReader, Corrupt, Disk, DiskError, DiskErrorKind, EntryAt, Files, FoundEntry, Journal,
     LogError, segment_name,
 };
 use quorate_member::{Committed, LiveValue, Purged, Recipients, StateMachine, load_checkpoint};
@@ -20,7 +20,6 @@ use quorate_store::{
 };
 
 use crate::chain::Chain;
-use crate::files::Files;
 use crate::source::{Mark, Source};
 use crate::{FirstState, WriteError};
 

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_log::{Disk, DiskError, DiskErrorKind, directory_id};
+use quorate_log::{Disk, DiskError, DiskErrorKind, Files, ReadFiles, directory_id};
 use quorate_member::handshake::OUTDATED_MARKER;
 use quorate_member::{FENCE_FILE, Fence};
 use quorate_store::codec::{Read, Wire};
@@ -14,7 +14,6 @@ use quorate_store::wire;
 use sha2::{Digest as _, Sha256};
 
 use crate::WriteError;
-use crate::files::{Files, ReadFiles};
 
 /// The most bytes of a file in one response.
 const MAX_READ_BYTES: u32 = 1 << 20;

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_index};
 use quorate_log::{
-    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, FoundEntry, HardState,
-    Journal, MemoryDisk, Position, Run, scan, segment_number,
+    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
+    HardState, Journal, MemoryDisk, Position, Run, scan, segment_number,
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
 use quorate_store::{Cursor, LastWrites, MemberInfo, Revision, StoreId, UnixMs};
 
 use crate::WriteError;
-use crate::files::Files;
 
 /// The term and index of an entry. Their order is that of Raft's elections.
 pub(crate) type Mark = (u64, u64);

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_backup::{BackupError, Repository};
-use quorate_log::{Disk, Journal, LogError};
+use quorate_log::{Disk, Files, Journal, LogError};
 use quorate_member::Fence;
 use quorate_member::handshake::is_outdated;
 use quorate_planted::planted;
 use quorate_store::{MemberInfo, wire};
 
-use crate::files::Files;
 use crate::history::{History, histories};
 use crate::rebuild::Replay;
 use crate::server::{Activity, Client, Server, Transport, proof};

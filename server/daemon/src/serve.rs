@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc;
-use quorate_log::LogError;
+use quorate_log::{Files, LogError};
 use quorate_member::handshake::{FORCE_MARKER, is_force_armed};
 use quorate_member::join::Agreement;
 use quorate_member::{Obstacle, Previous, Start};
@@ -30,7 +30,7 @@ use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
 use quorate_node::data_dir::aside;
 use quorate_node::{MemberDir, Node, OpenError, Running};
 use quorate_proto::inspect::LastWrite;
-use quorate_rescue::{Files, Rebuilt};
+use quorate_rescue::Rebuilt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -9,9 +9,10 @@ use std::path::Path;
 use quorate_backup_io::ScratchDisk;
 use quorate_daemon::layout;
 use quorate_etcd_files::{self as etcd_files, ExportError, Exported, Options, WriteError};
+use quorate_log::Files;
 use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
-use quorate_rescue::{Files, FirstState, Rebuilt};
+use quorate_rescue::{FirstState, Rebuilt};
 
 use crate::output::{Done, named, note, print};
 use crate::owner::Owner;

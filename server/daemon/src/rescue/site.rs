@@ -13,7 +13,7 @@ use quorate_api::join::RESCUE;
 use quorate_backup::{BackupError, Repository};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_etcd_files::{HashCheck, Import};
-use quorate_log::{Journal, LogError};
+use quorate_log::{Files, Journal, LogError};
 use quorate_member::Fence;
 use quorate_member::handshake::record_force_flag;
 use quorate_member::join::JoinSettings;
@@ -23,8 +23,8 @@ use quorate_node::data_dir::aside;
 use quorate_node::disk::FsDisk;
 use quorate_node::{journal_config, random};
 use quorate_rescue::{
-    ClusterId, Files, Given, Host as _, NewCluster, NewMember, Settings, Site, Transport,
-    WriteError, respond,
+    ClusterId, Given, Host as _, NewCluster, NewMember, Settings, Site, Transport, WriteError,
+    respond,
 };
 use tokio::time::timeout;
 

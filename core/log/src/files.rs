@@ -1,19 +1,25 @@
 //! A data directory that is only read, on this machine or on another one.
 
-use std::rc::Rc;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
 
-use quorate_log::{Disk, DiskError, DiskErrorKind};
+use crate::{Disk, DiskError};
 
 /// The reading half of [`Disk`], as a trait object.
-pub(crate) trait ReadFiles {
+pub trait ReadFiles {
+    /// As [`Disk::list`].
     fn list(&self) -> Result<Vec<String>, DiskError>;
+    /// As [`Disk::len`].
     fn len(&self, name: &str) -> Result<u64, DiskError>;
+    /// As [`Disk::read_at`].
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError>;
 }
 
-/// A [`Disk`] that refuses all changes.
+/// A [`Disk`] that ignores all changes: a journal repairs its end when it is opened, but these
+/// files must stay as they are.
 #[derive(Clone)]
-pub struct Files(pub(crate) Rc<dyn ReadFiles>);
+pub struct Files(pub Rc<dyn ReadFiles>);
 
 struct Local<D>(D);
 
@@ -51,36 +57,31 @@ impl Disk for Files {
         self.0.read_at(name, offset, into)
     }
 
-    fn create(&self, name: &str) -> Result<(), DiskError> {
-        refuse(name)
+    fn create(&self, _: &str) -> Result<(), DiskError> {
+        Ok(())
     }
 
-    fn write_at(&self, name: &str, _: u64, _: &[u8]) -> Result<(), DiskError> {
-        refuse(name)
+    fn write_at(&self, _: &str, _: u64, _: &[u8]) -> Result<(), DiskError> {
+        Ok(())
     }
 
-    fn allocate(&self, name: &str, _: u64) -> Result<(), DiskError> {
-        refuse(name)
+    fn allocate(&self, _: &str, _: u64) -> Result<(), DiskError> {
+        Ok(())
     }
 
-    fn sync(&self, name: &str) -> Result<(), DiskError> {
-        refuse(name)
+    fn sync(&self, _: &str) -> Result<(), DiskError> {
+        Ok(())
     }
 
-    fn rename(&self, from: &str, _: &str) -> Result<(), DiskError> {
-        refuse(from)
+    fn rename(&self, _: &str, _: &str) -> Result<(), DiskError> {
+        Ok(())
     }
 
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        refuse(name)
+    fn remove(&self, _: &str) -> Result<(), DiskError> {
+        Ok(())
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        refuse(".")
+        Ok(())
     }
-}
-
-fn refuse(name: &str) -> Result<(), DiskError> {
-    let (file, reason) = (name.to_owned(), "a survey only reads".to_owned());
-    Err(DiskError { kind: DiskErrorKind::Other, operation: "change", file, reason })
 }
