@@ -2,13 +2,14 @@
 //!
 //! Only the first in line is woken, and it keeps its turn until it is admitted or gives up.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
+use quorate_metrics::Counter;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 #[derive(Default)]
 pub(crate) struct Line {
-    bytes: AtomicU64,
+    pub(crate) writes: Counter,
+    /// Their memory, in bytes.
+    pub(crate) bytes: Counter,
     /// Tokio grants it in the order of the requests.
     turn: Mutex<()>,
     room: Notify,
@@ -22,19 +23,15 @@ pub(crate) struct Ticket<'a> {
 }
 
 impl Line {
-    /// The memory of the writes in line, in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Relaxed)
-    }
-
     pub(crate) fn enter(&self, bytes: u64) -> Ticket<'_> {
-        self.bytes.fetch_add(bytes, Relaxed);
+        self.writes.increment();
+        self.bytes.add(bytes);
         Ticket { line: self, bytes, turn: None }
     }
 
     /// Lets the first write try again.
     pub(crate) fn note_room(&self) {
-        if self.bytes() > 0 {
+        if self.bytes.get() > 0 {
             self.room.notify_one();
         }
     }
@@ -56,6 +53,7 @@ impl Ticket<'_> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        self.line.bytes.fetch_sub(self.bytes, Relaxed);
+        self.line.writes.take(1);
+        self.line.bytes.take(self.bytes);
     }
 }

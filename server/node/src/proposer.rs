@@ -42,7 +42,9 @@ pub struct Waiting {
     pub max_bytes: usize,
     /// The limit on `requests`.
     pub max_requests: usize,
-    /// The memory of the writes in line, in bytes.
+    /// Number of writes in line.
+    pub writes_in_line: u64,
+    /// Their memory, in bytes.
     pub bytes_in_line: u64,
 }
 
@@ -111,7 +113,7 @@ fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
         peers: inbox.others,
         requests: inbox.waiters.len(),
         bytes: inbox.waiters.bytes(),
-        bytes_in_line: base.inbox.line.bytes(),
+        bytes_in_line: base.inbox.line.bytes.get(),
         is_behind: false,
     }
 }
@@ -548,7 +550,8 @@ impl Proposer {
         let queue = queue_of(&self.base, &self.base.inbox.lock());
         let admission::Queue { requests, bytes, bytes_in_line, limits, .. } = queue;
         let (max_requests, max_bytes) = (limits.max_requests, queue.max_bytes());
-        Waiting { requests, bytes, max_bytes, max_requests, bytes_in_line }
+        let writes_in_line = self.base.inbox.line.writes.get();
+        Waiting { requests, bytes, max_bytes, max_requests, writes_in_line, bytes_in_line }
     }
 
     /// The same for another store, whose clients are identified by `identities`.

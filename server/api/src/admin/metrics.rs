@@ -219,8 +219,8 @@ fn requests(out: &mut Text, node: &Node) {
     let (status, metrics) = (node.cluster().status(), node.metrics());
     out.gauge("etcd_server_proposals_committed_total", status.committed);
     out.gauge("etcd_server_proposals_applied_total", status.applied);
-    let pending = node.proposer().waiting().requests;
-    out.gauge("etcd_server_proposals_pending", pending);
+    let waiting = node.proposer().waiting();
+    out.gauge("etcd_server_proposals_pending", waiting.requests as u64 + waiting.writes_in_line);
     let refused = metrics.requests_refused.get() + metrics.network.requests_refused.get();
     let reads_failed = metrics.reads_failed.get();
     let (failed, compared) = (&metrics.proposals_failed, &metrics.passwords_compared);
