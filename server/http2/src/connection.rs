@@ -4,8 +4,9 @@
 //! added to the output immediately. `sending` handles responses to requests.
 //!
 //! HTTP2-1: the client's flow-control windows never exceed [`ConnectionLimits`]. Received data
-//! counts until it is released or its stream ends.
-//! HTTP2-2: after a [`Fault`] nothing more is read, and the last frame sent contains the reason.
+//! counts for its stream until it is released, but never for the connection: otherwise requests
+//! that wait could keep the others from arriving. HTTP2-2: after a [`Fault`] nothing more is read,
+//! and the last frame sent contains the reason.
 
 mod blocks;
 mod sending;
@@ -103,10 +104,8 @@ pub struct Connection {
     /// Streams that this side closed before the end of the request: frames may still arrive for
     /// them.
     closed_early: VecDeque<u32>,
-    /// The connection's remaining receive window, in bytes.
-    receivable: u32,
-    /// Released bytes that the client has not been told about yet.
-    released: u32,
+    /// Received bytes by which the connection's window has not grown again yet.
+    received: u32,
     /// Requests that ended in the turn in which they arrived, minus the answered ones.
     resets: u32,
     /// Number of calls of `Connection::send`.
@@ -146,8 +145,7 @@ impl Connection {
             streams: BTreeMap::new(),
             last: 0,
             closed_early: VecDeque::new(),
-            receivable: limits.connection_window,
-            released: 0,
+            received: 0,
             resets: 0,
             turn: 0,
             sending: Sending::default(),
@@ -225,7 +223,6 @@ impl Connection {
             found.receivable += released;
             self.put_window(stream, released);
         }
-        self.release_all(bytes);
     }
 
     /// Starts a graceful shutdown: tells the client to send no more requests. Those in progress are
@@ -293,10 +290,12 @@ impl Connection {
         let len = payload.len() as u32;
         let data = frame::unpadded(head, payload).ok_or(LONG_PADDING)?;
         self.check_opened(id)?;
-        let limit_exceeded = flow_control("the data exceeds the connection's window");
-        self.receivable = self.receivable.checked_sub(len).ok_or(limit_exceeded)?;
+        self.received += len;
+        if self.received >= self.limits.connection_window / 2 {
+            let received = std::mem::take(&mut self.received);
+            self.put_window(0, received);
+        }
         let Some(stream) = self.streams.get_mut(&id) else {
-            self.release_all(len);
             if !self.closed_early.contains(&id) {
                 self.put_reset(id, Reason::StreamClosed);
             }
@@ -427,13 +426,12 @@ impl Connection {
         self.resets = self.resets.saturating_sub(1);
     }
 
-    /// Removes a stream and releases its share of the receive window.
+    /// Removes a stream.
     pub(crate) fn remove(&mut self, id: u32) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
         if stream.counts {
             self.sending.waiting -= stream.body.len();
         }
-        self.release_all(stream.unreleased);
         Some(stream)
     }
 
@@ -442,16 +440,6 @@ impl Connection {
         if !is_half_closed {
             self.closed_early.truncate(MAX_CLOSED_EARLY - 1);
             self.closed_early.push_front(id);
-        }
-    }
-
-    fn release_all(&mut self, bytes: u32) {
-        self.released += bytes;
-        if self.released >= self.limits.connection_window / 2 {
-            let released = std::mem::take(&mut self.released);
-            self.receivable += released;
-            assert!(self.receivable <= self.limits.connection_window, "HTTP2-1");
-            self.put_window(0, released);
         }
     }
 }

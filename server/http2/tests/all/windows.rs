@@ -109,7 +109,10 @@ fn a_request_body_is_throttled_until_it_is_read() {
     for _ in 0..pieces {
         server.take(&piece);
     }
-    assert!(server.sent().iter().all(|frame| frame.kind != 8), "nothing was read");
+    let sent = server.sent();
+    let widened = sent.iter().filter(|frame| frame.kind == 8);
+    let streams: Vec<u32> = widened.map(|frame| frame.stream).collect();
+    assert_eq!(streams, [0], "HTTP2-1: nothing was read, but other requests can arrive");
     server.http2.release(1, 16_384);
     server.write();
     assert!(server.sent().is_empty(), "a little is not worth a frame");
@@ -118,7 +121,7 @@ fn a_request_body_is_throttled_until_it_is_read() {
     let sent = server.sent();
     let widened = sent.iter().filter(|frame| frame.kind == 8);
     let streams: Vec<u32> = widened.map(|frame| frame.stream).collect();
-    assert_eq!(streams, [1, 0], "both windows");
+    assert_eq!(streams, [1]);
     server.take(&piece);
     assert!(server.http2.fault().is_none());
 }
