@@ -6,7 +6,8 @@
 //!
 //! - History gives way once the quota is full. That of the last minute stays, in the reserve.
 //! - If live data fills the quota, the largest *kind* of Kubernetes objects stops growing. So does
-//!   a kind that has taken a quarter of the reserve since.
+//!   a kind whose objects and history have taken a quarter of the reserve. At half of it, even its
+//!   small updates stop, or a loop of them would leave nothing for the others.
 //! - Other writes may use three quarters of the reserve, small updates seven eighths, and Leases
 //!   and Nodes all of it. Beyond that, the NOSPACE alarm is raised.
 //!
@@ -14,7 +15,7 @@
 //!
 //! Each member decides for its own clients, and `apply` knows nothing of this. Nor does a write
 //! keep the sizes of the kinds up to date: from 80 % of the quota on, a [`Scan`] adds them up again
-//! and again, a few keys at each tick. The reserve absorbs what a kind gains during one scan.
+//! and again, a few at each tick. The reserve absorbs what a kind gains during one scan.
 //!
 //! QUOTA-1: no write is refused that fits into the quota.
 //! QUOTA-2: history is compacted for the quota only if that makes room, and never that of the last
@@ -29,7 +30,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::Put;
-use quorate_store::{KeyEnd, KeyRange, Operation, Refusal, Revision, Store, StoreId};
+use quorate_store::{
+    Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store, StoreId,
+};
 
 use super::shortage::{EarlyCompaction, Shortage, revision_for};
 use crate::clocks::Monotonic;
@@ -44,7 +47,7 @@ const VITAL: [&[u8]; 4] =
 const SMALL_GROWTH_BYTES: usize = 512;
 /// The most kinds whose sizes are known. Further ones count as other keys.
 const MAX_KINDS: usize = 4_096;
-/// Keys that a scan visits at once, and the least time between two such steps, in milliseconds.
+/// Versions that a scan visits at once, and the least time between two such steps, in milliseconds.
 const SCAN_KEYS: usize = 10_000;
 const SCAN_INTERVAL_MS: u64 = 50;
 /// The history that never gives way, in milliseconds.
@@ -62,25 +65,26 @@ pub(crate) struct Quota {
     pub(crate) compacts: bool,
 }
 
-/// The live data of the default store by kind, as of the last complete scan. It is empty below 80 %
-/// of the quota, and without keys of Kubernetes.
+/// The objects and history of the default store by kind, as of the last complete scan. It is empty
+/// below 80 % of the quota, and without keys of Kubernetes.
 #[derive(Clone, Debug, Default)]
 pub struct Kinds {
     /// By prefix, such as `/registry/pods/`.
     sizes: BTreeMap<Vec<u8>, KindSize>,
     largest: Vec<u8>,
+    /// The live keys of no kind.
     other_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct KindSize {
     bytes: u64,
-    /// Its least size since live data has filled the quota.
+    /// Its least size since the store has exceeded the quota.
     start_bytes: u64,
 }
 
 impl Kinds {
-    /// The prefix of the largest kind, and the bytes of its objects in the quota.
+    /// The prefix of the largest kind, and the bytes of its objects and history in the quota.
     pub fn largest(&self) -> Option<(String, u64)> {
         let size = self.sizes.get(&self.largest)?;
         Some((self.largest.escape_ascii().to_string(), size.bytes))
@@ -118,10 +122,14 @@ impl Kinds {
         let mut eighths = if matches!(write, Operation::Tree(_)) { 6 } else { 8 };
         for put in write.puts() {
             let is_small = is_small_update(store, put);
-            let kind = kind_of(&put.key).filter(|_| is_full && !is_small);
-            if let Some(kind) = kind.filter(|kind| self.is_stopped(kind, reserve_bytes)) {
+            let is_vital = VITAL.iter().any(|prefix| put.key.starts_with(prefix));
+            let share_bytes = reserve_bytes / if is_small { 2 } else { 4 };
+            let kind = kind_of(&put.key).filter(|_| !(is_small && is_vital));
+            let is_stopped =
+                |kind: &&[u8]| self.is_stopped(kind, share_bytes, is_full && !is_small);
+            if let Some(kind) = kind.filter(is_stopped) {
                 return Some(Refusal::KindFull(kind.escape_ascii().to_string()));
-            } else if !VITAL.iter().any(|prefix| put.key.starts_with(prefix)) {
+            } else if !is_vital {
                 eighths = eighths.min(if is_small { 7 } else { 6 });
             }
         }
@@ -129,9 +137,9 @@ impl Kinds {
     }
 
     /// Until the first scan ends, any kind may be the largest.
-    fn is_stopped(&self, kind: &[u8], reserve_bytes: u64) -> bool {
-        let has_share = |size: &KindSize| size.bytes - size.start_bytes >= reserve_bytes / 4;
-        let is_largest = self.sizes.is_empty() || self.largest == kind;
+    fn is_stopped(&self, kind: &[u8], share_bytes: u64, stops_largest: bool) -> bool {
+        let has_share = |size: &KindSize| size.bytes - size.start_bytes >= share_bytes;
+        let is_largest = stops_largest && (self.sizes.is_empty() || self.largest == kind);
         (is_largest || self.sizes.get(kind).is_some_and(has_share)) && !planted!(FloodTakesReserve)
     }
 }
@@ -147,10 +155,11 @@ pub(super) struct QuotaUpkeep {
     full_samples: u32,
 }
 
-/// One pass over all keys.
-#[derive(Debug)]
+/// One pass over all versions.
+#[derive(Debug, Default)]
 struct Scan {
-    rest: KeyRange,
+    /// The last version that it has seen.
+    after: Option<(Key, Revision)>,
     kinds: Kinds,
 }
 
@@ -164,9 +173,9 @@ impl QuotaUpkeep {
             }
         } else if now.0 >= self.next_scan_ms {
             self.next_scan_ms = now.0 + SCAN_INTERVAL_MS;
-            let mut scan = self.scan.take().unwrap_or_else(Scan::new);
+            let mut scan = self.scan.take().unwrap_or_default();
             if scan.advance(store) {
-                let is_full = current_bytes(store) > quota.bytes;
+                let is_full = store.live_bytes_after_purge() > quota.bytes;
                 self.kinds = Arc::new(scan.finish(is_full.then_some(&self.kinds)));
             } else {
                 self.scan = Some(scan);
@@ -206,35 +215,27 @@ impl QuotaUpkeep {
 }
 
 impl Scan {
-    fn new() -> Self {
-        Self { rest: KeyRange { start: Bytes::new(), end: KeyEnd::Open }, kinds: Kinds::default() }
-    }
-
-    /// Returns whether it has seen all keys.
+    /// Returns whether it has seen all versions.
     fn advance(&mut self, store: &Store) -> bool {
         let Kinds { sizes, other_bytes, .. } = &mut self.kinds;
-        let (mut last, mut count) = (None, 0);
-        for (key, version) in store.visit(&self.rest, store.revision()).take(SCAN_KEYS) {
-            (last, count) = (Some(key), count + 1);
-            let Some(bytes) = version.map(|version| version.quota_bytes(key)) else { continue };
-            let Some(kind) = kind_of(key) else {
-                *other_bytes += bytes;
-                continue;
-            };
+        let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
+            let (bytes, kind) = (version.quota_bytes(key), kind_of(key));
             // The keys of a kind are consecutive.
-            if let Some(mut newest) = sizes.last_entry().filter(|newest| newest.key() == kind) {
+            if let Some(mut newest) =
+                sizes.last_entry().filter(|last| Some(&last.key()[..]) == kind)
+            {
                 newest.get_mut().bytes += bytes;
-            } else if sizes.len() < MAX_KINDS {
+            } else if let Some(kind) = kind.filter(|_| sizes.len() < MAX_KINDS) {
                 sizes.insert(kind.to_vec(), KindSize { bytes, start_bytes: 0 });
-            } else {
+            } else if is_newest && version.count > 0 {
                 *other_bytes += bytes;
             }
-        }
-        self.rest = last.map_or_else(|| self.rest.clone(), |last| self.rest.after(last));
-        count < SCAN_KEYS
+        };
+        let revisions = (store.oldest(), store.revision());
+        !store.retained_versions(&mut self.after, revisions, SCAN_KEYS, &mut add)
     }
 
-    /// `previous` is the result of the last scan, if live data fills the quota now.
+    /// `previous` is the result of the last scan, if the store exceeds the quota now.
     fn finish(self, previous: Option<&Kinds>) -> Kinds {
         let (mut kinds, previous) = (self.kinds, previous.filter(|kinds| !kinds.sizes.is_empty()));
         for (kind, size) in &mut kinds.sizes {

@@ -312,7 +312,7 @@ fn kinds_stop_one_by_one_and_leases_are_refused_last() {
     let mut cluster = Kubernetes::new();
     // More keys than one step of a scan visits.
     (0..25_000).for_each(|number| cluster.put(&format!("/registry/pods/{number}"), 1).unwrap());
-    for (kind, percent) in [("example.com/widgets", 0..1), ("secrets", 25..35), ("events", 50..70)]
+    for (kind, percent) in [("example.com/widgets", 0..1), ("secrets", 25..35), ("events", 50..71)]
     {
         let refusal = cluster.flood(|number| format!("/registry/{kind}/default/{number}"));
         assert_eq!(refusal, Refusal::KindFull(format!("/registry/{kind}/")));
@@ -331,6 +331,19 @@ fn kinds_stop_one_by_one_and_leases_are_refused_last() {
     assert!((97..=100).contains(&cluster.reserve_percent()));
     cluster.rest(62_000);
     cluster.put(widget, 100_000).unwrap();
+}
+
+// QUOTA-3.
+#[test]
+fn a_kind_that_fills_the_quota_with_history_stops_only_itself() {
+    let (mut cluster, kind) = (Kubernetes::new(), "/registry/example.com/widgets/");
+    let refusal = cluster.flood(|_| format!("{kind}default/one"));
+    assert_eq!(refusal, Refusal::KindFull(kind.to_owned()));
+    assert!((45..60).contains(&cluster.reserve_percent()), "{}", cluster.reserve_percent());
+    assert_eq!(cluster.upkeep.kinds().largest().unwrap().0, kind);
+    cluster.put("/registry/pods/new", 1_000).unwrap();
+    cluster.rest(62_000);
+    cluster.put(&format!("{kind}default/one"), 100_000).unwrap();
 }
 
 #[test]
