@@ -67,6 +67,10 @@ impl Reader {
                 return Ok(self.value());
             }
         }
+        if self.received.is_empty() {
+            // Skipped whitespace must not keep its memory.
+            self.received = BytesMut::new();
+        }
         match (ended, self.examined) {
             (false, _) => Ok(Next::More),
             (true, 0) => Ok(Next::End),
