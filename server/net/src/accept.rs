@@ -20,7 +20,7 @@ use crate::{Scheme, connection};
 
 /// How long to wait after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How often the same warning is logged: about a full port, or the handshakes of one address.
+/// How often the same warning about the handshakes of one address is logged.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for room before connections are evicted again.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
@@ -114,26 +114,13 @@ impl<H: Handler> Port<H> {
                 chosen.into_iter().map(|index| all[index].clone()).collect()
             });
             let chosen: Vec<Arc<OpenConnection>> = choosing.await.unwrap_or_default();
-            chosen.iter().for_each(|open| self.evict(open));
+            chosen.iter().for_each(|open| match self.role {
+                Role::Client => self.counters.evict(open, "open file"),
+                Role::Peer | Role::Metrics => open.abort(),
+            });
             // If the first choices were too young, they will soon be old enough.
             let pause = if chosen.is_empty() { min_age / 5 } else { EVICTION_INTERVAL };
             tokio::time::sleep(pause).await;
-        }
-    }
-
-    fn evict(&self, open: &OpenConnection) {
-        if self.role != Role::Client {
-            return open.abort();
-        }
-        self.counters.evict(open);
-        let mut warnings = self.full_warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
-            tracing::warn!(
-                limit = self.counters.connections_bound.get(),
-                remote_addr = open.address_text(),
-                "too many client connections; closing some to make room. Find the source with \
-                 `quoratectl clients`, or raise the open file limit"
-            );
         }
     }
 

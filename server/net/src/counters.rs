@@ -3,7 +3,8 @@ use std::time::{Duration, Instant};
 
 use quorate_metrics::Counter;
 
-use crate::{OpenConnection, OpenConnections};
+use crate::eviction::Guard;
+use crate::{OpenConnection, OpenConnections, RecentErrors};
 
 /// Maximum total size of all incomplete bodies, in bytes.
 pub(crate) const MAX_ARRIVING_BYTES: u64 = 256 << 20;
@@ -22,7 +23,9 @@ pub struct Counters {
     pub connections_bound: Counter,
     /// Client connections that were closed to make room for new ones, or to free memory.
     pub connections_evicted: Counter,
-    last_eviction: Mutex<Option<Instant>>,
+    /// When the last one was closed, and for which limits that was logged recently.
+    evictions: Mutex<(Option<Instant>, RecentErrors<&'static str>)>,
+    pub(crate) guard: OnceLock<Mutex<Guard>>,
     /// TLS handshakes in progress.
     pub handshakes: Arc<Counter>,
     /// Results of TLS handshakes.
@@ -58,16 +61,23 @@ impl Counters {
         ports.flat_map(|port| port.all()).collect()
     }
 
-    /// Closes a connection, and counts that.
-    pub(crate) fn evict(&self, open: &OpenConnection) {
+    /// Closes a connection because the process has reached its `limit`, and reports that.
+    pub(crate) fn evict(&self, open: &OpenConnection, limit: &'static str) {
         self.connections_evicted.increment();
-        *self.last_eviction.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         open.abort();
+        let (last, warnings) = &mut *self.evictions.lock().unwrap_or_else(PoisonError::into_inner);
+        if warnings.is_new(limit, Duration::from_mins(1), *last.insert(Instant::now())) {
+            tracing::warn!(
+                remote_addr = open.address_text(),
+                "closing client connections to stay within the {limit} limit. Find the source with \
+                 `quoratectl clients`, or raise that limit"
+            );
+        }
     }
 
     /// The time since `connections_evicted` last grew.
     pub fn eviction_age(&self) -> Option<Duration> {
-        self.last_eviction.lock().unwrap_or_else(PoisonError::into_inner).map(|time| time.elapsed())
+        self.evictions.lock().unwrap_or_else(PoisonError::into_inner).0.map(|time| time.elapsed())
     }
 
     /// The limit on `arriving_bytes`.

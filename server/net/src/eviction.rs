@@ -19,6 +19,8 @@
 //!     reports its backlog, with room for twice [`PROTECTED`] connections.
 //! EVICTION-4: small connections are closed for memory only if all connections together hold a
 //!     significant part of it, and only after the larger ones of their owner.
+//! PRESSURE-1: no connection is closed for memory below seven eighths of the limit, nor while the
+//!     memory does not grow.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -126,6 +128,33 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
     // Filter by age last, so that a flood of new connections cannot push out established ones.
     chosen.retain(|index| now.duration_since(connections[*index].accepted) >= min_age);
     chosen
+}
+
+/// Decides when connections are closed for memory.
+///
+/// The allocator keeps much of what a closed connection frees, and uses it again. So the guard does
+/// not wait for the memory to shrink: it closes further connections only if the memory still grows.
+#[derive(Debug, Default)]
+pub(crate) struct Guard {
+    pub(crate) limit_bytes: u64,
+    /// The lowest use since connections were last closed.
+    pub(crate) floor_bytes: u64,
+}
+
+impl Guard {
+    pub(crate) fn threshold_bytes(&self) -> u64 {
+        self.limit_bytes - self.limit_bytes / 8
+    }
+
+    /// How many bytes closed connections should free, if the process uses `used_bytes`.
+    pub(crate) fn excess(&mut self, used_bytes: u64) -> Option<u64> {
+        self.floor_bytes = self.floor_bytes.min(used_bytes);
+        let excess_bytes = used_bytes.checked_sub(self.threshold_bytes())?;
+        (used_bytes - self.floor_bytes > self.limit_bytes / 256).then(|| {
+            self.floor_bytes = used_bytes;
+            excess_bytes + self.limit_bytes / 64
+        })
+    }
 }
 
 /// Returns the indexes of the connections to close so that about `bytes` become free, in a process
@@ -275,6 +304,14 @@ mod tests {
             }
             assert!(now <= start + MAX_BACKLOG_DELAY, "{addresses} addresses");
         }
+    }
+
+    #[test]
+    fn pressure_1_connections_are_closed_only_while_the_memory_grows_near_its_limit() {
+        let mut guard = Guard { limit_bytes: 256 << 20, floor_bytes: 0 };
+        let used_mib = [100, 223, 226, 226, 227, 230, 225, 228, 100, 224];
+        let freed_mib = used_mib.map(|mib| guard.excess(mib << 20).unwrap_or(0) >> 20);
+        assert_eq!(freed_mib, [0, 0, 6, 0, 0, 10, 0, 8, 0, 4]);
     }
 
     #[test]

@@ -37,11 +37,11 @@ use quorate_scheduler::{MemoryCharge, is_slice_over, without_long_reads};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
-use crate::open::Counted;
-use crate::panics;
+use crate::open::{Counted, STREAM_BYTES};
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
 use crate::unread::Unread;
+use crate::{memory, panics};
 use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve, Writes};
 use call::{Answering, Call, Encoded};
@@ -432,6 +432,7 @@ impl<H: Handler> Serving<H> {
         let mut charge = MemoryCharge::current();
         let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
         charge.set((head.path().len() + fields.sum::<usize>()) as u64);
+        memory::note_growth(&self.port.counters, STREAM_BYTES + charge.bytes());
         let answering = async move {
             let _charge = charge;
             let Some(request) = request else {

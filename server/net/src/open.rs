@@ -27,7 +27,7 @@ use crate::tls::{ProvedSecret, Secured, Stream, split};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate memory of a connection with one watch, and of each further stream, in bytes.
 pub(crate) const BASE_BYTES: u64 = 16 << 10;
-const STREAM_BYTES: u64 = 6 << 10;
+pub(crate) const STREAM_BYTES: u64 = 6 << 10;
 /// How much of its recent input a connection is assumed to hold, at most, in bytes.
 const MAX_INPUT_BYTES: u64 = 1 << 20;
 

@@ -118,8 +118,6 @@ pub struct Port<H> {
     pub(crate) connections: Arc<OpenConnections>,
     /// One for each further connection that may be opened.
     pub(crate) permits: Arc<Semaphore>,
-    /// Whether it was logged recently that the port is full.
-    pub(crate) full_warnings: Mutex<RecentErrors<()>>,
     /// `None` is a timeout.
     pub(crate) handshake_errors: Mutex<RecentErrors<(IpAddr, Option<SecretError>)>>,
 }
@@ -152,7 +150,6 @@ impl<H: Handler> Port<H> {
             max_streams,
             connections,
             permits: Arc::new(Semaphore::new(limit)),
-            full_warnings: Mutex::default(),
             handshake_errors: Mutex::default(),
         })
     }
