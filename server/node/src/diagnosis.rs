@@ -20,7 +20,8 @@ const DAMAGED: &str = "Too few members have intact data to elect a leader. Start
     missing. If that does not help, run `quorate rescue --data-dir=DIR` on a member's host; it \
     changes nothing without --apply.";
 const ELECTING: &str = "A majority of the members responds, so keep them running. If they elect no \
-    leader, check their disks and the network between them, or raise --election-timeout.";
+    leader, check their disks and the network between them, or raise --election-timeout. \
+    Without --apply, `quorate rescue --data-dir=DIR` only shows whether their data is damaged.";
 
 /// What to do about the quorum; `None` if there is one, and no missing voter shows life.
 pub fn quorum_advice(members: &[Member]) -> Option<&'static str> {
