@@ -98,7 +98,7 @@ pub fn configure(limit_bytes: u64) {
 /// Closes connections of `counters` whenever the process nears the limit of [`configure`].
 pub(crate) fn guard(counters: &Arc<Counters>) {
     if let Some(limit_bytes) = LIMIT_BYTES.get() {
-        quorate_net::guard_memory(counters, *limit_bytes);
+        quorate_net::guard_memory(counters, *limit_bytes, || mi_collect(true));
     }
 }
 

@@ -25,7 +25,8 @@ pub struct Counters {
     pub connections_evicted: Counter,
     /// When the last one was closed, and for which limits that was logged recently.
     evictions: Mutex<(Option<Instant>, RecentErrors<&'static str>)>,
-    pub(crate) guard: OnceLock<Mutex<Guard>>,
+    /// The arguments of [`crate::guard_memory`].
+    pub(crate) guard: OnceLock<(Mutex<Guard>, fn())>,
     /// TLS handshakes in progress.
     pub handshakes: Arc<Counter>,
     /// Results of TLS handshakes.

@@ -134,7 +134,7 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
 ///
 /// The allocator keeps much of what a closed connection frees, and uses it again. So the guard does
 /// not wait for the memory to shrink: it closes further connections only if the memory still grows.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Guard {
     pub(crate) limit_bytes: u64,
     /// The lowest use since connections were last closed.

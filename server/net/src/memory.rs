@@ -23,7 +23,12 @@ thread_local!(static UNMEASURED_BYTES: Cell<u64> = const { Cell::new(0) });
 /// Measures the memory, and closes connections if necessary. Returns the free memory in bytes, or
 /// `None` without a guard.
 fn check(counters: &Counters) -> Option<u64> {
-    let mut guard = counters.guard.get()?.lock().unwrap_or_else(PoisonError::into_inner);
+    let (guard, release) = counters.guard.get()?;
+    let mut guard = guard.lock().unwrap_or_else(PoisonError::into_inner);
+    // Otherwise the allocator may keep what closed connections have freed, and take new pages.
+    if counters.spare_bytes.get() == 0 {
+        release();
+    }
     let sockets_bytes = SOCKET_BYTES * counters.connections.count() as u64;
     let used_bytes = quorate_os::anonymous_bytes()? + sockets_bytes;
     if let Some(bytes) = guard.excess(used_bytes) {
@@ -49,9 +54,10 @@ pub(crate) fn note_growth(counters: &Counters, bytes: u64) {
 }
 
 /// Keeps the connections of `counters` from taking the anonymous memory of this process beyond
-/// `limit_bytes`, until `counters` is dropped. Only Linux reports that memory.
-pub fn guard_memory(counters: &Arc<Counters>, limit_bytes: u64) {
-    counters.guard.get_or_init(|| Mutex::new(Guard { limit_bytes, ..Guard::default() }));
+/// `limit_bytes`, until `counters` is dropped. Only Linux reports that memory. `release` returns
+/// the allocator's unused memory to the system.
+pub fn guard_memory(counters: &Arc<Counters>, limit_bytes: u64, release: fn()) {
+    counters.guard.get_or_init(|| (Mutex::new(Guard { limit_bytes, floor_bytes: 0 }), release));
     let (counters, mut aged) = (Arc::downgrade(counters), Instant::now());
     // Not a task: the connections that fill the memory also keep their threads busy.
     std::thread::spawn(move || {
