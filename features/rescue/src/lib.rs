@@ -5,7 +5,7 @@
 //! directories that were moved aside, and the backup. [`rescue()`] collects them in six steps:
 //!
 //! 1. `survey` reads every *source* that it can reach. All go through one tolerant reader
-//!    ([`quorate_log::scan`]), and the files of other servers through [`Files`].
+//!    ([`quorate_log::scan`]), and the files of other servers through [`quorate_log::Files`].
 //! 2. `history` sorts the sources into *histories*. Within one, the entry with the highest term
 //!    and index wins, as in an election. `chain` follows the log back from there, and takes the
 //!    entries that one source lacks from another. `rebuild` replays them on a checkpoint.
