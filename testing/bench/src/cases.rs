@@ -94,14 +94,18 @@ pub(super) fn put_random(value_bytes: usize) -> Template {
     put_of(vec![FILLER; value_bytes])
 }
 
-/// Puts of 6 kB: text that all values share, with a tenth of random bytes, as for ids and times.
 pub(super) fn put_pod() -> Template {
+    put_object(POD_BYTES)
+}
+
+/// Puts of text that all values share, with a tenth of random bytes, as for ids and times.
+pub(super) fn put_object(value_bytes: usize) -> Template {
     let field = |number| {
         let name =
             format!("\"f:spec.containers.env.{number:03}\":{{\"f:name\":{{}},\"f:value\":{{}}}},");
         [name.repeat(3).as_bytes(), &[FILLER; 18]].concat()
     };
-    put_of((0..).flat_map(field).take(POD_BYTES).collect())
+    put_of((0..).flat_map(field).take(value_bytes).collect())
 }
 
 pub(super) fn put_of(value: Vec<u8>) -> Template {

@@ -23,6 +23,7 @@ mod logins;
 mod migrate;
 mod pair;
 mod plot;
+mod recovery;
 mod report;
 mod results;
 mod rounds;
@@ -116,6 +117,11 @@ struct Bench {
     /// With --quick, each has two rounds.
     #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "tenants"])]
     faults: bool,
+    /// Measure restarts, snapshots, restores and the replacement of a member instead.
+    ///
+    /// Cases: pods, small, and only if named 2g, 4g and 8g. --against adds a third program.
+    #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "tenants", "faults"])]
+    recovery: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
@@ -201,6 +207,14 @@ impl Bench {
             return faults::measure(&self.programs()?, |case| self.wants(case), rounds);
         }
         let divisor = if self.quick { 50 } else { 1 };
+        if self.recovery {
+            self.check_names(&recovery::names().collect::<Vec<_>>())?;
+            let mut programs = self.programs()?.to_vec();
+            if self.against.is_some() && self.with.exists() {
+                programs.insert(0, ("etcd", self.with.clone()));
+            }
+            return recovery::measure(&programs, &self.only, divisor);
+        }
         if self.hostile {
             self.check_names(&tenants::hostile::names().collect::<Vec<_>>())?;
             let server = self.release_server()?;

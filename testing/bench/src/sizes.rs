@@ -179,9 +179,15 @@ fn copy(side: &mut Side, keys: u32) -> Result<Rows> {
     ])
 }
 
-/// Adds a member, and waits until it is ready. etcd and earlier builds lack replicas, and get a
-/// learner instead.
+/// Adds a member, and waits until it is ready.
 fn add_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
+    let mut new = start_member(side, name, is_replica);
+    new.wait_ready();
+    new
+}
+
+/// Adds a member, and starts it. etcd and earlier builds lack replicas, and get a learner instead.
+pub(super) fn start_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
     let (mut new, old) = (Member::new(&side.member.server, name), &mut side.member);
     let member = serde_json::json!({"peerURLs": [new.peer.url()], "isLearner": is_replica});
     old.call("cluster/member/add", member);
@@ -190,8 +196,8 @@ fn add_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
     new.variables.insert("ETCD_REPLICA", is_replica.to_string());
     let mut flags: Vec<_> = old.flags.iter().map(String::as_str).collect();
     flags.push("--initial-cluster-state=existing");
+    new.client_threads = old.client_threads;
     new.start(&flags);
-    new.wait_ready();
     new
 }
 
