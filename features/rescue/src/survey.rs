@@ -158,6 +158,8 @@ pub(crate) struct Survivor {
     pub(crate) fence: Option<Fence>,
     /// Its member can vote with this directory.
     pub(crate) is_intact: bool,
+    /// Its log shows no other member, also where it is not known to be committed.
+    is_only_member: bool,
 }
 
 #[derive(Default)]
@@ -209,8 +211,7 @@ impl Survey {
 
     /// Whether this server has the only member of its cluster, and that is intact.
     pub(crate) fn is_alone(&self) -> bool {
-        let Survivor { source, is_intact, .. } = &self.servers[0];
-        *is_intact && source.is_some_and(|source| self.sources[source].summary.members.len() == 1)
+        self.servers[0].is_intact && self.servers[0].is_only_member
     }
 
     fn add_server(&mut self, server: Server) -> Result<(), WriteError> {
@@ -220,9 +221,9 @@ impl Survey {
         let (_, files) = server.directories.first().ok_or("a server has no data directory")?;
         let source = self.add_directory(server.name.clone(), files.clone())?;
         let (fence, has_files) = (Fence::load(files)?, !files.list()?.is_empty());
-        let is_sound = match source {
+        let (is_sound, is_only_member) = match source {
             Some(source) => self.is_sound(source, server.activity)?,
-            None => false,
+            None => (false, false),
         };
         let is_intact = is_sound && fence.is_none() && !is_outdated(files)?;
         let first_moved = self.sources.len();
@@ -235,22 +236,34 @@ impl Survey {
             }
         }
         let moved = (first_moved..self.sources.len()).collect();
-        self.servers.push(Survivor { server, source, moved, has_files, fence, is_intact });
+        self.servers.push(Survivor {
+            server,
+            source,
+            moved,
+            has_files,
+            fence,
+            is_intact,
+            is_only_member,
+        });
         Ok(())
     }
 
     /// Whether the member of a source can vote, and needs no repair that its peers cannot make.
-    fn is_sound(&self, position: usize, activity: Activity) -> Result<bool, WriteError> {
+    /// Also returns whether it is the only member.
+    fn is_sound(&self, position: usize, activity: Activity) -> Result<(bool, bool), WriteError> {
         let source = &self.sources[position];
         let is_undamaged = source.damage.is_empty() && !source.checkpoints.is_empty();
         Ok(match activity {
-            Activity::Quarantined => false,
+            Activity::Quarantined => (false, false),
             _ if source.summary.members.len() == 1 => {
                 let rebuilt = Replay::new(&self.sources, &[position]).best()?;
-                is_undamaged && rebuilt.is_some_and(|rebuilt| rebuilt.lost_values.is_empty())
+                rebuilt.map_or((false, false), |rebuilt| {
+                    let is_sound = is_undamaged && rebuilt.lost_values.is_empty();
+                    (is_sound, rebuilt.state_machine.members().len() == 1)
+                })
             }
-            Activity::Stopped => is_undamaged,
-            Activity::Leaderless | Activity::Working => true,
+            Activity::Stopped => (is_undamaged, false),
+            Activity::Leaderless | Activity::Working => (true, false),
         })
     }
 

@@ -237,6 +237,17 @@ fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
     assert_eq!(stale.get("key").as_deref(), Some("new"));
 }
 
+/// Only a later batch of the log shows that an entry is committed.
+#[test]
+fn force_leaves_a_voter_whose_addition_is_the_last_entry() {
+    let [mut member] = cluster(&[]);
+    put(&member, "key", "value");
+    member.call("cluster/member/add", json!({"peerURLs": ["http://127.0.0.1:1"]}));
+    member.start(&[FORCE]);
+    member.wait_ready();
+    assert_eq!((member_count(&member), member.get("key").as_deref()), (1, Some("value")));
+}
+
 /// FORCE-1
 #[test]
 fn force_acts_only_at_the_first_of_consecutive_starts() {
