@@ -23,6 +23,8 @@ struct JobState {
     timeout: Duration,
     steps: u64,
     is_abandoned: bool,
+    /// The store has failed a request. What follows only cleans up.
+    has_failed: bool,
     leftovers: Leftovers,
     revoker: Option<Revoker>,
 }
@@ -48,9 +50,10 @@ impl BackupJob {
         self.lock().timeout
     }
 
-    /// Reports progress.
+    /// Reports progress. The pause before a retry grows with the time up to the last progress.
     pub fn advance(&self) {
-        self.lock().steps += 1;
+        let mut state = self.lock();
+        state.steps += u64::from(!state.has_failed);
     }
 
     /// Ends this hold on the state when the job is abandoned, so that a job that hangs does not
@@ -115,6 +118,8 @@ impl ObjectStore for JobStore {
             job.begin_put(name, &request)?;
         }
         let response = store.execute_with_progress(request, &|| job.advance());
+        job.lock().has_failed |=
+            matches!(response, Err(BackupError::Store(_) | BackupError::File(..)));
         job.advance();
         response
     }

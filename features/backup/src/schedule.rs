@@ -296,7 +296,10 @@ fn is_stall(error: &BackupError) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::rc::Rc;
+
     use super::*;
+    use crate::{ObjectStore, Repository, Request, Response, StoreResult};
 
     fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)
@@ -352,6 +355,27 @@ mod tests {
             let start = (end..).find(|second| round(&mut schedule, *second).is_some());
             assert_eq!(start, Some(retry));
         }
+    }
+
+    #[test]
+    fn the_wait_for_a_failed_upload_does_not_delay_the_retry() {
+        struct RefusesPuts;
+        impl ObjectStore for RefusesPuts {
+            fn execute(&self, request: Request) -> StoreResult {
+                match request {
+                    Request::Put(..) => Err(BackupError::Store("timed out".into())),
+                    _ => Ok(Response::Done),
+                }
+            }
+        }
+        let mut schedule = Schedule::default();
+        let (_, job) = round(&mut schedule, 0).unwrap();
+        let repository = job.attach(Repository(Rc::new(RefusesPuts)));
+        let error = repository.put("parts/1", Vec::new()).unwrap_err();
+        repository.delete(["parts/1".to_owned()].into_iter()).unwrap();
+        schedule.watch(seconds(100));
+        schedule.copy_ended(&job, Err(error), seconds(100));
+        assert!(schedule.is_copy_due(None, seconds(100), UnixMs(0)));
     }
 
     #[test]
