@@ -39,6 +39,10 @@ pub trait Disk: Clone {
     /// Makes the file's contents and length durable (fdatasync).
     fn sync(&self, name: &str) -> Result<(), DiskError>;
 
+    /// Starts writing the file's contents to the disk, so that a later [`Disk::sync`] has less to
+    /// wait for. Guarantees nothing.
+    fn start_sync(&self, _name: &str) {}
+
     /// Renames a file, and replaces an existing one with the new name.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
 

@@ -92,6 +92,8 @@ pub struct Journal<D> {
     /// Whether the next segment is ready for use.
     next_prepared: bool,
     poisoned: bool,
+    /// See [`Self::defer_syncs`].
+    defers_syncs: bool,
     points: ReplayPoints,
     tail: Tail,
 }
@@ -187,6 +189,7 @@ impl<D: Disk> Journal<D> {
             mean_batch: 0,
             next_prepared,
             poisoned: false,
+            defers_syncs: false,
             points: replayed.points,
             tail: replayed.tail,
         };
@@ -430,7 +433,14 @@ impl<D: Disk> Journal<D> {
 
     /// The size of the recent batches, for [`prepare_segment`].
     pub fn batches(&self) -> Batches {
-        if self.mean_batch >= LARGE_BATCH { Batches::Large } else { Batches::Small }
+        let is_large = self.defers_syncs || self.mean_batch >= LARGE_BATCH;
+        if is_large { Batches::Large } else { Batches::Small }
+    }
+
+    /// From now on, records are durable only after [`Self::idle_mark`], and a crash before that may
+    /// corrupt the journal. So this is only for a directory that is discarded after a crash.
+    pub fn defer_syncs(&mut self) {
+        self.defers_syncs = true;
     }
 
     /// Notes that segment `number` was prepared, with the length in [`Journal::config`].
@@ -599,7 +609,12 @@ impl<D: Disk> Journal<D> {
         // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;
         self.disk.write_at(&self.name, u64::from(at.offset), &self.batch)?;
-        self.disk.sync(&self.name)?;
+        // A seal is always synced, so only one segment is in flight.
+        if empty || !self.defers_syncs {
+            self.disk.sync(&self.name)?;
+        } else if at.offset as usize % BATCH_TARGET + self.batch.len() >= BATCH_TARGET {
+            self.disk.start_sync(&self.name);
+        }
         self.poisoned = false;
         self.link.advance(self.batch.len(), crc);
         self.durable = self.buffered;

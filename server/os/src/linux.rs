@@ -58,6 +58,13 @@ pub fn populate_mapping(address: *const u8, len: usize) -> io::Result<()> {
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Starts writing a file's dirty pages to the disk. The next sync reports any error.
+pub fn start_writeback(file: &File) {
+    #[allow(unsafe_code)]
+    // SAFETY: It accesses no memory of this process.
+    let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
 /// Whether an open file has no name any more.
 ///
 /// # Errors

@@ -193,3 +193,6 @@ pub fn uptime() -> Duration {
 pub fn backlog_len(_listener: BorrowedFd<'_>) -> Option<u32> {
     None
 }
+
+/// Does nothing: the next sync writes everything.
+pub fn start_writeback(_file: &File) {}

@@ -25,6 +25,7 @@ macro_rules! test_implementation {
                 file.write_all(b"abc").unwrap();
                 os::allocate(file.as_file(), 200_000).unwrap();
                 os::allocate(file.as_file(), 2).unwrap();
+                os::start_writeback(file.as_file());
                 let mut expected = b"abc".to_vec();
                 expected.resize(200_000, 0);
                 assert!(fs::read(file.path()).unwrap() == expected);

@@ -350,6 +350,12 @@ impl Disk for FsDisk {
         Ok(())
     }
 
+    fn start_sync(&self, name: &str) {
+        if let Ok(file) = self.file(name, Use::Reading) {
+            quorate_os::start_writeback(&file);
+        }
+    }
+
     fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
         let stat = rustix::fs::statat(&self.shared.directory, name, AtFlags::empty());
         Ok(stat.map_err(|error| refused("inspect", name, &error.into()))?.st_nlink > 1)
