@@ -64,6 +64,7 @@ pub trait Write {
     fn bytes(&mut self, value: &[u8]);
     /// A `u64` in as few bytes as possible: seven bits each, lowest first; the highest bit is set
     /// on all but the last.
+    #[inline]
     fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.u8(value as u8 | 0x80);
@@ -78,21 +79,26 @@ pub trait Write {
 }
 
 impl Write for Vec<u8> {
+    #[inline]
     fn u8(&mut self, value: u8) {
         self.push(value);
     }
+    #[inline]
     fn u32(&mut self, value: u32) {
         self.extend_from_slice(&value.to_le_bytes());
     }
+    #[inline]
     fn u64(&mut self, value: u64) {
         self.extend_from_slice(&value.to_le_bytes());
     }
+    #[inline]
     fn i64(&mut self, value: i64) {
         self.extend_from_slice(&value.to_le_bytes());
     }
     fn bool(&mut self, value: bool) {
         self.push(u8::from(value));
     }
+    #[inline]
     fn bytes(&mut self, value: &[u8]) {
         self.count(value.len());
         self.extend_from_slice(value);
@@ -118,6 +124,14 @@ impl Read {
         self.total - self.rest.len()
     }
 
+    #[inline]
+    fn array<const N: usize>(&mut self) -> Decoded<[u8; N]> {
+        let bytes = *self.rest.first_chunk().ok_or(DecodeError::Truncated)?;
+        self.rest.advance(N);
+        Ok(bytes)
+    }
+
+    #[inline]
     fn need(&self, count: usize) -> Result<(), DecodeError> {
         let has_enough = self.rest.len() >= count;
         has_enough.then_some(()).ok_or(DecodeError::Truncated)
@@ -127,32 +141,36 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`], as for all readers here.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.rest.try_get_u8().or(Err(DecodeError::Truncated))
+        self.array().map(u8::from_le_bytes)
     }
 
     /// A `u32`.
     ///
     /// # Errors
     /// [`DecodeError::Truncated`].
+    #[inline]
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.rest.try_get_u32_le().or(Err(DecodeError::Truncated))
+        self.array().map(u32::from_le_bytes)
     }
 
     /// A `u64`.
     ///
     /// # Errors
     /// [`DecodeError::Truncated`].
+    #[inline]
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
-        self.rest.try_get_u64_le().or(Err(DecodeError::Truncated))
+        self.array().map(u64::from_le_bytes)
     }
 
     /// An `i64`.
     ///
     /// # Errors
     /// [`DecodeError::Truncated`].
+    #[inline]
     pub fn i64(&mut self) -> Result<i64, DecodeError> {
-        self.rest.try_get_i64_le().or(Err(DecodeError::Truncated))
+        self.array().map(i64::from_le_bytes)
     }
 
     /// A boolean: 0 or 1.
@@ -171,6 +189,7 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`].
+    #[inline]
     pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let len = self.u32()? as usize;
         self.need(len)?;
@@ -181,10 +200,11 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`], [`DecodeError::Bad`].
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
+        for (position, shift) in (0..10).map(|position| (position, 7 * position)) {
+            let byte = *self.rest.get(position).ok_or(DecodeError::Truncated)?;
             let bits = u64::from(byte & 0x7f);
             // Refuse bits beyond 64, and a trailing zero byte: each number has exactly one
             // encoding.
@@ -193,6 +213,7 @@ impl Read {
             }
             value |= bits << shift;
             if byte & 0x80 == 0 {
+                self.rest.advance(position + 1);
                 return Ok(value);
             }
         }
@@ -203,6 +224,7 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`], [`DecodeError::Bad`].
+    #[inline]
     pub fn varint32(&mut self) -> Result<u32, DecodeError> {
         u32::try_from(self.varint()?).map_err(|_| DecodeError::Bad("number"))
     }
@@ -240,7 +262,7 @@ impl Read {
     }
 
     fn u128(&mut self) -> Decoded<u128> {
-        self.rest.try_get_u128_le().or(Err(DecodeError::Truncated))
+        self.array().map(u128::from_le_bytes)
     }
 
     /// A revision of 64 bits.
@@ -249,6 +271,7 @@ impl Read {
     }
 
     /// A revision as a varint, which is its distance from `before`.
+    #[inline]
     pub(crate) fn revision_after(&mut self, before: Revision) -> Decoded<Revision> {
         revision(before.get().saturating_add(self.varint()?))
     }
@@ -259,6 +282,7 @@ impl Read {
     }
 
     /// Whether no bytes are left.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }

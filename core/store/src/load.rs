@@ -3,7 +3,6 @@
 //! Rows come from the disk or from peers, so an invalid state is refused, never asserted.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -64,15 +63,25 @@ struct StoreLoader {
 /// Changes that are read in the order of their keys, and sorted by revision.
 #[derive(Debug, Default)]
 struct Changes {
-    /// Changes by revision, in groups of [`PIECE`] revisions. The pieces of
+    /// Changes in groups of `1 << shift` revisions from `oldest` on. The pieces of
     /// [`crate::history::History`] can reuse the memory of these groups.
-    groups: BTreeMap<u64, Vec<Change>>,
+    groups: Vec<Vec<Change>>,
+    oldest: Revision,
+    shift: u32,
     /// Changes not yet in `groups`. Many are added at once, so that their cache misses overlap.
     newest: Vec<Change>,
 }
 
 impl Changes {
     const AT_ONCE: usize = 256;
+    /// A restore skips billions of revisions, so groups cannot always be as short as a piece.
+    const MAX_GROUPS: u64 = 1 << 16;
+
+    fn of(store: &Store) -> Self {
+        let (oldest, span) = (store.oldest(), store.revision.get() - store.oldest().get());
+        let shift = (span / Self::MAX_GROUPS + 1).max(PIECE as u64).next_power_of_two().ilog2();
+        Self { oldest, shift, ..Self::default() }
+    }
 
     fn push(&mut self, change: Change) {
         self.newest.push(change);
@@ -84,15 +93,18 @@ impl Changes {
     fn sort_newest(&mut self) {
         for change in self.newest.drain(..) {
             // Grouping now means that only small groups need sorting at the end.
-            let group = change.revision.get() / PIECE as u64;
-            self.groups.entry(group).or_default().push(change);
+            let group = ((change.revision.get() - self.oldest.get()) >> self.shift) as usize;
+            if group >= self.groups.len() {
+                self.groups.resize_with(group + 1, Vec::new);
+            }
+            self.groups[group].push(change);
         }
     }
 
     /// Returns the changes by revision.
     fn in_order(mut self) -> impl Iterator<Item = Change> {
         self.sort_newest();
-        self.groups.into_values().flat_map(|mut group| {
+        self.groups.into_iter().flat_map(|mut group| {
             group.sort_unstable_by_key(|change| (change.revision, change.sub));
             group
         })
@@ -358,7 +370,7 @@ impl StoreLoader {
         self.store.unpurged = self.store.oldest();
         // Checkpoints of older clusters lack this field.
         self.store.written = last_number(read)?;
-        self.has_head = true;
+        (self.history, self.has_head) = (Changes::of(&self.store), true);
         Ok(())
     }
 

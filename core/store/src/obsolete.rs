@@ -4,7 +4,8 @@
 //! checkpoint hangs. These counts tell how large its store will be afterwards. They are not part of
 //! the replicated state.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use crate::Revision;
 
@@ -62,7 +63,7 @@ impl Obsolete {
 
 /// Collects the obsolete versions of a state, which arrive in the order of their keys.
 #[derive(Debug, Default)]
-pub(crate) struct LoadedObsolete(BTreeMap<Revision, u64>);
+pub(crate) struct LoadedObsolete(Vec<(Revision, u64)>);
 
 impl LoadedObsolete {
     /// As [`Obsolete::add`], in a store with this oldest and latest revision.
@@ -73,13 +74,18 @@ impl LoadedObsolete {
         (oldest, latest): (Revision, Revision),
     ) {
         let period = 1 + (latest.get() - oldest.get()) / LOADED_MARKS;
-        let end = revision.get().next_multiple_of(period).min(latest.get());
-        *self.0.entry(Revision::new(end)).or_default() += bytes;
+        let number = revision.get().div_ceil(period);
+        let position = number.saturating_sub(oldest.get() / period) as usize;
+        if position >= self.0.len() {
+            self.0.resize(position + 1, (Revision::ZERO, 0));
+        }
+        let (end, sum) = &mut self.0[position];
+        (*end, *sum) = (Revision::new(number * period).min(latest).max(*end), *sum + bytes);
     }
 
     pub(crate) fn finish(self) -> Obsolete {
         let mut obsolete = Obsolete::default();
-        for (revision, bytes) in self.0 {
+        for (revision, bytes) in self.0.into_iter().filter(|(_, bytes)| *bytes > 0) {
             obsolete.add(revision, bytes);
         }
         obsolete
