@@ -3,10 +3,10 @@
 //! Versions of one Kubernetes object differ little, and so do objects of one kind. So the window
 //! covers all of the content.
 
-use std::io::{self, Read as _};
+use std::io;
 
-use zstd::bulk::Compressor;
-use zstd::zstd_safe::{CParameter, MAGICNUMBER};
+use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::{CParameter, MAGICNUMBER, get_frame_content_size};
 
 /// Higher levels save little more, and take several times as long.
 const LEVEL: i32 = 1;
@@ -38,13 +38,13 @@ pub fn is_compressed(bytes: &[u8]) -> bool {
 /// # Errors
 /// If the frame is invalid, or its content is longer than `max_bytes` or 4 GiB.
 pub fn decompress(frame: &[u8], max_bytes: u64) -> io::Result<Vec<u8>> {
-    let (max_bytes, mut content) = (max_bytes.min(MAX_BYTES), Vec::new());
-    let decoder = zstd::Decoder::with_buffer(frame)?;
-    if decoder.take(max_bytes + 1).read_to_end(&mut content)? as u64 <= max_bytes {
-        Ok(content)
-    } else {
-        Err(io::Error::other("the content is too large"))
-    }
+    // Unlike a stream, a single call needs no window beside the content.
+    let bytes = get_frame_content_size(frame).ok().flatten();
+    let bytes = bytes.filter(|bytes| *bytes <= max_bytes.min(MAX_BYTES));
+    let mut content = Vec::new();
+    content.try_reserve_exact(bytes.ok_or_else(|| io::Error::other("invalid length"))? as usize)?;
+    Decompressor::new()?.decompress_to_buffer(frame, &mut content)?;
+    Ok(content)
 }
 
 #[cfg(test)]

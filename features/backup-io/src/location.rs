@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::ObjectStore;
@@ -10,7 +11,7 @@ use object_store::prefix::PrefixStore;
 use quorate_backup::{BackupError, KeyFile, Repository};
 use tokio::runtime::Builder;
 
-use crate::client::{StoreClient, create_folders};
+use crate::client::{Connection, StoreClient, create_folders};
 use crate::envelope::Envelope;
 use crate::provider::Provider;
 use crate::secrets::store_error;
@@ -68,13 +69,13 @@ impl Location {
             .enable_all()
             .thread_keep_alive(Duration::from_secs(2))
             .build();
-        Ok(Repository(Rc::new(StoreClient {
-            store: self.store()?,
-            directory: self.directory()?.map(Path::to_owned),
+        let (store, directory) = (self.store()?, self.directory()?.map(Path::to_owned));
+        let connection = Arc::new(Connection {
+            store,
             envelope: self.envelope()?,
-            may_compress,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,
-        })))
+        });
+        Ok(Repository(Rc::new(StoreClient { connection, directory, may_compress })))
     }
 
     /// As [`Self::open`], but creates a missing directory.

@@ -9,7 +9,7 @@ use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::DiskValues;
 use tempfile::TempDir;
 
-use crate::client::DOWNLOADS;
+use crate::client::REQUESTS;
 use crate::{KeyCheck, Location};
 
 fn location(directory: &TempDir, key: Option<&str>) -> Location {
@@ -136,7 +136,7 @@ fn parallel_downloads_keep_their_order() {
     for name in &names {
         put(&repository, name, name.as_bytes());
     }
-    let names: Vec<_> = names.into_iter().cycle().take(100 * DOWNLOADS).collect();
+    let names: Vec<_> = names.into_iter().cycle().take(10 * REQUESTS).collect();
     let responses = repository.0.get_all(names.clone()).map(Result::unwrap);
     assert!(responses.eq(names.into_iter().map(|name| Response::Object(Some(name.into())))));
 }
