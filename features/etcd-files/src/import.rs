@@ -4,6 +4,7 @@
 
 mod keys;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 
 use bytes::Bytes;
@@ -127,7 +128,7 @@ impl<'a, D: Disk> Import<'a, D> {
     pub fn leased_keys(&self) -> Vec<Key> {
         let is_leased = |last: &KeyVersion| last.count > 0 && last.expiry.ends().is_some();
         let keys = self.keys.versions.iter().filter(|(_, all)| all.last().is_some_and(is_leased));
-        keys.map(|(key, _)| key.clone()).collect()
+        keys.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Leaves out a key, with all its versions.
@@ -261,10 +262,16 @@ impl<'a, D: Disk> Import<'a, D> {
         self.head.rows(&mut |row| rows.push(row.to_vec()));
         rows.iter().try_for_each(|row| out(row))?;
         let mut row = Vec::new();
-        for (key, versions) in &self.keys.versions {
-            for versions in versions.chunks(ROW_VERSIONS) {
+        let mut keys: Vec<_> =
+            self.keys.versions.iter().map(|(key, all)| (key.clone(), &all[..])).collect();
+        keys.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        let oldest = Revision::oldest_after(self.head.compacted);
+        for (key, versions) in keys {
+            // A loader would drop the versions before the one that the compaction has kept.
+            let compacted = versions.partition_point(|version| version.revision <= oldest);
+            for versions in versions[compacted.saturating_sub(1)..].chunks(ROW_VERSIONS) {
                 let versions: Vec<&KeyVersion> = versions.iter().collect();
-                key_row(key, &versions, &mut row);
+                key_row(&key, &versions, &mut row);
                 out(&row)?;
             }
         }

@@ -1,7 +1,7 @@
 //! The versions of all keys while a data directory is written: long values in the journal, the rest
 //! in memory.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use quorate_log::{CopiedValue, Disk, Journal, LogError};
 use quorate_store::{Expiry, InlineValue, Key, KeyVersion, Value, ValueAt};
@@ -16,14 +16,14 @@ const RECORD_BYTES: usize = 64;
 pub(super) struct Keys<'a, D> {
     pub(super) journal: &'a mut Journal<D>,
     /// All versions of each key, oldest first.
-    pub(super) versions: BTreeMap<Key, Vec<KeyVersion>>,
+    pub(super) versions: HashMap<Key, Vec<KeyVersion>>,
     buffer: Vec<Row>,
     buffered_bytes: usize,
 }
 
 impl<'a, D: Disk> Keys<'a, D> {
     pub(super) fn new(journal: &'a mut Journal<D>) -> Self {
-        Self { journal, versions: BTreeMap::new(), buffer: Vec::new(), buffered_bytes: 0 }
+        Self { journal, versions: HashMap::new(), buffer: Vec::new(), buffered_bytes: 0 }
     }
 
     /// Adds the next version of a key. It counts after [`Self::flush`].
@@ -73,6 +73,8 @@ impl<'a, D: Disk> Keys<'a, D> {
 
     fn push(&mut self, key: &[u8], mut version: KeyVersion) {
         let versions = self.versions.entry(Key::from(key)).or_default();
+        // Most keys have one or two versions, but a vector would begin with space for four.
+        versions.reserve_exact(usize::from(versions.len() < 2));
         if let Some(last) = versions.last().filter(|last| last.count > 0)
             && version.count == 0
         {
